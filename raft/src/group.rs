@@ -8,6 +8,7 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
+    time::Duration,
 };
 
 use arqon_proto::planted::{self, Bug};
@@ -21,15 +22,20 @@ use openraft::{
     errors::{ClientWriteError, ForwardReason, ForwardToLeader},
     raft::ClientWriteResult,
 };
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::{
+    sync::{Semaphore, oneshot, watch},
+    time::timeout,
+};
 
 use crate::{
     apply_delay::ApplyDelay,
     blocking::run_blocking,
+    config::LEADER_LEASE_MS,
     damage::{REPAIR_TIMEOUT, Repairs},
     liveness::Liveness,
     machine::{Machine, Raft, Readable, Replay, StateMachine},
     panic_guard::HaltState,
+    read_rounds::Round,
     store::Appended,
     types::{Applied, CommittedLeaderId, Reply, TypeConfig, voter_nodes},
 };
@@ -407,12 +413,19 @@ impl Group {
         if planted::has(Bug::StaleLeaderRead) {
             return Ok(());
         }
-        match self.inner.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
-            Ok(_) => Ok(()),
-            Err(_) => match stopped(&self.inner.raft) {
-                Some(reason) => Err(ProposeError::Stopped(reason)),
-                None => Err(ProposeError::NotLeader { leader: self.status().leader }),
-            },
+        let (raft, rounds) = (&self.inner.raft, &self.inner.liveness.read_rounds);
+        let number = rounds.begin();
+        if let Ok(read) = raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
+            let round = Round { term: read.committed_leader_id().term, number };
+            let members = raft.server_metrics().borrow_watched().membership_config.clone();
+            let confirmed = rounds.confirmed(round, self.replica().0, members.membership().get_joint_config());
+            if timeout(Duration::from_millis(LEADER_LEASE_MS), confirmed).await.is_ok() {
+                return Ok(());
+            }
+        }
+        match stopped(raft) {
+            Some(reason) => Err(ProposeError::Stopped(reason)),
+            None => Err(ProposeError::NotLeader { leader: self.status().leader }),
         }
     }
 

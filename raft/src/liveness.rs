@@ -7,6 +7,7 @@ use tokio::sync::Notify;
 use crate::{
     clock::Clock,
     config::{ELECTION_MS_MAX, ELECTION_MS_MIN, LEADER_LEASE_MS},
+    read_rounds::ReadRounds,
 };
 
 /// How long a newly opened replica waits for a leader if it is the preferred leader.
@@ -40,6 +41,8 @@ pub(crate) struct Liveness {
     pub is_heartbeat_rejected: AtomicBool,
     /// Whether openraft's timer is on.
     pub is_ticking: AtomicBool,
+    /// The replies that confirm this replica as the leader.
+    pub read_rounds: ReadRounds,
 }
 
 impl Liveness {
@@ -56,6 +59,7 @@ impl Liveness {
             resigned: Notify::new(),
             is_heartbeat_rejected: AtomicBool::default(),
             is_ticking: AtomicBool::default(),
+            read_rounds: ReadRounds::default(),
         }
     }
 
@@ -128,6 +132,7 @@ mod tests {
             resigned: Notify::new(),
             is_heartbeat_rejected: false.into(),
             is_ticking: false.into(),
+            read_rounds: ReadRounds::default(),
         }
     }
 

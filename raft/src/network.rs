@@ -13,7 +13,7 @@ use arqon_proto::{
 };
 use bytes::Bytes;
 use futures_util::{
-    Stream, StreamExt,
+    FutureExt, Stream, StreamExt,
     future::BoxFuture,
     stream::{self, BoxStream},
 };
@@ -33,6 +33,7 @@ use crate::{
     commit_delay::CommitDelay,
     liveness::Liveness,
     peer::{Failure, framed::Body, pipeline::Pipeline, table::Peer},
+    read_rounds::Round,
     repair,
     shared::Shared,
     types::{
@@ -65,10 +66,10 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    fn client(&self, target: u64, at: ReplicaAt, heartbeats: Option<Arc<Liveness>>) -> Client {
+    fn client(&self, target: u64, at: ReplicaAt, sends_heartbeats: bool) -> Client {
         let peer = self.shared.peers.get(NodeId(at.node));
-        let commit_delay_max = self.commit_delay_max;
-        Client { shared: self.shared.clone(), group: self.group, target, peer, heartbeats, commit_delay_max }
+        let (shared, liveness, commit_delay_max) = (self.shared.clone(), self.liveness.clone(), self.commit_delay_max);
+        Client { shared, group: self.group, target, peer, liveness, sends_heartbeats, commit_delay_max }
     }
 }
 
@@ -76,12 +77,12 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Client;
 
     async fn new_client(&mut self, target: u64, node: &ReplicaAt) -> Client {
-        self.client(target, *node, None)
+        self.client(target, *node, false)
     }
 
     /// Uses the control connection, so heartbeats are not queued behind bulk data or part of an append session.
     async fn new_heartbeat_client(&mut self, target: u64, node: &ReplicaAt) -> Client {
-        self.client(target, *node, Some(self.liveness.clone()))
+        self.client(target, *node, true)
     }
 }
 
@@ -91,8 +92,8 @@ pub(crate) struct Client {
     group: u64,
     target: u64,
     peer: Arc<Peer>,
-    /// Set if this client sends heartbeats.
-    heartbeats: Option<Arc<Liveness>>,
+    liveness: Arc<Liveness>,
+    sends_heartbeats: bool,
     commit_delay_max: Duration,
 }
 
@@ -182,13 +183,26 @@ impl Client {
 
     async fn heartbeat(
         &self,
-        liveness: &Liveness,
         mut input: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
     ) -> Rpc<StreamAppendResult<TypeConfig>> {
         let rpc = input.next().await.ok_or_else(|| unexpected("a stream without a heartbeat"))?;
-        liveness.record_openraft_heartbeat();
+        self.liveness.record_openraft_heartbeat();
+        let round = self.round(&rpc);
         let (message, _) = append_frame(rpc);
-        stream_result(self.control(message, RPCTypes::AppendEntries).await?)
+        self.receive(round, self.control(message, RPCTypes::AppendEntries).await?)
+    }
+
+    fn round(&self, rpc: &AppendEntriesRequest<TypeConfig>) -> Round {
+        self.liveness.read_rounds.current(rpc.vote.leader_id.term)
+    }
+
+    /// Decodes the reply to an append that was sent in `round`.
+    fn receive(&self, round: Round, reply: Message) -> Rpc<StreamAppendResult<TypeConfig>> {
+        let result = stream_result(reply)?;
+        if let Ok(_) | Err(StreamAppendError::Conflict(_)) = result {
+            self.liveness.read_rounds.record(self.target, round);
+        }
+        Ok(result)
     }
 }
 
@@ -197,10 +211,13 @@ fn unexpected(what: &'static str) -> RPCError<TypeConfig> {
 }
 
 fn append_frame(rpc: AppendEntriesRequest<TypeConfig>) -> (Message, Body) {
+    // openraft reads the commit index after it has checked that the stream's term is current. If a later term began in
+    // between, that index says nothing about these entries.
+    let leader_commit = rpc.leader_commit.filter(|id| id.committed_leader_id().term <= rpc.vote.leader_id.term);
     let append = wire::AppendEntries {
         vote: Some(wire_vote(&rpc.vote)),
         prev: rpc.prev_log_id.as_ref().map(wire_log_id),
-        leader_commit: rpc.leader_commit.as_ref().map(wire_log_id),
+        leader_commit: leader_commit.as_ref().map(wire_log_id),
         entry_count: rpc.entries.len() as u32,
     };
     (Message::Append(append), Body::Batches(rpc.entries.into_iter().map(into_batch).collect()))
@@ -263,18 +280,19 @@ impl RaftNetworkV2<TypeConfig> for Client {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         let this = &*self;
-        if let Some(liveness) = &self.heartbeats {
-            let answer: BoxStream<'s, _> = Box::pin(stream::once(this.heartbeat(liveness, input)));
+        if self.sends_heartbeats {
+            let answer: BoxStream<'s, _> = Box::pin(stream::once(this.heartbeat(input)));
             return Box::pin(std::future::ready(Ok(answer)));
         }
         let session = NEXT_SESSION.fetch_add(1, Relaxed);
         let sent = CommitDelay::new(input, this.commit_delay_max).then(move |rpc| {
+            let round = this.round(&rpc);
             let (message, body) = append_frame(rpc);
-            this.peer.bulk.submit(this.frame(message, session), body)
+            this.peer.bulk.submit(this.frame(message, session), body).map(move |sent| (round, sent))
         });
         let responses = Pipeline::new(Box::pin(sent), PIPELINE_DEPTH, APPEND_TIMEOUT)
-            .map(move |answer| match answer {
-                Ok((message, _)) => stream_result(message),
+            .map(move |(round, answer)| match answer {
+                Ok((message, _)) => this.receive(round, message),
                 Err(failure) => {
                     if matches!(failure, Failure::TimedOut) {
                         this.peer.bulk.reset();

@@ -305,11 +305,15 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        match self.read_repaired(self.clamp(&(start..end)), Some(REPAIR_TIMEOUT)).await {
+        // Do not clamp the start, or the append would have a gap.
+        let range = RaftIndex(start)..self.clamp(&(start..end)).end;
+        match self.read_repaired(range, Some(REPAIR_TIMEOUT)).await {
             Ok(entries) => Ok(entries),
             // An error would stop the group. openraft treats an empty result as a heartbeat and retries. The
             // follower waits, and this replica transfers leadership if it can.
             Err(ReadError::Damaged { .. }) => Ok(Vec::new()),
+            // openraft purges without waiting for the replication streams that it has closed.
+            Err(ReadError::Purged { .. }) => Ok(Vec::new()),
             Err(error) => Err(io::Error::other(error)),
         }
     }
@@ -524,6 +528,15 @@ mod tests {
         assert_eq!(counts(&mut store).await, [3, 1, 1, 1]);
         // An unlimited read returns everything.
         assert_eq!(store.try_get_log_entries(..).await.unwrap().len(), 6);
+    }
+
+    #[tokio::test]
+    async fn a_replication_stream_gets_nothing_if_its_next_entry_is_purged() {
+        let (_guard, mut store) = open(&MemoryDisk::new());
+        append(&mut store, (0..6).map(|index| entry(index, 10)).collect()).await.await.unwrap();
+        store.purge(LogId::new(CommittedLeaderId::new(1), 2)).await.unwrap();
+        assert!(store.limited_get_log_entries(2, 6).await.unwrap().is_empty());
+        assert_eq!(store.limited_get_log_entries(3, 6).await.unwrap().len(), 3);
     }
 
     /// openraft refuses to start when the committed position lies past the log.

@@ -15,19 +15,21 @@ use super::{
     outgoing::{Pending, Response},
 };
 
+type Tagged<T> = (T, Result<Pending, Failure>);
+
 /// The responses to a stream of requests. Unlike `StreamExt::buffered` with a timeout per request, it allocates
-/// nothing and sets no timer per request.
-pub(crate) struct Pipeline<S> {
+/// nothing and sets no timer per request. Each response comes with the tag `T` of its request.
+pub(crate) struct Pipeline<S, T> {
     requests: Fuse<S>,
     depth: usize,
     timeout: Duration,
     /// Each request with its deadline, oldest first.
-    in_flight: VecDeque<(Result<Pending, Failure>, Instant)>,
+    in_flight: VecDeque<(Tagged<T>, Instant)>,
     /// Fires at or before the oldest deadline.
     timer: Pin<Box<Sleep>>,
 }
 
-impl<S: Stream<Item = Result<Pending, Failure>> + Unpin> Pipeline<S> {
+impl<S: Stream<Item = Tagged<T>> + Unpin, T> Pipeline<S, T> {
     /// Polling `requests` sends the next one. At most `depth` are unanswered.
     pub(crate) fn new(requests: S, depth: usize, timeout: Duration) -> Self {
         Self { requests: requests.fuse(), depth, timeout, in_flight: VecDeque::new(), timer: Box::pin(sleep(timeout)) }
@@ -44,14 +46,14 @@ impl<S: Stream<Item = Result<Pending, Failure>> + Unpin> Pipeline<S> {
     }
 }
 
-impl<S: Stream<Item = Result<Pending, Failure>> + Unpin> Stream for Pipeline<S> {
-    type Item = Response;
+impl<S: Stream<Item = Tagged<T>> + Unpin, T: Copy + Unpin> Stream for Pipeline<S, T> {
+    type Item = (T, Response);
 
-    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Response>> {
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
         loop {
-            if let Some((oldest, deadline)) = this.in_flight.front_mut() {
-                let deadline = *deadline;
+            if let Some(((tag, oldest), deadline)) = this.in_flight.front_mut() {
+                let (tag, deadline) = (*tag, *deadline);
                 let response = match oldest {
                     Ok(pending) => pending.poll_unpin(cx),
                     Err(failure) => Poll::Ready(Err(failure.clone())),
@@ -62,7 +64,7 @@ impl<S: Stream<Item = Result<Pending, Failure>> + Unpin> Stream for Pipeline<S> 
                 };
                 if response.is_ready() {
                     this.in_flight.pop_front();
-                    return response.map(Some);
+                    return response.map(|response| Some((tag, response)));
                 }
             }
             if this.in_flight.len() == this.depth {

@@ -5,7 +5,7 @@
 //! fsync and then restarts must not reuse those log positions. With small segments, the log rolls every few batches, so
 //! power is also cut during rolls.
 //!
-//! `ARQON_SEED=N cargo test --release -p arqon-raft --test raft power` replays one seed.
+//! `ARQON_SEED=N cargo test -p arqon-raft --test raft power` replays one seed.
 
 use std::sync::{Arc, Mutex};
 
@@ -149,7 +149,7 @@ impl Cluster {
 
 /// Returns the final segment count of each replica's log.
 async fn run(seed: u64, options: Options) -> Vec<usize> {
-    eprintln!("replay with: ARQON_SEED={seed} cargo test --release -p arqon-raft --test raft power");
+    eprintln!("replay with: ARQON_SEED={seed} cargo test -p arqon-raft --test raft power");
     let mut cluster = Cluster::start(options).await;
     let acknowledged = Acknowledged::default();
     for round in 0..4 {

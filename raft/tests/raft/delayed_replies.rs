@@ -1,0 +1,103 @@
+//! A leader whose followers' replies are delayed.
+
+use std::net::SocketAddr;
+
+use arqon_proto::NodeId;
+use arqon_raft::ProposeError;
+use arqon_storage::{Identity, Options, Store};
+use futures_util::{FutureExt, future::select_all};
+use tokio::{
+    io::{self, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    sync::watch,
+    task::yield_now,
+    time::timeout,
+};
+
+use crate::support::{TIMEOUT, batch, first_replica, open_node};
+
+/// A proxy in front of a node. Each direction holds its bytes back while its value is `false`.
+#[derive(Clone)]
+struct Proxy {
+    requests: watch::Sender<bool>,
+    replies: watch::Sender<bool>,
+}
+
+impl Proxy {
+    async fn run(self, listener: TcpListener, node: SocketAddr) -> io::Result<()> {
+        loop {
+            let (from_peer, to_peer) = listener.accept().await?.0.into_split();
+            let (from_node, to_node) = TcpStream::connect(node).await?.into_split();
+            tokio::spawn(forward(from_peer, to_node, self.requests.subscribe()));
+            tokio::spawn(forward(from_node, to_peer, self.replies.subscribe()));
+        }
+    }
+}
+
+async fn forward(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+    mut is_open: watch::Receiver<bool>,
+) -> io::Result<()> {
+    let mut bytes = Vec::with_capacity(4_096);
+    while from.read_buf(&mut bytes).await? > 0 && is_open.wait_for(|is_open| *is_open).await.is_ok() {
+        to.write_all(&bytes).await?;
+        bytes.clear();
+    }
+    Ok(())
+}
+
+/// Both followers acknowledge an entry, and then hear no more from the leader, so they may elect another one. Their
+/// replies arrive during a read. The first commits the entry, and openraft takes the second for an answer to the commit
+/// notification.
+#[tokio::test]
+async fn replies_from_before_a_read_do_not_confirm_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut listeners, mut addresses, mut proxies, mut nodes) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
+    for id in 1..=3 {
+        let (front, back) = (bind().await, bind().await);
+        let proxy = Proxy { requests: watch::Sender::new(true), replies: watch::Sender::new(true) };
+        addresses.push((NodeId(id), front.local_addr().unwrap().to_string()));
+        tokio::spawn(proxy.clone().run(front, back.local_addr().unwrap()));
+        listeners.push(back);
+        proxies.push(proxy);
+    }
+    for (id, listener) in (1..).zip(listeners) {
+        let identity = Identity { cluster: "test".into(), node: NodeId(id) };
+        let store = Store::open(&dir.path().join(id.to_string()), identity, Options::default()).unwrap();
+        nodes.push(open_node(id, first_replica(id), &addresses, store, listener, None).await.unwrap());
+    }
+    let story = async {
+        let ready = nodes.iter().map(|node| {
+            Box::pin(async { node.group.watch().wait_for(|status| status.ready).await.map(|status| status.term) })
+        });
+        let (term, index, _) = select_all(ready).await;
+        let (term, leader) = (term.unwrap(), &nodes[index].group);
+        nodes.iter().for_each(|node| node.group.set_elections_enabled(false));
+        proxies.remove(index);
+        let first = leader.propose(term, batch(vec![1])).await.unwrap().await.unwrap();
+        for node in &nodes {
+            node.group.readable().wait_for(|readable| readable.index >= Some(first.position.index)).await.unwrap();
+        }
+
+        // On this runtime, nothing is replicated and answered before the proposal returns.
+        let proposal = leader.propose(term, batch(vec![2])).await.unwrap();
+        proxies.iter().for_each(|proxy| proxy.replies.send_modify(|is_open| *is_open = false));
+        while nodes.iter().any(|node| node.group.log().flushed() <= Some(first.position)) {
+            yield_now().await;
+        }
+        proxies.iter().for_each(|proxy| proxy.requests.send_modify(|is_open| *is_open = false));
+        let mut read = Box::pin(leader.confirm_leader());
+        assert!(read.as_mut().now_or_never().is_none());
+        proxies[0].replies.send_replace(true);
+        proposal.await.unwrap();
+        proxies[1].replies.send_replace(true);
+        read.await
+    };
+    let read = timeout(TIMEOUT, story).await.unwrap();
+    assert!(matches!(read, Err(ProposeError::NotLeader { .. })), "{read:?}");
+    for node in nodes {
+        node.host.shutdown().await;
+    }
+}
