@@ -8,9 +8,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use rustix::{fs::statvfs, ioctl};
+use rustix::{fs::statvfs, ioctl, mount::UnmountFlags};
 
-use crate::{cluster::Error, host::run_tool};
+use crate::{
+    cluster::Error,
+    host::{run_tool, unmount_everywhere},
+};
 
 /// Size of the disk. The backing file is sparse.
 const CAPACITY: u64 = 3 << 30;
@@ -68,7 +71,9 @@ impl Ext4 {
     /// # Errors
     /// It is in use or cannot be mounted.
     pub async fn restore(&self) -> Result<(), Error> {
-        run_tool("umount", &[&self.mount.display().to_string()], "").await?;
+        let mount = self.mount.clone();
+        let unmounted = tokio::task::spawn_blocking(move || unmount_everywhere(&mount, UnmountFlags::empty())).await;
+        unmounted.expect("unmounting does not panic").map_err(|error| to_error(&self.mount)(error.into()))?;
         self.attach().await
     }
 

@@ -14,8 +14,10 @@ use std::{
 };
 
 use fuser::{BackgroundSession, Config, MountOption, Session};
-use rustix::mount::{UnmountFlags, unmount};
+use rustix::mount::UnmountFlags;
 use serde::{Deserialize, Serialize};
+
+use crate::host::unmount_everywhere;
 
 pub use filesystem::{Counters, DiskFaults};
 use filesystem::{FuseDisk, Shared};
@@ -81,7 +83,7 @@ impl Disk {
     fn unmount(&mut self) -> io::Result<()> {
         let Some(session) = self.session.take() else { return Ok(()) };
         let end = Instant::now() + UNMOUNT_TIMEOUT;
-        while let Err(error) = unmount(&self.mount, UnmountFlags::empty()) {
+        while let Err(error) = unmount_everywhere(&self.mount, UnmountFlags::empty()) {
             if Instant::now() > end || error != rustix::io::Errno::BUSY {
                 self.session = Some(session);
                 return Err(error.into());
@@ -146,6 +148,6 @@ pub fn serve(store: &Path, mount: &Path) -> io::Result<()> {
     // Remaining users get errors, and the mount disappears with the last of them.
     disk.shared.lock().is_off = true;
     // The run's cleanup may have unmounted it already.
-    let _ = unmount(&disk.mount, UnmountFlags::DETACH);
+    let _ = unmount_everywhere(&disk.mount, UnmountFlags::DETACH);
     Ok(())
 }

@@ -22,12 +22,12 @@ use std::{
 };
 
 use rustix::{
-    mount::{UnmountFlags, unmount},
+    mount::UnmountFlags,
     process::{Pid, Signal, kill_process},
 };
 use serde::{Deserialize, Serialize};
 
-use super::tool;
+use super::{tool, unmount_everywhere};
 use crate::cluster::Error;
 
 /// Timeout for killed processes to exit.
@@ -159,7 +159,8 @@ impl Claim {
     fn unmount_all(&self) -> Vec<String> {
         for path in mounts_below(&self.dir).iter().rev() {
             // A FUSE server may unmount its own disk first. Remaining mounts are reported below.
-            let _ = unmount(path, UnmountFlags::empty()).or_else(|_| unmount(path, UnmountFlags::DETACH));
+            let _ = unmount_everywhere(path, UnmountFlags::empty())
+                .or_else(|_| unmount_everywhere(path, UnmountFlags::DETACH));
         }
         mounts_below(&self.dir).iter().map(|path| format!("cannot unmount {}", path.display())).collect()
     }
