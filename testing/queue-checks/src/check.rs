@@ -18,7 +18,7 @@ use crate::{
 
 pub(crate) use composed::FIRING_INTERVAL_MS;
 pub(crate) use replays::REPLAYED_VERSION;
-pub use rig::cut_pulse_count;
+pub use rig::{cut_pulse_count, stop_delays_ms};
 
 /// A violated guarantee.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -122,6 +122,8 @@ pub enum Fact {
     PulseEnds { microseconds: u64, end: PulseEnd },
     /// A client requests a budget, which is no lower than the earlier ones.
     Budgets { limit: Usage },
+    /// A client requests an emergency stop of the gateways.
+    StopsNow,
     /// A stop of the gateways was acknowledged and stored. The clients in `silent` have confirmed it.
     Stopped { silent: Vec<u64> },
     /// A client requests to lift the stop.

@@ -16,7 +16,7 @@ mod fact;
 mod history;
 mod payload;
 
-pub use check::{RULES, Violation, check, cut_pulse_count};
+pub use check::{RULES, Violation, check, cut_pulse_count, stop_delays_ms};
 pub use client::{Gateway, Kind, Setup, StopFlag, run, set_up};
 pub use deadline::ProgressDeadline;
 pub use fact::{Event, Fact, JobOptions, Outcome, PulseEnd, Usage};

@@ -116,6 +116,9 @@ pub struct Report {
     pub pulse_count: u64,
     /// Number of those that were interrupted or orphaned.
     pub cut_pulse_count: u64,
+    /// For each emergency stop that met a pulse, the simulated time until the rig was off.
+    #[serde(default)]
+    pub stop_delays_ms: Vec<u64>,
     /// Number of events that were only in the archive at the end.
     #[serde(default)]
     pub remote_count: u64,
@@ -714,6 +717,7 @@ impl Run {
             acked_count: count(|fact| matches!(fact, Fact::Acked(_))),
             completed_count: count(|fact| matches!(fact, Fact::Completed(_))),
             pulse_count: pulses.count() as u64,
+            stop_delays_ms: queues.clone().flat_map(|events| arqon_queue_checks::stop_delays_ms(events)).collect(),
             cut_pulse_count: queues.map(|events| arqon_queue_checks::cut_pulse_count(events)).sum(),
             remote_count: self.remote_count,
             store_fault_count: self.backups.as_ref().map_or(0, |backups| backups.stores.failed_count()),

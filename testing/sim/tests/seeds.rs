@@ -26,6 +26,7 @@ fn the_seed_determines_the_run() {
 }
 
 #[test]
+#[ignore = "slow, or tests the harness; ./test --full runs it"]
 fn tracing_does_not_change_a_run() {
     assert_eq!(fingerprint(&run(13, &[])), fingerprint(&run(13, &["--trace", "--trace"])));
 }
@@ -39,6 +40,7 @@ fn acknowledged_writes_survive_power_loss_on_all_nodes() {
 
 /// Positive control: with disks that ignore syncs, the simulation must report lost acknowledged writes.
 #[test]
+#[ignore = "slow, or tests the harness; ./test --full runs it"]
 fn disks_that_ignore_syncs_are_detected() {
     let caught = (1..=5).map(|seed| run(seed, &["--faults", "PowerOfAll", "--lying-disks"]));
     let names: Vec<String> = caught.flat_map(|report| report.violation).map(|(name, _)| name).collect();
@@ -57,6 +59,14 @@ fn an_exclusive_queue_survives_dying_gateways_and_nodes() {
     let report = run(16, &["--rigs", "--faults", "Kill,Partition", "--length=12s"]);
     assert!(report.cut_pulse_count > 0 && report.pulse_count > report.cut_pulse_count, "{report:?}");
     assert!(report.violation.is_empty(), "{:?}", report.violation);
+}
+
+#[test]
+#[ignore = "slow, or tests the harness; ./test --full runs it"]
+fn an_emergency_stop_silences_the_rig_within_a_second_while_nodes_crash() {
+    let reports = (1..=20).map(|seed| run(seed, &["--rigs", "--nodes=3", "--faults", "Kill", "--length=40s"]));
+    let delays_ms: Vec<u64> = reports.flat_map(|report| report.stop_delays_ms).take(6).collect();
+    assert!(delays_ms.len() == 6 && delays_ms.iter().all(|delay_ms| *delay_ms < 1_000), "{delays_ms:?}");
 }
 
 #[test]
@@ -86,6 +96,7 @@ fn replicas_recover_from_zeroed_old_entries() {
 
 /// A seed may no longer trigger its bug. `testing/sim/found.jsonl` names the regression tests that do.
 #[test]
+#[ignore = "slow, or tests the harness; ./test --full runs it"]
 fn seeds_that_found_bugs_now_pass() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_arqon-sim"));
     let output = command.args(["found", "--newest", "4", "--json"]).output().unwrap();

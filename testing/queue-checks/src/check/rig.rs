@@ -60,6 +60,22 @@ pub fn cut_pulse_count(events: &[Event]) -> u64 {
     events.iter().filter(is_cut).count() as u64
 }
 
+/// For each emergency stop that met a pulse, the milliseconds from its request until the rig was off for good.
+#[must_use]
+pub fn stop_delays_ms(events: &[Event]) -> Vec<u64> {
+    let pulses = pulses(events);
+    let delay_ms = |(index, stop): (usize, &Event)| {
+        let met = pulses.iter().filter(|pulse| pulse.overlaps(stop.at_ns, lifted_ns(&events[index..])));
+        met.map(|pulse| (pulse.end_ns - stop.at_ns) / 1_000_000).max()
+    };
+    events.iter().enumerate().filter(|(_, event)| event.fact == Fact::StopsNow).filter_map(delay_ms).collect()
+}
+
+/// When a client first asks to lift the stop.
+fn lifted_ns(since_stop: &[Event]) -> u64 {
+    since_stop.iter().find(|event| event.fact == Fact::Resumes).map_or(u64::MAX, |resumes| resumes.at_ns)
+}
+
 pub(super) fn check(history: &History<'_>) -> Vec<Violation> {
     let (events, pulses) = (history.events, pulses(history.events));
     [overlaps(&pulses), fired_twice(&pulses), unknown_effects(history), budget(events), stops(events, &pulses)].concat()
@@ -136,8 +152,7 @@ fn stops(events: &[Event], pulses: &[Pulse<'_>]) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (index, event) in events.iter().enumerate() {
         let Fact::Stopped { silent } = &event.fact else { continue };
-        let resumes = events[index..].iter().find(|later| later.fact == Fact::Resumes);
-        let (since, until) = (event.at_ns, resumes.map_or(u64::MAX, |resumes| resumes.at_ns));
+        let (since, until) = (event.at_ns, lifted_ns(&events[index..]));
         let is_forbidden = |pulse: &&Pulse<'_>| {
             pulse.overlaps(since, until) && (pulse.asked_ns > since || silent.contains(&pulse.client))
         };

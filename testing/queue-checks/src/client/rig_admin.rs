@@ -63,6 +63,9 @@ pub(super) async fn stop(shared: Arc<Shared>, mut random: StdRng) {
             return;
         }
         let now = random.random_range(0..100) < EMERGENCY_PERCENT;
+        if now {
+            shared.note(client, 0, Fact::StopsNow);
+        }
         match connection.stop_operator(OPERATOR_TYPE, now, "drill").await {
             Ok(status) if status.not_stored.is_empty() => {
                 let has_confirmed = |operator: &str| status.confirmed.iter().any(|it| it.operator_id == operator);
