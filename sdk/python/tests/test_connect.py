@@ -7,6 +7,7 @@ import socket
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -69,15 +70,25 @@ def test_invalid_ca_is_rejected(local_bus: LocalBus, tmp_path: Path) -> None:
     assert rejected.value.field == "ca"
 
 
-def test_connect_retries_only_for_the_wait_time(unused_address: str) -> None:
+def test_connect_retries_for_the_wait_time(unused_address: str) -> None:
     began = time.monotonic()
     with pytest.raises(Unavailable, match=unused_address) as unavailable:
-        BusClient.connect(unused_address, token="t")
-    assert unavailable.value.retryable
-    assert time.monotonic() - began < 2
-    with pytest.raises(Unavailable):
         BusClient.connect(unused_address, token="t", wait=1)
+    assert unavailable.value.retryable
     assert time.monotonic() - began > 0.7
+
+
+def test_connect_tries_once_without_a_wait_time() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor() as pool:
+        address = f"127.0.0.1:{server.getsockname()[1]}"
+        connecting = pool.submit(BusClient.connect, address, token="t")
+        server.accept()[0].close()
+        with pytest.raises(Unavailable, match=address) as unavailable:
+            connecting.result()
+        assert unavailable.value.retryable
+        server.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            server.accept()
     for wrong in ("localhost", "", "http://localhost:80"):
         with pytest.raises(Invalid) as rejected:
             BusClient.connect(wrong, token="t")

@@ -4,7 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use arqon_proto::wire;
@@ -183,6 +183,18 @@ async fn reset(cluster: &Cluster, to: To) -> Result<Vec<Option<u64>>, tonic::Sta
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_first_member_does_not_wait_for_a_heartbeat_or_a_session() {
+    let cluster = Cluster::start(1).await;
+    cluster.create(0, TOPIC, 1).await.unwrap();
+    let client = client(&cluster).await;
+    publish(&client, 0..1).await;
+    let options = GroupOptions { session: Duration::from_secs(1_800), commit_interval: None, ..options() };
+    let mut consumer = client.group_consumer(TOPIC, GROUP, options).await.unwrap();
+    let half_a_heartbeat = Duration::from_millis(u64::from(arqon_proto::limits::POLL_WAIT_MS_MAX) / 2);
+    assert_eq!(tokio::time::timeout(half_a_heartbeat, event(&mut consumer)).await, Ok(0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_group_resumes_from_its_committed_or_reset_offsets() {
     let cluster = Cluster::start(1).await;
     cluster.create(0, TOPIC, 1).await.unwrap();
@@ -190,9 +202,7 @@ async fn a_group_resumes_from_its_committed_or_reset_offsets() {
     publish(&client, 0..10).await;
     let manual = || GroupOptions { commit_interval: None, ..options() };
     let mut consumer = client.group_consumer(TOPIC, GROUP, manual()).await.unwrap();
-    let started = Instant::now();
     assert_eq!(event(&mut consumer).await, 0);
-    assert!(started.elapsed() < Duration::from_secs(1), "it took {:?}", started.elapsed());
     assert_eq!(event(&mut consumer).await, 1);
     consumer.commit().await.unwrap();
     assert_eq!(event(&mut consumer).await, 2);

@@ -185,7 +185,10 @@ fn objects_are_swept_checked_and_protected_from_other_clusters() {
     let cluster = Cluster::start(1, &data);
     for (topic, flags) in [("local", " --local-retention 1h"), ("deleted", ""), ("damaged", ""), ("missing", "")] {
         text(&cluster, &format!("topic create {topic}{flags}"), "");
-        text(&cluster, &format!("publish {topic}"), &large_lines(topic));
+        // One batch each, so that the first segment always holds five of the eight.
+        for line in large_lines(topic).lines() {
+            text(&cluster, &format!("publish {topic}"), line);
+        }
     }
     wait_for_backup(|| status(&cluster));
     assert!(!files_with(&archive, "deleted").is_empty());
