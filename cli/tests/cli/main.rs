@@ -32,6 +32,7 @@ mod provenance;
 mod queues;
 mod quotas;
 mod reading;
+mod releases;
 mod replays;
 mod rigs;
 mod running;
