@@ -1,0 +1,48 @@
+# Builds the packages and wheels, and attaches them to the run. It publishes nothing.
+name: release
+
+on:
+  push:
+    tags: ["v*"]
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+env:
+  RUSTUP_TOOLCHAIN: "1.95"
+
+jobs:
+  build:
+    strategy:
+      fail-fast: false
+      matrix:
+        # The results need a C library that is at least as new as the runner's.
+        include:
+          - {architecture: x86-64, runner: ubuntu-22.04}
+          - {architecture: arm64, runner: ubuntu-22.04-arm}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+        with: {persist-credentials: false}
+      - uses: actions/setup-python@v5
+        with: {python-version: "3.11"}
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: deploy/packages/build --out dist
+        env: {CONTAINER_ENGINE: docker}
+      - name: Build the wheels
+        run: |
+          pip install 'maturin~=1.16'
+          (cd deploy/wheel && maturin build --release --out ../../dist)
+          (cd sdk/python && maturin build --release --locked --out ../../dist)
+      - name: Try the wheels
+        run: |
+          pip install --no-index dist/*.whl
+          python -c 'import arqonbus'
+          arqon demo
+      - uses: actions/upload-artifact@v4
+        with:
+          name: arqonbus-${{ matrix.architecture }}
+          path: dist
+          if-no-files-found: error
