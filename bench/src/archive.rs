@@ -14,11 +14,12 @@ mod testbed;
 
 use std::{path::PathBuf, time::Duration};
 
-use arqon_jepsen::{find_arqon, parse_time};
+use arqon_jepsen::parse_time;
 
 use crate::{
     local::temporary_directory,
-    scale::{Table, parse_bytes, table::Lines, text},
+    release,
+    scale::{Table, parse_bytes, table::Lines},
 };
 
 /// Arguments of `archive`.
@@ -72,7 +73,7 @@ struct Bench {
 /// # Errors
 /// A case failed.
 pub async fn run(args: ArchiveArgs) -> Result<Table, String> {
-    let arqon = find_arqon(args.arqon.clone()).await.map_err(text)?;
+    let arqon = release::find_arqon(args.arqon.clone()).await?;
     let bench = Bench { arqon, dir: temporary_directory(args.dir.as_deref())?, args };
     let mut lines = Lines::default();
     for case in &bench.args.cases {

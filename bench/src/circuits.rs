@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_jepsen::{Cluster, find_arqon, parse_time};
+use arqon_jepsen::{Cluster, parse_time};
 use arqon_proto::wire;
 use arqon_sdk::{Client, From, ProducerOptions};
 use tokio::time::{Instant, sleep};
@@ -25,6 +25,7 @@ use crate::{
     nats::{self, NatsBinary, Servers, Transport},
     payload::Payloads,
     process::blocking,
+    release,
     report::median,
     scale::{
         process::rss_anon_mib,
@@ -101,7 +102,7 @@ struct Bench<'a> {
 /// A case failed. A run that loses a message reports no figures.
 pub async fn run(args: CircuitsArgs) -> Result<Table, String> {
     let wants = |case: &str| args.cases.is_empty() || args.cases.iter().any(|wanted| wanted == case);
-    let arqon = find_arqon(args.arqon.clone()).await.map_err(text)?;
+    let arqon = release::find_arqon(args.arqon.clone()).await?;
     let temporary = temporary_directory(args.dir.as_deref())?;
     if crate::disk::DiskProbe::new(temporary.path())?.is_tmpfs() {
         eprintln!("warning: the data directory is on tmpfs, so no disk is measured; choose another with --dir");

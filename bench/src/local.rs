@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_jepsen::{Cluster, find_arqon, parse_time};
+use arqon_jepsen::{Cluster, parse_time};
 use arqon_sdk::{Client, Credentials, Options};
 
 use crate::{
@@ -14,6 +14,7 @@ use crate::{
     disk::DiskProbe,
     load::{self, Measured, Pace, Publish},
     payload::{self, Payloads},
+    release,
     report::{Case, Report, Round},
     scale::publish::{self as keyed, Partitioning},
     topics::Topics,
@@ -95,7 +96,7 @@ fn parse_size(text: &str) -> Result<usize, String> {
 /// # Errors
 /// A case failed. A run that fails verification reports no figures.
 pub async fn run(args: LocalArgs) -> Result<Report, String> {
-    let arqon = find_arqon(args.arqon.clone()).await.map_err(|error| error.to_string())?;
+    let arqon = release::find_arqon(args.arqon.clone()).await?;
     if let Some(servers) = args.servers.clone() {
         return run_remote(&args, Topics { arqon, servers, token: None }).await;
     }

@@ -32,6 +32,7 @@ mod process;
 mod python;
 mod queue;
 mod quotas;
+mod release;
 mod report;
 mod rounds;
 mod scale;
@@ -86,6 +87,7 @@ enum Command {
 impl Command {
     /// Runs the benchmark and returns its report.
     async fn run(self) -> Result<String, String> {
+        release::check_self()?;
         match self {
             Self::Local(args) => {
                 let as_json = args.json;

@@ -13,7 +13,7 @@ use std::{
     time::Instant,
 };
 
-use arqon_jepsen::{Cluster, find_arqon};
+use arqon_jepsen::Cluster;
 use arqon_sdk::{Client, NewEvent, ProducerOptions, TopicOptions};
 use tokio::process::Command;
 
@@ -22,6 +22,7 @@ use crate::{
     local::{connect, temporary_directory},
     nats::{NatsBinary, Servers, Transport},
     process::blocking,
+    release,
     report::median,
     scale::table::{Line, Lines, Table, Target},
     sync::Sync,
@@ -85,7 +86,7 @@ struct Bench<'a> {
 /// A case failed.
 pub async fn run(args: PythonArgs) -> Result<Table, String> {
     let wants = |case: &str| args.cases.is_empty() || args.cases.iter().any(|wanted| wanted == case);
-    let arqon = find_arqon(args.arqon.clone()).await.map_err(text)?;
+    let arqon = release::find_arqon(args.arqon.clone()).await?;
     let temporary = temporary_directory(args.dir.as_deref())?;
     let program = temporary.path().join("client.py");
     std::fs::write(&program, PROGRAM).map_err(|error| format!("{}: {error}", program.display()))?;

@@ -18,13 +18,14 @@ mod workers;
 
 use std::{path::PathBuf, time::Duration};
 
-use arqon_jepsen::{Cluster, find_arqon, parse_time};
+use arqon_jepsen::{Cluster, parse_time};
 use arqon_proto::wire;
 use arqon_sdk::Client;
 use tokio::process::Command;
 
 use crate::{
     local::{connect, temporary_directory},
+    release,
     scale::table::{Lines, Table},
 };
 
@@ -90,7 +91,7 @@ struct Bench<'a> {
 /// A case failed.
 pub async fn run(args: QueueArgs) -> Result<Table, String> {
     let wants = |case: &str| args.cases.is_empty() || args.cases.iter().any(|wanted| wanted == case);
-    let arqon = find_arqon(args.arqon.clone()).await.map_err(text)?;
+    let arqon = release::find_arqon(args.arqon.clone()).await?;
     let temporary = temporary_directory(args.dir.as_deref())?;
     if crate::disk::DiskProbe::new(temporary.path())?.is_tmpfs() {
         eprintln!("warning: the data directory is on tmpfs, so no disk is measured; choose another with --dir");

@@ -10,7 +10,7 @@
 
 use std::{collections::VecDeque, path::PathBuf, time::Duration};
 
-use arqon_jepsen::{Cluster, find_arqon, parse_time};
+use arqon_jepsen::{Cluster, parse_time};
 use arqon_sdk::{Client, Delivery, From, NewEvent, Options, Producer, ProducerOptions};
 use futures_util::FutureExt;
 use tokio::{
@@ -22,6 +22,7 @@ use crate::{
     load::Measured,
     local::{connect, temporary_directory},
     payload::Payloads,
+    release,
     report::median,
     scale::{
         publish::steady,
@@ -84,7 +85,7 @@ struct Bench<'a> {
 /// # Errors
 /// An event of either tenant was not acknowledged.
 pub async fn run(args: QuotasArgs) -> Result<Table, String> {
-    let arqon = find_arqon(args.arqon.clone()).await.map_err(text)?;
+    let arqon = release::find_arqon(args.arqon.clone()).await?;
     let temporary = temporary_directory(args.dir.as_deref())?;
     let cluster = Cluster::start(arqon.clone(), &temporary.path().join("arqon"), 3).await.map_err(text)?;
     cluster.create_topic("victim", PARTITION_COUNT).await.map_err(text)?;

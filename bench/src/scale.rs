@@ -23,11 +23,11 @@ use std::{
     time::Duration,
 };
 
-use arqon_jepsen::{Cluster, find_arqon};
+use arqon_jepsen::Cluster;
 
 use self::table::Line;
 pub use self::table::Table;
-use crate::{disk::DiskProbe, local::connect as client};
+use crate::{disk::DiskProbe, local::connect as client, release};
 
 /// Partition counts of the `growth` cases.
 const PARTITION_COUNTS: [u32; 4] = [1, 10, 100, 1_000];
@@ -130,7 +130,7 @@ pub async fn run(args: ScaleArgs) -> Result<Table, String> {
     if let Some(unknown) = args.cases.iter().find(|wanted| !known(wanted)) {
         return Err(format!("--cases {unknown}: no such case; the cases are {}", case_names().join(", ")));
     }
-    let arqon = find_arqon(args.arqon.clone()).await.map_err(text)?;
+    let arqon = release::find_arqon(args.arqon.clone()).await?;
     let temporary = crate::local::temporary_directory(args.dir.as_deref())?;
     if DiskProbe::new(temporary.path())?.is_tmpfs() {
         eprintln!("warning: the data directory is on tmpfs, so no disk is measured; choose another with --dir");

@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_jepsen::{Cluster, find_arqon, parse_time};
+use arqon_jepsen::{Cluster, parse_time};
 use arqon_proto::{AUDIENCE_DEFAULT, Claims, TokenAlgorithm, TokenSigner};
 use arqon_sdk::{Client, NewEvent, Options, ProducerOptions};
 use tokio::{process::Command, task::JoinHandle};
@@ -25,6 +25,7 @@ use crate::{
     load::{self, Measured, Pace, Publish},
     local::temporary_directory,
     payload::Payloads,
+    release,
     report::median,
     scale::{
         publish::steady,
@@ -88,7 +89,7 @@ struct Bench<'a> {
 /// A case failed.
 pub async fn run(args: ShieldArgs) -> Result<Table, String> {
     let wants = |case: &str| args.cases.is_empty() || args.cases.iter().any(|wanted| wanted == case);
-    let arqon = find_arqon(args.arqon.clone()).await.map_err(text)?;
+    let arqon = release::find_arqon(args.arqon.clone()).await?;
     let temporary = temporary_directory(args.dir.as_deref())?;
     let bus = ArqonBus::start(
         Build::new("arqon", arqon.clone()),

@@ -3,5 +3,5 @@ import { execFileSync } from "node:child_process";
 import { writeFileSync } from "node:fs";
 import openapiTypescript, { astToString } from "openapi-typescript";
 
-const description = execFileSync(process.env.ARQON_PROGRAM ?? "../target/release/arqon", ["console", "--openapi"]);
+const description = execFileSync(process.env.ARQON_PROGRAM ?? "../target/debug/arqon", ["console", "--openapi"]);
 writeFileSync("ui/schema.d.ts", astToString(await openapiTypescript(JSON.parse(description))));

@@ -85,6 +85,10 @@ async function tail(browser: Browser, url: string, pid: number): Promise<void> {
   await once(publisher, "exit");
 }
 
+if ((await cluster.arqon(["--version"])).includes("development build")) {
+  await cluster.stop();
+  throw new Error("benchmarks need a release build of arqon; set ARQON_PROGRAM to one");
+}
 const browser = await launch();
 try {
   await cluster.start(3);

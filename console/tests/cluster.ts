@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { text } from "node:stream/consumers";
 
-const PROGRAM = process.env.ARQON_PROGRAM ?? "../target/release/arqon";
+const PROGRAM = process.env.ARQON_PROGRAM ?? "../target/debug/arqon";
 
 interface Up {
   server: string;

@@ -33,6 +33,7 @@ use crate::{
 };
 use config::Placement;
 
+pub(crate) use binary::PROFILE;
 pub(crate) use binary::find_planted;
 pub use binary::{Binary, find_arqon};
 pub(crate) use control::endpoint;

@@ -5,6 +5,7 @@
 
 use std::{
     fs::{self, File},
+    io::Read,
     os::unix::process::CommandExt,
     path::Path,
     process::{Child, Command, Stdio},
@@ -218,6 +219,7 @@ fn clean() {
 }
 
 #[test]
+#[ignore = "tests the harness; ./test --full runs it"]
 fn killed_run_leaves_no_resources() {
     for disk in ["ext4", "fuse", "plain"].into_iter().filter(|disk| can(disk)) {
         let mut run = Run::start(disk);
@@ -229,6 +231,7 @@ fn killed_run_leaves_no_resources() {
 }
 
 #[test]
+#[ignore = "tests the harness; ./test --full runs it"]
 fn ctrl_c_leaves_no_resources() {
     for disk in ["ext4", "fuse"].into_iter().filter(|disk| can(disk)) {
         let mut run = Run::start(disk);
@@ -238,9 +241,28 @@ fn ctrl_c_leaves_no_resources() {
     }
 }
 
+/// An unrelated process, such as a container, creates a mount namespace during the run and so copies its mounts.
+#[test]
+#[ignore = "tests the harness; ./test --full runs it"]
+fn mounts_that_another_namespace_has_copied_are_released() {
+    if !can("ext4") {
+        return;
+    }
+    let mut run = Run::start("ext4");
+    let mut unshare = Command::new("unshare");
+    unshare.args(["--mount", "sh", "-c", "echo && read line"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut other = unshare.spawn().unwrap();
+    other.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+    run.signal(Signal::KILL);
+    run.child.wait().unwrap();
+    run.until("the reaper has finished", |run| run.left().is_empty());
+    other.wait().unwrap();
+}
+
 /// The user presses Ctrl-C repeatedly, at any time after the run has started to create resources. The signal reaches
 /// the whole process group, including any tools that are setting up or cleaning up hosts and disks.
 #[test]
+#[ignore = "tests the harness; ./test --full runs it"]
 fn ctrl_c_to_the_process_group_at_any_time_leaves_no_resources() {
     for disk in ["ext4", "fuse", "plain"].into_iter().filter(|disk| can(disk)) {
         // Interrupt with only the claim, then with some hosts and disks, and finally with all nodes running.
@@ -267,6 +289,7 @@ fn ctrl_c_to_the_process_group_at_any_time_leaves_no_resources() {
 /// A run is stopped while it waits for its twin, a child process with its own hosts and disks. The signal goes once to
 /// the run alone and once to the whole group.
 #[test]
+#[ignore = "tests the harness; ./test --full runs it"]
 fn stopping_a_run_cleans_up_its_twin() {
     if !can("ext4") {
         return;
@@ -292,6 +315,7 @@ fn stopping_a_run_cleans_up_its_twin() {
 }
 
 #[test]
+#[ignore = "tests the harness; ./test --full runs it"]
 fn clean_removes_a_killed_run_with_a_paused_node_and_spares_a_live_run() {
     if !(can("ext4") && can("fuse")) {
         return;

@@ -176,6 +176,7 @@ fn new_data_directory_survives_a_power_cut() {
 /// The power was cut just after the last files were closed, which the kernel reports to FUSE asynchronously. One server
 /// thread was receiving such a release when the connection ended, and the disk failed to remount.
 #[test]
+#[ignore = "tests the harness; ./test --full runs it"]
 fn disk_remounts_when_files_were_closed_just_before_the_power_cut() {
     let Some(mut disk) = Disk::start() else { return };
     for seed in 0..150 {

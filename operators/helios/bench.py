@@ -28,6 +28,8 @@ CACHE_SIZES = {"cached": "4GiB", "uncached": "0B"}
 @contextmanager
 def worker(local: LocalBus, name: str) -> Iterator[None]:
     """Runs a worker for the queue `name`.jobs."""
+    if "development build" in local.run("--version"):
+        raise SystemExit(f"{local.program} is a development build; benchmarks need a release build")
     with tempfile.NamedTemporaryFile("w") as config:
         config.write(f'operator_id = "{name}"\njobs_topic = "{name}.jobs"\n')
         config.write(f'settings.cache_bytes = "{CACHE_SIZES[name]}"\n')

@@ -10,7 +10,10 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 
-use crate::{DecodeError, limits, wire::FrameClient};
+use crate::{
+    DecodeError, limits,
+    wire::{Frame, FrameClient},
+};
 
 /// Bytes before the header.
 const FRAME_PREFIX_SIZE: usize = 8;
@@ -102,6 +105,25 @@ pub fn decode_frame<M: Message + Default>(mut frame: Bytes) -> Result<(M, Bytes)
     }
     let header = M::decode(frame.split_to(header_size)).map_err(|_| DecodeError::Protobuf { what: "frame header" })?;
     Ok((header, frame))
+}
+
+/// The codec of a client frame is large. Unlike the generic functions, these methods compile it only once.
+impl Frame {
+    /// See [`encode_frame_of`].
+    ///
+    /// # Errors
+    /// As [`encode_frame`].
+    pub fn to_wire(&self, client: u64, body_size: usize) -> Result<Bytes, DecodeError> {
+        encode_frame_of(client, self, body_size)
+    }
+
+    /// See [`decode_frame`].
+    ///
+    /// # Errors
+    /// As [`decode_frame`].
+    pub fn from_wire(frame: Bytes) -> Result<(Self, Bytes), DecodeError> {
+        decode_frame(frame)
+    }
 }
 
 #[cfg(test)]

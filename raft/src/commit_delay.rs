@@ -102,7 +102,6 @@ mod tests {
     use tokio::sync::mpsc;
 
     const SHORT: Duration = Duration::from_millis(20);
-    /// Long enough that a test which waits for it hangs.
     const LONG: Duration = Duration::from_secs(3_600);
 
     fn id(index: u64) -> LogId {
@@ -133,18 +132,20 @@ mod tests {
         (sender, CommitDelay::new(appends, delay_max))
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn pending_commit_piggybacks_on_the_next_entries() {
         let (leader, follower) = session(LONG);
+        let begin = Instant::now();
         leader.send(append(0, 1, 0)).unwrap();
         leader.send(append(1, 1, 1)).unwrap();
         leader.send(append(1, 3, 1)).unwrap();
         drop(leader);
         let sent: Vec<_> = follower.map(|append| indexes(&append)).collect().await;
         assert_eq!(sent, [(1, 0), (3, 1)]);
+        assert_eq!(begin.elapsed(), Duration::ZERO);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn newest_commit_is_sent_alone_after_the_delay() {
         let (leader, mut follower) = session(SHORT);
         leader.send(append(0, 3, 0)).unwrap();
@@ -153,18 +154,19 @@ mod tests {
         leader.send(append(3, 3, 1)).unwrap();
         leader.send(append(3, 3, 3)).unwrap();
         assert_eq!(indexes(&follower.next().await.unwrap()), (3, 3));
-        assert!(begin.elapsed() >= SHORT);
+        assert_eq!(begin.elapsed(), SHORT);
         // Repeat, now that the timer has fired once.
         leader.send(append(3, 4, 3)).unwrap();
         leader.send(append(4, 4, 4)).unwrap();
         assert_eq!(indexes(&follower.next().await.unwrap()), (4, 3));
         assert_eq!(indexes(&follower.next().await.unwrap()), (4, 4));
-        assert!(begin.elapsed() >= SHORT * 2);
+        assert_eq!(begin.elapsed(), SHORT * 2);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn log_probe_and_session_end_are_not_delayed() {
         let (leader, mut follower) = session(LONG);
+        let begin = Instant::now();
         leader.send(append(5, 5, 4)).unwrap();
         assert_eq!(indexes(&follower.next().await.unwrap()), (5, 4));
         leader.send(append(5, 6, 4)).unwrap();
@@ -172,5 +174,6 @@ mod tests {
         drop(leader);
         let sent: Vec<_> = follower.map(|append| indexes(&append)).collect().await;
         assert_eq!(sent, [(6, 4), (6, 6)]);
+        assert_eq!(begin.elapsed(), Duration::ZERO);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{fmt::Display, panic::AssertUnwindSafe};
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{sync::watch, task::JoinHandle};
 
 use crate::panic_guard::panic_message;
@@ -17,7 +17,11 @@ pub struct Supervisor {
 impl Supervisor {
     /// Spawns a task whose panic is a failure of the node. Returning or being aborted is not.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-        let (supervisor, task) = (self.clone(), Box::pin(task));
+        self.spawn_boxed(name, Box::pin(task))
+    }
+
+    fn spawn_boxed(&self, name: &'static str, task: BoxFuture<'static, ()>) -> JoinHandle<()> {
+        let supervisor = self.clone();
         tokio::spawn(async move {
             if let Err(payload) = AssertUnwindSafe(task).catch_unwind().await {
                 supervisor.fail(format_args!("background task {name:?} panicked: {}", panic_message(&*payload)));

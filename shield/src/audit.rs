@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use arqon_proto::{
-    encode_frame,
-    wire::{self, ErrorCode, frame::Body},
-};
+use arqon_proto::wire::{self, ErrorCode, frame::Body};
 use arqon_sdk::Client;
 use tokio::time::timeout;
 
@@ -27,7 +24,7 @@ pub(crate) async fn report_refusal(client: &Client, request: Body, rejection: &w
     );
     if is_change
         && rejection.code() == ErrorCode::AuthorizationDenied
-        && let Ok(frame) = encode_frame(&wire::Frame { request_id: 0, body: Some(request) }, 0)
+        && let Ok(frame) = (wire::Frame { request_id: 0, body: Some(request) }).to_wire(0, 0)
     {
         let report = Body::ReportRefusal(wire::ReportRefusal { frame });
         // The answer is always an error, and the client is denied whether or not a node is reachable.

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{CLIENT_VERSIONS, DecodeError, Session, TokenError, decode_frame, encode_frame, limits, wire};
+use arqon_proto::{CLIENT_VERSIONS, DecodeError, Session, TokenError, limits, wire};
 use bytes::{Bytes, BytesMut};
 use futures_util::{
     SinkExt, StreamExt,
@@ -243,7 +243,7 @@ impl Reader {
                     self.shared.metrics.received_frames.inc();
                     self.shared.metrics.received_size.inc_by(message.len() as u64);
                     let memory = self.incoming.complete();
-                    let (frame, payload) = decode_frame(message).map_err(|error| End::Close(error.into()))?;
+                    let (frame, payload) = wire::Frame::from_wire(message).map_err(|error| End::Close(error.into()))?;
                     return Ok((frame, payload, memory));
                 }
                 Some(Ok(Message::Text(_))) => return Err(End::Close(Close::Text)),
@@ -322,7 +322,7 @@ async fn write(shared: Arc<Shared>, mut sink: SplitSink<Socket, Message>, mut qu
 /// # Errors
 /// The header or the frame exceeds its size limit.
 pub(crate) fn message(request_id: u64, body: Body, payload: &Bytes) -> Result<Bytes, DecodeError> {
-    let head = encode_frame(&wire::Frame { request_id, body: Some(body) }, payload.len())?;
+    let head = wire::Frame { request_id, body: Some(body) }.to_wire(0, payload.len())?;
     if payload.is_empty() {
         return Ok(head);
     }

@@ -22,7 +22,7 @@
 //!   quotas      tenants' use of rates, bytes, connections and job slots, across the nodes
 //!   stops       operator stops, committed or announced
 //!   metadata    the cluster-wide Raft group and its state machine: nodes, topics, placement
-//!   state       the pure state machine of a partition
+//!   state       a partition's state machine (`arqon_state`), shared between Raft and the leader
 //!   peer        typed requests to other nodes
 //!   cron        cron expressions in a time zone
 //!   capacity, panics, error, config, extensions, clock

@@ -1,475 +1,144 @@
-//! The replicated state of a partition, derived from its log: producer sequences, job states and consumer offsets.
-//!
-//! ```text
-//!   producers.rs   contiguous sequences per producer          (deduplication; stored in producer_table.rs)
-//!   results.rs     one result per job, keyed by job offset    (deduplication)
-//!   queue.rs       next, floor, leases and pending per group  (work queues)
-//!   edges.rs       cursors of the circuit edges that read from this partition
-//!   derived.rs     progress of the circuit edges that write to this partition
-//!   consumers.rs   consumer groups: members, partition assignments and offsets
-//!   jobs.rs        scheduled, prioritized and withdrawn jobs, and job ids
-//!   lanes.rs       jobs by their needs and fairness key
-//!   firings.rs     the last firing of each schedule
-//!   report_zones.rs  the entries that hold the progress and logs of jobs
-//!   artifacts.rs   age of the artifacts that jobs and results reference
-//!   archive.rs     the entries that are in the object store
-//!   rig.rs         exclusive queues: who has the hardware, fired jobs, the budget
-//!   order.rs       jobs that wait for earlier jobs with the same key
-//!   history.rs     delivery history of a job
-//!   priorities.rs  cached priority lookups
-//!   ranges.rs      a map from offset ranges to values
-//!   offsets.rs     a set of offsets
-//!   in_flight.rs   entries that the leader has proposed but not yet applied
-//!   machine.rs     the Raft state machine that wraps all of the above
-//! ```
-//!
-//! This code is deterministic, with no clock, randomness or I/O: replicas that applied the same entries have
-//! byte-identical checkpoints. Time-dependent logic (producer expiry) uses batch timestamps.
+//! The partition's Raft state machine, around the pure state of `arqon_state`. The leader shares it to validate proposals.
 
-mod archive;
-mod artifacts;
-mod consumers;
-mod derived;
-mod edges;
-mod firings;
-#[cfg(test)]
-pub(crate) mod fixtures;
-mod history;
-mod in_flight;
-mod jobs;
-mod lanes;
-mod machine;
-mod offsets;
-mod order;
-mod priorities;
-mod producer_table;
-mod producers;
-mod queue;
-mod ranges;
-mod report_zones;
-mod results;
-mod rig;
-#[cfg(test)]
-mod tests;
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use arqon_proto::planted::{self, Bug};
-use arqon_proto::{
-    Batch, BatchKind, DecodeError, FORMAT_NEWEST, decode_job_stamps, decode_stamps, may_have_causes, wire,
-    wire::queue_command::Command,
-};
-use arqon_proto::{Header, wire::archive_command::Command as ArchiveCommand};
+use arqon_proto::{Batch, DecodeError, wire};
+use arqon_raft::{StateMachine, unwind_poisoned};
 use bytes::Bytes;
-use prost::Message;
+use tokio::sync::watch;
 
-pub(crate) use archive::Archived;
-pub(crate) use consumers::{ConsumerGroup, Consumers, GroupKey, MemberId};
-pub(crate) use derived::{Derived, OutOfSequence, Predecessor};
-pub(crate) use edges::{Edge, Edges, is_newer};
-pub(crate) use history::{REASON_SIZE_MAX, truncated};
-pub(crate) use in_flight::{Admission, InFlight};
-pub(crate) use jobs::{Jobs, iter_from};
-pub(crate) use lanes::LaneKey;
-pub(crate) use machine::PartitionMachine;
-pub(crate) use offsets::{to_bytes, to_offsets};
-pub(crate) use queue::{LeaseOwner, Pending, Queue, REPLAY_GROUP, push_range, ranges_of};
-pub(crate) use ranges::Ranges;
-use report_zones::ReportZones;
-pub(crate) use rig::Rig;
+pub(crate) use arqon_state::*;
 
-use artifacts::Artifacts;
-use derived::Origin;
-use producers::Producers;
-use queue::Queues;
-use results::Results;
-
-/// Why the leader rejects a batch.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Rejection {
-    /// Some sequences are already in the log; all of them are listed.
-    Duplicate(Vec<wire::Duplicate>),
-    /// Some sequences are proposed but not yet committed; the caller waits for the commit.
-    InFlight,
-    /// The producer is unknown or has expired, and the sequence is above 0.
-    UnknownProducer,
-    /// A newer epoch has written.
-    Fenced {
-        /// The newest epoch.
-        epoch: u32,
-    },
-    /// The first sequence leaves a gap.
-    OutOfOrder {
-        /// The next expected sequence.
-        expected: u64,
-    },
-    /// The sequence numbers would overflow.
-    SequenceOverflow,
-    /// The partition has reached its limit of deduplication scopes for job results.
-    TooManyScopes,
-    /// The outputs of a circuit edge are out of sequence.
-    OutOfSequence(OutOfSequence),
-}
-
-/// The outcome of the commands in one control entry.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct QueueOutcome {
-    /// One per command, in order.
-    #[prost(message, repeated, tag = "1")]
-    pub commands: Vec<CommandOutcome>,
-    /// For each consumer offset commit, in order: whether it was rejected.
-    #[prost(bool, repeated, tag = "2")]
-    pub refused_commits: Vec<bool>,
-    /// Jobs that this entry withdrew; they will not be delivered.
-    #[prost(uint64, repeated, tag = "3")]
-    pub withdrawn: Vec<u64>,
-}
-
-/// The outcome for the jobs in one data entry.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct JobsOutcome {
-    /// Jobs whose id already belongs to another job.
-    #[prost(message, repeated, tag = "1")]
-    pub known: Vec<wire::KnownJob>,
-}
-
-/// The part of one command that had no effect.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct CommandOutcome {
-    /// Leases that did not match the command, or no longer did.
-    #[prost(message, repeated, tag = "1")]
-    pub lost: Vec<wire::OffsetRange>,
-}
-
-/// Number of the field `producers` of `wire::PartitionState`.
-const PRODUCERS_TAG: u32 = 1;
-
-/// Decodes the commands of a control entry; fails if this binary does not know one of them.
-fn control_record(batch: &Batch) -> Result<wire::ControlRecord, DecodeError> {
-    let record = wire::ControlRecord::decode(&batch.records[..])
-        .expect("a leader encoded the control record and the log checked its bytes");
-    for command in &record.queue {
-        match &command.command {
-            None => return Err(DecodeError::Unknown { what: "queue command" }),
-            Some(Command::RaiseFormat(raise)) if raise.format > FORMAT_NEWEST => {
-                return Err(DecodeError::Unknown { what: "format of the cluster" });
-            }
-            Some(_) => {}
-        }
-    }
-    Ok(record)
-}
-
-/// The derived state of one partition.
+/// Applied and in-flight state under one lock, so that an entry is in exactly one of the two.
 #[derive(Debug, Default)]
-pub(crate) struct PartitionState {
-    producers: Producers,
-    results: Results,
-    queues: Queues,
-    last_time_ms: u64,
-    log_start: Option<wire::LogStart>,
-    layouts: Vec<wire::Layout>,
-    edges: Edges,
-    derived: Derived,
-    consumers: Consumers,
-    jobs: Jobs,
-    artifacts: Artifacts,
-    rig: Rig,
-    report_zones: ReportZones,
-    archived: Option<Archived>,
-    /// 0 until the format is first raised.
-    format: u32,
+pub(crate) struct Shared {
+    /// The result of the applied entries.
+    pub state: PartitionState,
+    /// What the leader here has proposed.
+    pub in_flight: InFlight,
 }
 
-impl PartitionState {
-    /// Applies one committed entry.
-    ///
-    /// # Errors
-    /// The entry has a queue command that only a newer version knows. The state is unchanged.
+/// The handle that Raft drives; the partition keeps a clone.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PartitionMachine {
+    shared: Arc<Mutex<Shared>>,
+    log_start: watch::Sender<Option<wire::LogStart>>,
+    archive_index: watch::Sender<Option<Arc<wire::ArchiveIndex>>>,
+    /// Incremented when the circuits that read from this partition change.
+    edges: watch::Sender<u64>,
+    /// How many jobs are scheduled, and the time of the first.
+    scheduled: watch::Sender<(usize, u64)>,
+}
+
+impl PartitionMachine {
+    /// Locks the state. Never hold the guard across an await.
     ///
     /// # Panics
-    /// On a duplicate record, or on an entry that no leader could have written. The log has verified the bytes, so
-    /// either is a bug.
-    pub(crate) fn apply(&mut self, batch: &Batch) -> Result<Bytes, DecodeError> {
-        let record = match batch.header.kind {
-            BatchKind::Control => Some(control_record(batch)?),
-            BatchKind::Data | BatchKind::Raft => None,
-        };
-        self.last_time_ms = self.last_time_ms.max(batch.header.time_ms);
-        if let Some(archived) = self.archived.as_mut().filter(|_| record.as_ref().is_none_or(|it| it.archive.is_none()))
-        {
-            archived.record_change(&batch.header);
-        }
-        Ok(match (batch.header.kind, record) {
-            (BatchKind::Data, _) => self.apply_data(batch),
-            (_, Some(record)) => self.apply_control(record, &batch.header),
-            (_, None) => Bytes::new(),
-        })
+    /// Unwinds if the lock is poisoned, since the state may be half updated. The replica's tasks and request
+    /// handlers catch that.
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Shared> {
+        self.shared.lock().unwrap_or_else(|_| unwind_poisoned())
+    }
+}
+
+impl PartitionMachine {
+    /// What the archive holds, if the partition is archived. It does not lock the state.
+    pub(crate) fn archive_index(&self) -> Option<Arc<wire::ArchiveIndex>> {
+        self.archive_index.borrow().clone()
     }
 
-    /// Applies the record of the control entry with this header.
-    pub(crate) fn apply_control(&mut self, mut record: wire::ControlRecord, header: &Header) -> Bytes {
-        self.advance_log_start(record.log_start);
-        if let Some(command) = record.archive.take().and_then(|archive| archive.command) {
-            self.apply_to_archive(command, header);
-        }
-        for command in &record.queue {
-            if let Some(Command::RaiseFormat(raise)) = &command.command {
-                self.format = self.format.max(raise.format);
-            }
-        }
-        record.forgotten.iter().for_each(|queue| self.results.forget(queue));
-        if record.partition_count > self.partition_count() {
-            let offset = header.base_offset.0;
-            self.layouts.push(wire::Layout { partition_count: record.partition_count, offset });
-        }
-        let kept = self.log_start.map_or(0, |start| start.offset);
-        self.edges.apply(&record, kept, header.base_offset.0);
-        self.derived.close(&record.closed_edges);
-        let mut command = record.jobs.take().unwrap_or_default();
-        for report in command.reports.drain(..) {
-            self.report_zones.record(report.first, header.index.0);
-            self.queues.record_report(report);
-        }
-        let handled = command.handled.iter().flat_map(|range| range.first..range.first + u64::from(range.count));
-        self.queues.withdraw(handled);
-        let withdrawn = self.jobs.apply(command);
-        self.queues.withdraw(withdrawn.iter().copied());
-        record.rig.drain(..).filter_map(|rig| rig.command).for_each(|command| self.rig.apply(command));
-        let mut outcome = self.queues.apply(&record, &self.jobs);
-        if self.rig.has_fired_jobs() {
-            self.end_fired_jobs(&record.queue);
-        }
-        self.jobs.settled(self.queues.floor());
-        outcome.withdrawn = withdrawn;
-        outcome.refused_commits = self.consumers.apply(&record.consumers, self.last_time_ms);
-        outcome.encode_to_vec().into()
+    /// Watches [`Self::archive_index`].
+    pub(crate) fn watch_archive_index(&self) -> watch::Receiver<Option<Arc<wire::ArchiveIndex>>> {
+        self.archive_index.subscribe()
     }
 
-    /// The log start never moves back, even if a leader with older state requests it.
-    fn advance_log_start(&mut self, start: Option<wire::LogStart>) {
-        let Some(start) = start.filter(|start| self.log_start.is_none_or(|known| known.index < start.index)) else {
-            return;
-        };
-        self.log_start = Some(start);
-        self.jobs.trim(start.offset);
-        self.artifacts.trim(start.offset);
-        self.rig.trim(start.offset);
-        self.report_zones.trim(start.index);
-        self.archived.iter_mut().for_each(|archived| archived.trim(Some(start)));
-    }
-
-    fn apply_to_archive(&mut self, command: ArchiveCommand, header: &Header) {
-        match (command, &mut self.archived) {
-            (ArchiveCommand::Begin(begin), None) => {
-                self.archived = Some(Archived::begin(begin, self.log_start, header))
-            }
-            (ArchiveCommand::Append(tail), Some(archived)) => {
-                archived.append(tail.extents);
-                archived.trim(self.log_start);
-            }
-            (ArchiveCommand::LocalStart(start), Some(archived)) => archived.set_local_start(start),
-            (ArchiveCommand::End(_), archived) => {
-                let local_start = archived.take().and_then(|archived| archived.index.local_start);
-                self.advance_log_start(local_start);
-            }
-            _ => {}
+    /// Must precede the publication of the log start, because an archived log is not trimmed to that.
+    fn publish_archive_index(&self, state: &PartitionState) {
+        let index = state.archived().map(|archived| &archived.index);
+        if self.archive_index.borrow().as_ref().map(Arc::as_ptr) != index.map(Arc::as_ptr) {
+            self.archive_index.send_replace(index.cloned());
         }
     }
 
-    /// A job that may have fired is not retried: when its lease ends without an ack, only its result remains to be written.
-    fn end_fired_jobs(&mut self, commands: &[wire::QueueCommand]) {
-        for wire::QueueCommand { group, command } in commands {
-            match command {
-                Some(
-                    Command::Nack(wire::QueueNack { ranges, .. }) | Command::Expire(wire::QueueExpire { ranges, .. }),
-                ) => {
-                    self.queues.end_effect_unknown(group, ranges, |offset| self.rig.has_fired(group, offset));
-                }
-                Some(Command::Delete(_)) => self.rig.forget_group(group),
-                _ => {}
-            }
+    /// Watches the position up to which the log is no longer retained.
+    pub(crate) fn log_start(&self) -> watch::Receiver<Option<wire::LogStart>> {
+        self.log_start.subscribe()
+    }
+
+    /// Watches for changes to the circuits that read from this partition.
+    pub(crate) fn edges(&self) -> watch::Receiver<u64> {
+        self.edges.subscribe()
+    }
+
+    /// Watches the number of scheduled jobs and the earliest due time.
+    pub(crate) fn scheduled(&self) -> watch::Receiver<(usize, u64)> {
+        self.scheduled.subscribe()
+    }
+
+    fn publish_scheduled(&self, scheduled: (usize, u64)) {
+        self.scheduled.send_if_modified(|known| std::mem::replace(known, scheduled) != scheduled);
+    }
+
+    fn publish_edges(&self, version: u64) {
+        self.edges.send_if_modified(|known| std::mem::replace(known, version) != version);
+    }
+
+    fn publish_log_start(&self, start: Option<wire::LogStart>) {
+        self.log_start.send_if_modified(|known| std::mem::replace(known, start) != start);
+    }
+}
+
+impl StateMachine for PartitionMachine {
+    fn apply(&mut self, batch: &Batch) -> Result<Bytes, DecodeError> {
+        let mut shared = self.lock();
+        let outcome = shared.state.apply(batch)?;
+        assert!(!(planted::has(Bug::ApplyPanics) && has_panic_trigger(batch)), "planted bug");
+        shared.in_flight.applied(batch);
+        let (log_start, edges) = (shared.state.log_start(), shared.state.edges().version());
+        let scheduled = scheduled(&shared.state);
+        if batch.header.kind == arqon_proto::BatchKind::Control {
+            self.publish_archive_index(&shared.state);
         }
+        drop(shared);
+        self.publish_log_start(log_start);
+        self.publish_edges(edges);
+        self.publish_scheduled(scheduled);
+        Ok(outcome)
     }
 
-    fn apply_data(&mut self, batch: &Batch) -> Bytes {
-        let header = &batch.header;
-        if header.has_producer() {
-            self.producers.record(header);
-        }
-        self.producers.expire(header.time_ms);
-        if batch.stamps.is_empty() {
-            return Bytes::new();
-        }
-        let jobs = self.record_causes(batch).expect("a leader encoded the stamps and the log checked their bytes");
-        self.artifacts.record(header.base_offset.0, &jobs);
-        let known = self.jobs.record(header.base_offset.0, header.time_ms, &jobs);
-        if known.is_empty() { Bytes::new() } else { JobsOutcome { known }.encode_to_vec().into() }
+    fn format(&self) -> u32 {
+        self.lock().state.format()
     }
 
-    /// Records the provenance of the records and returns their job stamps.
-    fn record_causes(&mut self, batch: &Batch) -> Result<Vec<(u64, wire::JobStamp)>, DecodeError> {
-        if !may_have_causes(&batch.stamps) {
-            return decode_job_stamps(&batch.stamps);
-        }
-        let stamps = decode_stamps(&batch.stamps, batch.header.record_count)?.unwrap_or_default();
-        if Origin::of(&stamps).is_some() {
-            self.derived.record(&stamps);
-        } else {
-            self.results.record(&stamps);
-        }
-        Ok(stamps.jobs())
+    fn checkpoint(&self) -> Bytes {
+        self.lock().state.checkpoint()
     }
 
-    /// State of the jobs that need special handling, such as scheduled, prioritized and withdrawn ones.
-    pub(crate) fn jobs(&self) -> &Jobs {
-        &self.jobs
+    fn restore(&mut self, state: &[u8]) -> Result<(), DecodeError> {
+        let state = PartitionState::restore(state)?;
+        self.publish_archive_index(&state);
+        self.publish_log_start(state.log_start());
+        self.publish_scheduled(scheduled(&state));
+        *self.lock() = Shared { state, in_flight: InFlight::default() };
+        self.edges.send_modify(|_| {});
+        Ok(())
     }
 
-    /// Whether the job that was published at `first` has ended, in whichever way. If it gets a result, that is stored.
-    pub(crate) fn has_ended(&self, first: u64) -> bool {
-        let offset = self.jobs.current_offset(first);
-        if self.jobs.is_scheduled(offset) || self.jobs.withdrawn().contains_key(&offset) {
-            return false;
-        }
-        if self.jobs.is_parked(offset) {
-            // Other groups pass over a job that is cancelled while one has it, before its result is written.
-            return self.live_queues().all(|(_, queue)| !queue.is_outstanding(offset));
-        }
-        self.log_start.is_some_and(|start| offset < start.offset)
-            || self.live_queues().any(|(_, queue)| queue.is_settled(offset))
+    fn fresh(&self) -> Box<dyn StateMachine> {
+        Box::new(Self::default())
     }
+}
 
-    /// Where the progress and logs of jobs are stored.
-    pub(crate) fn report_zones(&self) -> &ReportZones {
-        &self.report_zones
-    }
+fn scheduled(state: &PartitionState) -> (usize, u64) {
+    (state.jobs().scheduled_count(), state.jobs().first_due_ms().unwrap_or(0))
+}
 
-    /// Age of the artifacts that records in this partition reference.
-    pub(crate) fn artifacts(&self) -> &Artifacts {
-        &self.artifacts
-    }
-
-    /// The hardware behind an exclusive queue.
-    pub(crate) fn rig(&self) -> &Rig {
-        &self.rig
-    }
-
-    /// Time of the newest batch in ms since 1970.
-    pub(crate) fn last_time_ms(&self) -> u64 {
-        self.last_time_ms
-    }
-
-    /// What the archive holds, if the partition is archived.
-    pub(crate) fn archived(&self) -> Option<&Archived> {
-        self.archived.as_ref()
-    }
-
-    /// The position up to which the log is no longer retained, once retention has set one.
-    pub(crate) fn log_start(&self) -> Option<wire::LogStart> {
-        self.log_start
-    }
-
-    /// The format version that a binary must support to apply later entries.
-    pub(crate) fn format(&self) -> u32 {
-        self.format.max(1)
-    }
-
-    /// The queues whose jobs have results here, if there are more than `count`.
-    pub(crate) fn result_queues_if_over(&self, count: usize) -> Vec<wire::StampSource> {
-        let queues = self.results.queues();
-        if queues.len() > count { queues.collect() } else { Vec::new() }
-    }
-
-    /// History of the topic's partition count, by starting offset. Empty until the log records one.
-    pub(crate) fn layouts(&self) -> &[wire::Layout] {
-        &self.layouts
-    }
-
-    /// The partition count that producers currently partition by; 0 until the log records one.
-    pub(crate) fn partition_count(&self) -> u32 {
-        self.layouts.last().map_or(0, |layout| layout.partition_count)
-    }
-
-    /// The circuit edges that read from this partition.
-    pub(crate) fn edges(&self) -> &Edges {
-        &self.edges
-    }
-
-    /// Progress of the circuit edges that write to this partition.
-    pub(crate) fn derived(&self) -> &Derived {
-        &self.derived
-    }
-
-    /// The consumer groups that this partition coordinates.
-    pub(crate) fn consumers(&self) -> &Consumers {
-        &self.consumers
-    }
-
-    /// The queue of `group`, once it had its first grant.
-    pub(crate) fn queue(&self, group: &str) -> Option<&Queue> {
-        self.queues.get(group)
-    }
-
-    /// All queues by group name, in order.
-    pub(crate) fn queues(&self) -> impl Iterator<Item = (&str, &Queue)> {
-        self.queues.iter()
-    }
-
-    /// As [`Self::queues`], without those of replays.
-    pub(crate) fn live_queues(&self) -> impl Iterator<Item = (&str, &Queue)> {
-        self.queues().filter(|(group, _)| !group.starts_with(REPLAY_GROUP))
-    }
-
-    /// Serializes the state. The bytes are identical on every replica at the same log position.
-    pub(crate) fn checkpoint(&self) -> Bytes {
-        let (derived, closed_edges) = self.derived.encode();
-        let state = wire::PartitionState {
-            producers: Vec::new(),
-            job_scopes: self.results.encode(),
-            queues: self.queues.encode(),
-            last_time_ms: self.last_time_ms,
-            log_start: self.log_start,
-            layouts: self.layouts.clone(),
-            format: self.format,
-            edges: self.edges.encode(),
-            derived,
-            closed_edges: closed_edges.into(),
-            consumers: self.consumers.encode(),
-            jobs: self.jobs.encode(),
-            artifacts: self.artifacts.encode(),
-            rig: self.rig.encode(),
-            report_zones: self.report_zones.encode(),
-            archive: self.archived.as_ref().map(Archived::encode),
-        };
-        let mut out = state.encode_to_vec();
-        if !planted::has(Bug::SequencesNotInCheckpoint) {
-            self.producers.encode(PRODUCERS_TAG, &mut out);
-        }
-        out.into()
-    }
-
-    /// Restores the state from the output of `checkpoint`. Empty input means an empty log.
-    ///
-    /// # Errors
-    /// The bytes are not a valid checkpoint.
-    pub(crate) fn restore(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let state =
-            wire::PartitionState::decode(bytes).map_err(|_| DecodeError::Protobuf { what: "partition state" })?;
-        Ok(Self {
-            producers: Producers::decode(state.producers)?,
-            results: Results::decode(state.job_scopes)?,
-            queues: Queues::decode(state.queues)?,
-            last_time_ms: state.last_time_ms,
-            log_start: state.log_start,
-            layouts: state.layouts,
-            edges: Edges::decode(state.edges)?,
-            derived: Derived::decode(state.derived, &state.closed_edges)?,
-            consumers: Consumers::decode(state.consumers)?,
-            jobs: state.jobs.map_or_else(|| Ok(Jobs::default()), Jobs::decode)?,
-            report_zones: ReportZones::decode(state.report_zones),
-            artifacts: Artifacts::decode(state.artifacts),
-            rig: Rig::decode(state.rig.unwrap_or_default())?,
-            archived: state.archive.map(Archived::decode),
-            format: state.format,
-        })
-    }
+fn has_panic_trigger(batch: &Batch) -> bool {
+    let mut is_found = false;
+    let walked = arqon_proto::records(batch, |_, record| {
+        is_found |= record.payload == planted::PANIC_TRIGGER.as_bytes();
+        Ok::<_, DecodeError>(())
+    });
+    walked.is_ok() && is_found
 }

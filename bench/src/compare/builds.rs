@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use arqon_jepsen::{find_arqon, parse_time};
+use arqon_jepsen::parse_time;
 use serde::Serialize;
 
 use super::{
@@ -13,7 +13,7 @@ use super::{
     report::{Comparison, Figures, figures_header, figures_line},
     testbed::{Outcome, Testbed},
 };
-use crate::local::temporary_directory;
+use crate::{local::temporary_directory, release};
 
 /// A regression up to this fraction counts as noise. Used only for `met` in the JSON output.
 const TOLERANCE: f64 = 0.05;
@@ -127,7 +127,8 @@ pub async fn builds(args: BuildsArgs) -> Result<String, String> {
     if !args.before.is_file() {
         return Err(format!("--before {}: no such file", args.before.display()));
     }
-    let after = find_arqon(args.after).await.map_err(|error| error.to_string())?;
+    release::check(&args.before).await?;
+    let after = release::find_arqon(args.after).await?;
     run(&args.run, &chosen, [Build::new("before", args.before), Build::new("after", after)]).await
 }
 
@@ -137,7 +138,7 @@ pub async fn builds(args: BuildsArgs) -> Result<String, String> {
 /// As [`builds`].
 pub async fn backends(args: BackendsArgs) -> Result<String, String> {
     let chosen = cases::chosen(&args.run.cases, None)?;
-    let arqon = find_arqon(args.arqon).await.map_err(|error| error.to_string())?;
+    let arqon = release::find_arqon(args.arqon).await?;
     let plain = Build { name: "plain", arqon: arqon.clone(), plain_io: true };
     run(&args.run, &chosen, [Build::new("default", arqon), plain]).await
 }

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use arqon_jepsen::find_arqon;
-
 use super::{
     Build, KafkaArgs, NatsArgs, Report, RunArgs,
     cases::{self, Case, Peer},
@@ -11,7 +9,7 @@ use super::{
     report::Row,
     testbed::{PeerProgram, Testbed},
 };
-use crate::{disk, kafka::Jars, local::temporary_directory, nats::NatsBinary, process::blocking};
+use crate::{disk, kafka::Jars, local::temporary_directory, nats::NatsBinary, process::blocking, release};
 
 /// Bytes that each of three writers appends to measure the disk.
 const DISK_PROBE_SIZE: usize = 256 << 20;
@@ -43,7 +41,7 @@ async fn run(
     with_arqon: bool,
     warm_up: Duration,
 ) -> Result<String, String> {
-    let arqon = find_arqon(args.arqon.clone()).await.map_err(|error| error.to_string())?;
+    let arqon = release::find_arqon(args.arqon.clone()).await?;
     let builds = Vec::from_iter(with_arqon.then(|| Build::new("arqon", arqon)));
     let temporary = temporary_directory(args.load.dir.as_deref())?;
     if disk::DiskProbe::new(temporary.path())?.is_tmpfs() {

@@ -78,6 +78,9 @@ pub async fn node(args: NodeArgs, log: LogArgs) -> Result<(), Failure> {
         return args.report_valid();
     }
     tracing::info!(version = version::text(), config = config.redacted(), "starting the node");
+    if let Some(warning) = version::DEVELOPMENT_WARNING {
+        tracing::warn!("{warning}");
+    }
     let mut signals = StopSignals::listen()?;
     let number = config.node;
     let backoff = Backoff::of_this_process();

@@ -85,6 +85,9 @@ pub async fn up(args: UpArgs) -> Result<(), Failure> {
         Ok(console) => console,
         Err(failure) => return Err::<(), _>(failure).and(cluster.stop().await),
     };
+    if let Some(warning) = crate::version::DEVELOPMENT_WARNING {
+        eprintln!("warning: {warning}");
+    }
     announce(cluster.layout(), &cluster.pids(), Some(&console), args.json)?;
     let result = tokio::select! {
         failure = keep_running(&mut cluster) => Err(failure),

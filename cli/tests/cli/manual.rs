@@ -19,7 +19,7 @@ fn read(path: &str) -> String {
 
 /// Checks that `docs/reference/NAME.md` is the page generated from `source`, or writes it if `ARQON_WRITE_DOCS` is set.
 fn check_generated(name: &str, title: &str, source: &str, body: &str) {
-    let command = "ARQON_WRITE_DOCS=1 cargo test --release -p arqon-cli --test cli manual::";
+    let command = "ARQON_WRITE_DOCS=1 cargo test --test cli manual::";
     let page = format!("# {title}\n\nGenerated from {source} by\n`{command}`.\n{body}");
     let path = format!("docs/reference/{name}.md");
     if std::env::var_os("ARQON_WRITE_DOCS").is_some() {

@@ -68,6 +68,7 @@ fn a_command_processes_the_jobs_of_a_queue() {
     let status = &documents(&mut cluster.arqon(&["cluster", "status", "--json"]), b"")[0];
     assert_eq!((&status["leaderless_count"], &status["nodes"][0]["reachable"]), (&0.into(), &true.into()));
     let reported = succeed(&mut arqon(&["--version"]), b"");
+    assert_eq!(reported.contains("development build"), cfg!(debug_assertions), "{reported}");
     let version = reported.split_whitespace().nth(1).unwrap();
     assert_eq!(status["nodes"][0]["program"], version, "a node reports the version of its binary");
     assert!(reported.contains("between nodes: protocol versions 1 to 2") && version.contains('-'), "{reported}");

@@ -13,6 +13,9 @@ use super::{Error, fail};
 /// Timeout for `--version`.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// The Cargo profile of this binary. Missing binaries are built with it, so that they appear next to this one.
+pub(crate) const PROFILE: &str = if cfg!(debug_assertions) { "dev" } else { "release" };
+
 /// A binary and the version that it reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Binary {
@@ -20,6 +23,8 @@ pub struct Binary {
     pub path: PathBuf,
     /// The second word of the `--version` output, such as `0.1.0-5f0c1c2ad3b4`.
     pub version: String,
+    /// `false` for a development build.
+    pub is_release: bool,
 }
 
 impl Binary {
@@ -35,8 +40,9 @@ impl Binary {
             Err(_) => return fail(format!("{} --version timed out", path.display())),
         };
         let text = String::from_utf8_lossy(&output.stdout);
+        let is_release = !text.contains("development build");
         match text.split_whitespace().nth(1).filter(|_| output.status.success()) {
-            Some(version) => Ok(Self { path: path.to_owned(), version: version.to_owned() }),
+            Some(version) => Ok(Self { path: path.to_owned(), version: version.to_owned(), is_release }),
             None => fail(format!("{} --version printed no version", path.display())),
         }
     }
@@ -48,7 +54,8 @@ impl Binary {
 /// It does not exist. The error explains how to build it.
 pub(crate) fn find_planted(given: Option<&Path>) -> Result<PathBuf, String> {
     let beside = || Some(std::env::current_exe().ok()?.with_file_name("arqon-planted"));
-    let build = "CARGO_TARGET_DIR=target cargo build --release --manifest-path testing/planted/Cargo.toml";
+    let build =
+        format!("CARGO_TARGET_DIR=target cargo build --profile {PROFILE} --manifest-path testing/planted/Cargo.toml");
     let Some(path) = given.map(Path::to_owned).or_else(beside) else {
         return Err("cannot find the path of this binary; pass the path of arqon-planted with --planted".to_owned());
     };
@@ -74,17 +81,17 @@ pub async fn find_arqon(given: Option<PathBuf>) -> Result<PathBuf, Error> {
     if let Some(path) = beside.iter().find(|path| path.is_file()) {
         return Ok(path.clone());
     }
-    eprintln!("arqon not found next to {}; building it: cargo build --release -p arqon-cli", own.display());
+    eprintln!("arqon not found next to {}; building it: cargo build --profile {PROFILE} -p arqon-cli", own.display());
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let built = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
-        .args(["build", "--release", "-p", "arqon-cli"])
+        .args(["build", "--profile", PROFILE, "-p", "arqon-cli"])
         .current_dir(root)
         .stdout(Stdio::null())
         .status()
         .await;
     match built {
         Ok(status) if status.success() => {}
-        Ok(status) => return fail(format!("cargo build --release -p arqon-cli failed with {status}")),
+        Ok(status) => return fail(format!("cargo build --profile {PROFILE} -p arqon-cli failed with {status}")),
         Err(error) => {
             return fail(format!("cannot run cargo to build arqon: {error}; pass its path with --arqon"));
         }

@@ -8,6 +8,8 @@ use std::{
 
 use tokio::process::Command;
 
+use crate::cluster::PROFILE;
+
 /// A package with planted bugs.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Package {
@@ -52,20 +54,16 @@ impl Package {
         let Some(target) = own.parent().and_then(Path::parent) else {
             return Err(format!("cannot find the target directory for {binary}; pass its path with {flag}"));
         };
-        let built = target.join("release").join(binary);
-        if built.is_file() {
-            return Ok(built);
-        }
-        let shown = format!("cargo build --release --manifest-path {manifest}");
+        let shown = format!("cargo build --profile {PROFILE} --manifest-path {manifest}");
         eprintln!("{binary} not found next to {}; building it, which takes several minutes: {shown}", own.display());
         let mut command = Command::new(cargo);
-        command.args(["build", "--release", "--manifest-path"]);
+        command.args(["build", "--profile", PROFILE, "--manifest-path"]);
         command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(manifest));
         command.arg("--target-dir").arg(target).stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);
         match command.status().await {
-            Ok(status) if status.success() && built.is_file() => Ok(built),
+            Ok(status) if status.success() && beside.is_file() => Ok(beside),
             Ok(status) if status.success() => {
-                Err(format!("{shown} did not produce {}; pass its path with {flag}", built.display()))
+                Err(format!("{shown} did not produce {}; pass its path with {flag}", beside.display()))
             }
             Ok(status) => Err(format!("{shown} failed with {status}")),
             Err(error) => Err(format!("cannot run cargo to build {binary}: {error}; pass its path with {flag}")),
@@ -101,7 +99,8 @@ echo built > "$2/release/arqon-planted""#;
         let asked = std::fs::read_to_string(dir.path().join("program.asked")).unwrap();
         assert_eq!(asked.lines().count(), 1, "it is built once: {asked}");
         assert!(
-            asked.starts_with("build --release --manifest-path ") && asked.contains("testing/planted/Cargo.toml"),
+            asked.starts_with(&format!("build --profile {PROFILE} --manifest-path "))
+                && asked.contains("testing/planted/Cargo.toml"),
             "{asked}"
         );
     }

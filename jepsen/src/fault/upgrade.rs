@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     fn binary(name: &str) -> Binary {
-        Binary { path: format!("/{name}").into(), version: name.to_owned() }
+        Binary { path: format!("/{name}").into(), version: name.to_owned(), is_release: true }
     }
 
     #[test]

@@ -301,7 +301,7 @@ fn failure(message: &str) -> End {
     End::Completed(format!("{{\"job_id\":\"00000000-0000-0000-0000-000000000000\",\"error\":\"{message}\"}}"))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_operator_decides_how_each_job_ends() {
     let mut harness = Harness::open();
     for (offset, payload, end) in [
@@ -323,7 +323,7 @@ async fn the_operator_decides_how_each_job_ends() {
     assert!(metrics.text().contains("arqon_operator_jobs_total{end=\"done\"} 2"), "{}", metrics.text());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn parallelism_is_limited() {
     let mut harness = Harness::open();
     (0..3).for_each(|offset| harness.job(offset, "wait"));
@@ -338,7 +338,7 @@ async fn parallelism_is_limited() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_rejected_result_fails_the_job_and_a_publish_error_returns_it() {
     let mut harness = Harness::open();
     let too_large = Error::Invalid { field: "payload".into(), reason: "has 2 bytes, the limit is 1".into() };
@@ -355,7 +355,7 @@ async fn a_rejected_result_fails_the_job_and_a_publish_error_returns_it() {
     harness.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_job_keeps_its_attempt_when_the_policy_engine_fails_on_its_result() {
     let mut harness = Harness::open();
     let refusal = arqon_proto::BatchVerdict::engine_failed("out of memory").refusal("results").unwrap();
@@ -365,7 +365,7 @@ async fn a_job_keeps_its_attempt_when_the_policy_engine_fails_on_its_result() {
     harness.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn work_whose_lease_is_lost_is_abandoned() {
     let mut harness = Harness::open();
     harness.job(0, "wait");
@@ -375,7 +375,7 @@ async fn work_whose_lease_is_lost_is_abandoned() {
     assert_eq!(harness.metrics.jobs(JobEnd::Lost), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn shutdown_drains_running_jobs_before_deregistering() {
     let mut harness = Harness::open();
     assert_eq!(harness.announcement().await, (REGISTRATION_SCHEMA.into(), false));
@@ -397,7 +397,7 @@ async fn shutdown_drains_running_jobs_before_deregistering() {
     assert!(wire::OperatorHeartbeat::decode(last.unwrap().payload).unwrap().leaving);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn shutdown_returns_jobs_that_outlast_the_drain_time() {
     let mut harness = Harness::open_with(None, QUIET_PERIOD, HEARTBEAT);
     harness.job(0, "wait");
@@ -413,7 +413,7 @@ async fn shutdown_returns_jobs_that_outlast_the_drain_time() {
     assert_eq!(harness.metrics.not_ready(), Some("not taking jobs"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unknown_operator_registers_again() {
     // The interval is long enough that no heartbeat interferes.
     let mut harness = Harness::open_with(None, TIMEOUT, 2 * TIMEOUT);
@@ -427,7 +427,7 @@ async fn an_unknown_operator_registers_again() {
     harness.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn permanent_errors_stop_the_operator() {
     let harness = Harness::open_with(Some("echo.results"), TIMEOUT, HEARTBEAT);
     assert!(harness.running.await.unwrap().unwrap_err().to_string().contains("TARGET_NOT_FOUND"));
@@ -447,7 +447,7 @@ async fn permanent_errors_stop_the_operator() {
     assert!(harness.running.await.unwrap().unwrap_err().to_string().contains("TARGET_NOT_FOUND"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn transient_errors_are_retried() {
     let mut harness = Harness::open();
     for code in [ErrorCode::Overloaded, ErrorCode::InternalError, ErrorCode::NotLeader] {
@@ -457,7 +457,7 @@ async fn transient_errors_are_retried() {
     assert_eq!(harness.end().await, (0, End::Completed("AFTER".into())));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_failed_heartbeat_is_followed_by_a_registration() {
     let mut harness = Harness::open();
     assert_eq!(harness.announcement().await.0, REGISTRATION_SCHEMA);
@@ -478,7 +478,7 @@ async fn a_failed_heartbeat_is_followed_by_a_registration() {
     assert!(later.iter().any(|schema| schema == REGISTRATION_SCHEMA), "repeated for nodes that never saw it");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_operator_that_is_not_ready_holds_no_jobs() {
     let mut harness = Harness::open();
     harness.job(0, "first");

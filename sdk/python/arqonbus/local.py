@@ -178,7 +178,8 @@ class LocalBus:
             self._watchdog.wait()
         with self._errors as errors:
             errors.seek(max(0, errors.seek(0, os.SEEK_END) - 4096))
-            return errors.read().decode(errors="replace").strip()
+            lines = errors.read().decode(errors="replace").splitlines()
+        return "\n".join(line for line in lines if "development build" not in line).strip()
 
     def __repr__(self) -> str:
         return f"<LocalBus {self.url}>"

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{CLIENT_VERSIONS, FrameBuffer, decode_frame, encode_frame, limits, wire};
+use arqon_proto::{CLIENT_VERSIONS, FrameBuffer, limits, wire};
 use bytes::{Buf, Bytes};
 use tokio::{
     io::{AsyncReadExt, AsyncWrite, AsyncWriteExt},
@@ -166,12 +166,12 @@ pub(crate) async fn dial(
             ..Default::default()
         };
         let frame = wire::Frame { request_id: 0, body: Some(Body::Hello(hello)) };
-        let frame = encode_frame(&frame, 0).map_err(|_| Error::invalid("token", "is too long"))?;
+        let frame = frame.to_wire(0, 0).map_err(|_| Error::invalid("token", "is too long"))?;
         writer.push(vec![frame]);
         poll_fn(|context| writer.poll_write(context)).await.map_err(unreachable)?;
         let answer = reader.next().await.map_err(|reason| unreachable(reader.explain(reason)))?;
-        let (answer, _) = decode_frame::<wire::Frame>(answer)
-            .map_err(|source| Error::BadData { server: address.to_string(), source })?;
+        let (answer, _) =
+            wire::Frame::from_wire(answer).map_err(|source| Error::BadData { server: address.to_string(), source })?;
         match answer.body {
             Some(Body::Welcome(welcome)) if CLIENT_VERSIONS.contains(welcome.version) => Ok((reader, writer, welcome)),
             Some(Body::Welcome(welcome)) => Err(no_common_version(welcome.version)),

@@ -21,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{decode_frame, encode_frame_of, frame_client, wire};
+use arqon_proto::{frame_client, wire};
 use bytes::Bytes;
 use tokio::{
     sync::Notify,
@@ -64,8 +64,7 @@ impl Outgoing {
     pub(crate) fn new(client: u64, id: u64, body: Body, payload: &[Bytes]) -> Result<Self, Error> {
         let body_size = payload.iter().map(Bytes::len).sum();
         let frame = wire::Frame { request_id: id, body: Some(body) };
-        let head =
-            encode_frame_of(client, &frame, body_size).map_err(|error| Error::invalid("request", error.to_string()))?;
+        let head = frame.to_wire(client, body_size).map_err(|error| Error::invalid("request", error.to_string()))?;
         let size = head.len() + body_size;
         let mut pieces = Vec::with_capacity(1 + payload.len());
         pieces.push(head);
@@ -336,7 +335,7 @@ impl Link {
     fn received(&self, frame: Bytes) -> Result<(), String> {
         self.last_received_ms.store(self.opened.elapsed().as_millis() as u64, Ordering::Relaxed);
         let Some(inbox) = self.inbox(&frame)? else { return Ok(()) };
-        let (frame, payload) = decode_frame::<wire::Frame>(frame).map_err(|error| error.to_string())?;
+        let (frame, payload) = wire::Frame::from_wire(frame).map_err(|error| error.to_string())?;
         match frame.body {
             Some(Body::Ping(_)) => {
                 let pong = Outgoing::new(inbox.client, frame.request_id, Body::Pong(wire::Pong {}), &[]);

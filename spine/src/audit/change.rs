@@ -4,10 +4,7 @@
 
 use std::sync::OnceLock;
 
-use arqon_proto::{
-    decode_frame,
-    wire::{self, frame::Body},
-};
+use arqon_proto::wire::{self, frame::Body};
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, Kind, ReflectMessage};
 use serde_json::{Map, Value};
@@ -150,7 +147,7 @@ impl Classifier {
                 self.of_message("ChangeBudget", &|| request.encode_to_vec())
             }
             Body::StopOperator(request) => self.of_message("StopOperator", &|| request.encode_to_vec()),
-            Body::ReportRefusal(report) => match decode_frame::<wire::Frame>(report.frame.clone()).ok()?.0.body? {
+            Body::ReportRefusal(report) => match wire::Frame::from_wire(report.frame.clone()).ok()?.0.body? {
                 Body::ReportRefusal(_) => None,
                 refused => self.of_frame(&refused),
             },

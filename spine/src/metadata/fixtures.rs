@@ -2,11 +2,11 @@
 //! the same bytes in all versions.
 
 use arqon_proto::{LEASE_KEY_SIZE, LeaseKey, OPERATOR_TOPIC, SYSTEM_TENANT, wire};
+use arqon_test_support::state_fixture;
 use bytes::Bytes;
 use wire::metadata_command::Command;
 
 use super::MetadataState;
-use crate::state::fixtures::fixture;
 
 const TIME_MS: u64 = 1_700_000_000_000;
 /// Number of ids that an unsafe recovery skips.
@@ -79,7 +79,7 @@ fn state() -> MetadataState {
 #[test]
 fn format_1_matches_its_fixture() {
     let encoded = state().encode();
-    let bytes = fixture("metadata-state-v1.bin", &encoded);
+    let bytes = state_fixture("metadata-state-v1.bin", &encoded);
     assert_eq!(bytes, encoded);
     let state = MetadataState::decode(&bytes).unwrap();
     assert_eq!(state.encode(), bytes);
@@ -147,7 +147,7 @@ fn format_2_matches_its_fixture() {
     let kept = wire::UnsafeGroup { group: 8, kept_offset: 18, node: 1, ..Default::default() };
     run(Command::UnsafeRecovery(wire::UnsafeRecoveryCommand { lost: vec![2], time_ms: TIME_MS, groups: vec![kept] }));
     let encoded = state.encode();
-    let bytes = fixture("metadata-state-v2.bin", &encoded);
+    let bytes = state_fixture("metadata-state-v2.bin", &encoded);
     assert_eq!(bytes, encoded);
     let state = MetadataState::decode(&bytes).unwrap();
     assert_eq!(state.encode(), bytes);
@@ -199,7 +199,7 @@ fn format_3_matches_its_fixture() {
     let (tenant, name, circuit_id, edge) = change("acme", "music");
     run(Command::PauseCircuit(wire::PauseCircuitCommand { tenant, name, circuit_id, edge, paused: true }));
     let encoded = state.encode();
-    let bytes = fixture("metadata-state-v3.bin", &encoded);
+    let bytes = state_fixture("metadata-state-v3.bin", &encoded);
     assert_eq!(bytes, encoded);
     let state = MetadataState::decode(&bytes).unwrap();
     assert_eq!((state.encode(), state.format()), (bytes.to_vec().into(), 3));
@@ -258,7 +258,7 @@ fn format_4_matches_its_fixture() {
     };
     run(Command::Promote(wire::PromoteCommand { tenant: "acme".into(), promotion: Some(promotion), undo: false }));
     let encoded = state.encode();
-    let bytes = fixture("metadata-state-v4.bin", &encoded);
+    let bytes = state_fixture("metadata-state-v4.bin", &encoded);
     assert_eq!(bytes, encoded);
     let state = MetadataState::decode(&bytes).unwrap();
     assert_eq!((state.encode(), state.format()), (bytes.to_vec().into(), 4));
@@ -280,7 +280,7 @@ fn format_5_matches_its_fixture() {
         wire::TopicConfig { name: "a.artifacts".into(), artifacts_of: "a.jobs".into(), ..Default::default() };
     run(topic(artifacts, b"request 5"));
     let encoded = state.encode();
-    let bytes = fixture("metadata-state-v5.bin", &encoded);
+    let bytes = state_fixture("metadata-state-v5.bin", &encoded);
     assert_eq!(bytes, encoded);
     let state = MetadataState::decode(&bytes).unwrap();
     assert_eq!((state.encode(), state.format()), (bytes.to_vec().into(), 5));
@@ -326,7 +326,7 @@ fn format_6_matches_its_fixture() {
     };
     run(Command::RevokeTokens(wire::RevokeTokensCommand { revocation: Some(revocation.clone()) }));
     let encoded = state.encode();
-    let bytes = fixture("metadata-state-v6.bin", &encoded);
+    let bytes = state_fixture("metadata-state-v6.bin", &encoded);
     assert_eq!(bytes, encoded);
     let state = MetadataState::decode(&bytes).unwrap();
     assert_eq!((state.encode(), state.format()), (bytes.to_vec().into(), 6));
@@ -378,7 +378,7 @@ fn format_7_matches_its_fixture() {
     let command = wire::PromoteCommand { tenant: "acme".into(), promotion: Some(promotion.clone()), undo: false };
     run(Command::Promote(command));
     let encoded = state.encode();
-    let bytes = fixture("metadata-state-v7.bin", &encoded);
+    let bytes = state_fixture("metadata-state-v7.bin", &encoded);
     assert_eq!(bytes, encoded);
     let state = MetadataState::decode(&bytes).unwrap();
     assert_eq!((state.encode(), state.format()), (bytes.to_vec().into(), 7));
@@ -412,7 +412,7 @@ fn format_8_matches_its_fixture() {
     run(Command::StopOperator(stop("bowlnet", 2)));
     run(Command::StopOperator(wire::OperatorStop { lifted: true, ..stop("bowlnet", 2) }));
     let encoded = state.encode();
-    let bytes = fixture("metadata-state-v8.bin", &encoded);
+    let bytes = state_fixture("metadata-state-v8.bin", &encoded);
     assert_eq!(bytes, encoded);
     let state = MetadataState::decode(&bytes).unwrap();
     assert_eq!((state.encode(), state.format()), (bytes.to_vec().into(), 8));
@@ -483,7 +483,7 @@ fn format_9_matches_its_fixture() {
     });
     run(Command::StartReplay(wire::StartReplayCommand { spec, time_ms: TIME_MS, request_id: "request 9".into() }));
     let encoded = state.encode();
-    let bytes = fixture("metadata-state-v9.bin", &encoded);
+    let bytes = state_fixture("metadata-state-v9.bin", &encoded);
     assert_eq!(bytes, encoded);
     let state = MetadataState::decode(&bytes).unwrap();
     assert_eq!((state.encode(), state.format()), (bytes.to_vec().into(), 9));
@@ -521,7 +521,7 @@ fn format_10_matches_its_fixture() {
         run(Command::Schedule(wire::ScheduleCommand { tenant, name, time_ms, topic, change: Some(change) }));
     }
     let encoded = state.encode();
-    let bytes = fixture("metadata-state-v10.bin", &encoded);
+    let bytes = state_fixture("metadata-state-v10.bin", &encoded);
     assert_eq!(bytes, encoded);
     let state = MetadataState::decode(&bytes).unwrap();
     assert_eq!((state.encode(), state.format()), (bytes.to_vec().into(), 10));
@@ -557,7 +557,7 @@ fn format_11_matches_its_fixture() {
     let placement = &mut restored.topics.last_mut().unwrap().partitions[0];
     (placement.recoveries, placement.restores) = (2, 1);
     let encoded = MetadataState::decode(&prost::Message::encode_to_vec(&restored)).unwrap().encode();
-    let bytes = fixture("metadata-state-v11.bin", &encoded);
+    let bytes = state_fixture("metadata-state-v11.bin", &encoded);
     assert_eq!(bytes, encoded);
     let state = MetadataState::decode(&bytes).unwrap();
     assert_eq!((state.encode(), state.format()), (bytes.to_vec().into(), 11));

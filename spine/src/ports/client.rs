@@ -26,7 +26,7 @@ mod writer;
 
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
-use arqon_proto::{CLIENT_VERSIONS, Need, NodeId, Session, TOKEN_SIZE_MAX, TokenError, encode_frame_of, limits, wire};
+use arqon_proto::{CLIENT_VERSIONS, Need, NodeId, Session, TOKEN_SIZE_MAX, TokenError, limits, wire};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::{mpsc, watch},
@@ -226,7 +226,7 @@ async fn halves(stream: TcpStream, tls: Option<&TlsAcceptor>) -> io::Result<(Rea
 
 async fn send(responses: &mpsc::Sender<Outgoing>, client: u64, request_id: u64, body: Body) -> bool {
     let frame = wire::Frame { request_id, body: Some(body) };
-    match encode_frame_of(client, &frame, 0) {
+    match frame.to_wire(client, 0) {
         Ok(head) => timeout(DRAIN_TIMEOUT, responses.send(Outgoing::head(head))).await.is_ok_and(|sent| sent.is_ok()),
         Err(_) => false,
     }

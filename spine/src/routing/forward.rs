@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use arqon_proto::{Batch, DecodeError, GroupId, Offset, decode_frame, encode_frame, wire};
+use arqon_proto::{Batch, DecodeError, GroupId, Offset, wire};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::time::{Instant, sleep};
 use wire::{derive_answer::Answer, frame::Body};
@@ -92,7 +92,7 @@ pub(crate) async fn produce_here(router: &Router, request: Opaque) -> Result<Opa
         Ok(produced) => Body::Produced(produced),
         Err(error) => Body::Error(error.into()),
     };
-    encode_frame(&wire::Frame { request_id: 0, body: Some(body) }, 0).map(Opaque)
+    wire::Frame { request_id: 0, body: Some(body) }.to_wire(0, 0).map(Opaque)
 }
 
 /// Produces on the current leader, following at most one leader change.
@@ -131,7 +131,7 @@ async fn produce_once(
     }
     let request = Opaque(encode_produce(tenant, request, batch)?);
     let response = call::<RoutedProduce>(&router.host, leader, &request).await.map_err(rpc_error)?;
-    match decode_frame::<wire::Frame>(response.0).map_err(|_| malformed(leader))?.0.body {
+    match wire::Frame::from_wire(response.0).map_err(|_| malformed(leader))?.0.body {
         Some(Body::Produced(produced)) => Ok(produced),
         Some(Body::Error(error)) => Err(error.into()),
         _ => Err(malformed(leader)),
@@ -142,7 +142,7 @@ async fn produce_once(
 fn encode_produce(tenant: &str, request: &wire::Produce, batch: &Batch) -> Result<Bytes, Error> {
     let frame = wire::Frame { request_id: 0, body: Some(Body::Produce(request.clone())) };
     let too_large = |cause: DecodeError| error(ErrorKind::Invalid, cause);
-    let head = encode_frame(&frame, batch.header.batch_size()).map_err(too_large)?;
+    let head = frame.to_wire(0, batch.header.batch_size()).map_err(too_large)?;
     let mut out = BytesMut::with_capacity(2 + tenant.len() + head.len() + batch.header.batch_size());
     out.put_u16_le(tenant.len() as u16);
     out.extend_from_slice(tenant.as_bytes());
@@ -163,7 +163,7 @@ fn decode_produce(mut body: Bytes) -> Result<(String, wire::Produce, Batch), Dec
         return Err(cut(2 + tenant_size));
     }
     let tenant = String::from_utf8(body.split_to(tenant_size).into()).map_err(|_| Text { field: "tenant" })?;
-    let (frame, mut rest) = decode_frame::<wire::Frame>(body)?;
+    let (frame, mut rest) = wire::Frame::from_wire(body)?;
     let Some(Body::Produce(request)) = frame.body else {
         return Err(Protobuf { what: "forwarded produce" });
     };

@@ -6,10 +6,12 @@
 pub mod cluster;
 #[cfg(feature = "fake")]
 pub mod fake;
+mod fixture;
 mod loopback;
 #[cfg(feature = "cluster")]
 pub mod operations;
 mod skip;
 
+pub use fixture::state_fixture;
 pub use loopback::own_loopback;
 pub use skip::skip;

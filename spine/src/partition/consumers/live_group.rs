@@ -317,7 +317,7 @@ mod tests {
         assert!(live.sync(&request, Poll { member, known: 0, due: now, reply }, None, now));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_group_stays_live_until_its_last_member_is_removed_in_the_log() {
         let (now, mut live) = (Instant::now(), LiveGroup::default());
         send_sync(&mut live, wire::ConsumerSync { joining: true, ..Default::default() }, now);
@@ -329,7 +329,7 @@ mod tests {
         assert!(live.is_idle());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_member_that_joins_and_leaves_within_one_entry_is_not_added() {
         let (now, mut live) = (Instant::now(), LiveGroup::default());
         send_sync(&mut live, wire::ConsumerSync { joining: true, ..Default::default() }, now);

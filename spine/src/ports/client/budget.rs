@@ -209,7 +209,7 @@ mod tests {
         assert_eq!(budget.sending.available_permits(), limits::SENDING_TOTAL_MAX, "all memory is released");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn requests_of_all_connections_stay_within_the_budget() {
         let budget = Arc::new(Budget::new());
         let mut held = Vec::new();
@@ -227,7 +227,7 @@ mod tests {
         std::future::poll_fn(|context| std::task::Poll::Ready(future.as_mut().poll(context).is_pending())).await
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn the_stall_timeout_is_shorter_under_memory_contention() {
         let budget = Budget::new();
         let held = budget.frame(limits::PARTIAL_FRAMES_TOTAL_MAX - 1).await;

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use arqon_proto::{DecodeError, FrameBuffer, decode_frame, frame_client, frame_size, wire};
+use arqon_proto::{DecodeError, FrameBuffer, frame_client, frame_size, wire};
 use bytes::Bytes;
 use tokio::{
     io::{AsyncRead, AsyncReadExt},
@@ -99,7 +99,7 @@ impl FrameReader {
             if let Some(bytes) = self.buffer.next(size_max).map_err(ReadError::Malformed)? {
                 let size = bytes.len();
                 let client = if self.is_shared { frame_client(&bytes).map_err(ReadError::Malformed)? } else { 0 };
-                let (frame, body) = decode_frame(bytes).map_err(ReadError::Malformed)?;
+                let (frame, body) = wire::Frame::from_wire(bytes).map_err(ReadError::Malformed)?;
                 return Ok(Received { client, frame, body, size, memory });
             }
             let is_partial = !self.buffer.pending().is_empty();

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use arqon_proto::{Batch, Session, encode_frame_of, limits, wire};
+use arqon_proto::{Batch, Session, limits, wire};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::{
@@ -259,7 +259,7 @@ impl Shared {
 
     async fn send_small(&self, request_id: u64, body: Body) -> bool {
         let frame = wire::Frame { request_id, body: Some(body) };
-        match encode_frame_of(self.client, &frame, 0) {
+        match frame.to_wire(self.client, 0) {
             Ok(head) => self.responses.send(Outgoing::head(head)).await.is_ok(),
             Err(_) => false,
         }
@@ -441,7 +441,7 @@ impl Shared {
         });
         let size = size_of(&batches);
         let frame = wire::Frame { request_id: ticket.request_id, body: Some(body) };
-        let head = match encode_frame_of(self.client, &frame, size) {
+        let head = match frame.to_wire(self.client, size) {
             Ok(head) => head,
             Err(cause) => {
                 let error = error(ErrorKind::Internal, format!("the response does not fit in a frame: {cause}"));

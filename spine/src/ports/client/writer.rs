@@ -2,7 +2,7 @@
 
 use std::{io, io::IoSlice, sync::Arc, time::Duration};
 
-use arqon_proto::{Batch, Gather, encode_frame, wire};
+use arqon_proto::{Batch, Gather, wire};
 use arqon_raft::Coalescer;
 use bytes::Bytes;
 use tokio::{
@@ -151,7 +151,7 @@ pub(super) async fn run(
 /// Writes one error to a client that has no session.
 pub(super) async fn write_error(stream: &mut Writer, request_id: u64, error: wire::Error) -> io::Result<()> {
     let frame = wire::Frame { request_id, body: Some(Body::Error(error)) };
-    let head = encode_frame(&frame, 0).map_err(io::Error::other)?;
+    let head = frame.to_wire(0, 0).map_err(io::Error::other)?;
     stream.write_all(&head).await?;
     stream.shutdown().await
 }

@@ -46,11 +46,11 @@ use super::{
 };
 
 /// Name prefix reserved for the groups of replays.
-pub(crate) const REPLAY_GROUP: &str = "replay/";
+pub const REPLAY_GROUP: &str = "replay/";
 
 /// The owner of a set of leases, and their duration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct LeaseOwner {
+pub struct LeaseOwner {
     /// The request that fetched the jobs. Declared first because it is the quickest field to tell owners apart.
     pub request: WorkRequestId,
     pub worker: String,
@@ -63,7 +63,7 @@ pub(crate) struct LeaseOwner {
 
 /// A job that is leased to a worker.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Lease {
+pub struct Lease {
     /// Number of deliveries, including this one.
     pub attempt: u32,
     pub owner: Arc<LeaseOwner>,
@@ -72,7 +72,7 @@ pub(crate) struct Lease {
 
 /// A job that was delivered and is waiting for its next attempt.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Pending {
+pub struct Pending {
     /// Number of deliveries so far.
     pub attempt: u32,
     /// Retry delay, measured from the command.
@@ -89,7 +89,7 @@ pub(crate) struct Pending {
 
 impl Pending {
     /// Number of deliveries that a worker started. Only these count towards the attempt limit.
-    pub(crate) fn started(&self) -> u32 {
+    pub fn started(&self) -> u32 {
         self.attempt.saturating_sub(self.history.unstarted())
     }
 
@@ -97,14 +97,14 @@ impl Pending {
     ///
     /// A first crash may have been caused by another job, so it is never final: the job is retried alone, past the
     /// limit if need be. A limit of 1 is strict, since it promises that no job starts twice.
-    pub(crate) fn has_attempt_left(&self, attempts_max: u32) -> bool {
+    pub fn has_attempt_left(&self, attempts_max: u32) -> bool {
         self.end.is_none() && (self.started() < attempts_max || (self.history.crashes() == 1 && attempts_max > 1))
     }
 }
 
 /// One group's queue.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Queue {
+pub struct Queue {
     /// Distinguishes this queue from others that had the same group name; 0 if created before queues had ids.
     id: u64,
     next: u64,
@@ -123,7 +123,7 @@ pub(crate) struct Queue {
 }
 
 /// The offsets as ranges of equal attempt, in the order given.
-pub(crate) fn ranges_of(leases: impl IntoIterator<Item = (u64, u32)>) -> Vec<OffsetRange> {
+pub fn ranges_of(leases: impl IntoIterator<Item = (u64, u32)>) -> Vec<OffsetRange> {
     let mut out = Vec::new();
     for (offset, attempt) in leases {
         push_range(&mut out, offset, 1, attempt);
@@ -132,7 +132,7 @@ pub(crate) fn ranges_of(leases: impl IntoIterator<Item = (u64, u32)>) -> Vec<Off
 }
 
 /// Appends `count` offsets starting at `first`, extending the last range if they are contiguous with it.
-pub(crate) fn push_range(out: &mut Vec<OffsetRange>, first: u64, count: u32, attempt: u32) {
+pub fn push_range(out: &mut Vec<OffsetRange>, first: u64, count: u32, attempt: u32) {
     match out.last_mut() {
         Some(last) if last.attempt == attempt && first.checked_sub(last.first) == Some(u64::from(last.count)) => {
             last.count += count;
@@ -174,83 +174,83 @@ impl Queue {
     }
 
     /// Distinguishes this queue from others that had the same group name.
-    pub(crate) fn id(&self) -> u64 {
+    pub fn id(&self) -> u64 {
         self.id
     }
 
     /// Lowest offset that was never granted.
-    pub(crate) fn next(&self) -> u64 {
+    pub fn next(&self) -> u64 {
         self.next
     }
 
     /// Like [`Self::next`], for the jobs of a non-zero priority.
-    pub(crate) fn next_of(&self, priority: i32) -> u64 {
+    pub fn next_of(&self, priority: i32) -> u64 {
         self.next_by_priority.get(&priority).copied().unwrap_or(0)
     }
 
     /// Per-key ordering state.
-    pub(crate) fn order(&self) -> &Order {
+    pub fn order(&self) -> &Order {
         &self.order
     }
 
     /// For a replay: the number of distinct jobs delivered.
-    pub(crate) fn job_count(&self) -> u64 {
+    pub fn job_count(&self) -> u64 {
         self.job_count
     }
 
     /// The offset after the highest job that was granted out of order; 0 if none was.
-    pub(crate) fn any_order_end(&self) -> u64 {
+    pub fn any_order_end(&self) -> u64 {
         self.any_order_end
     }
 
     /// The latest report on an outstanding job, with the latest progress of that attempt.
-    pub(crate) fn report(&self, offset: u64) -> Option<&JobReport> {
+    pub fn report(&self, offset: u64) -> Option<&JobReport> {
         self.reports.get(&offset)
     }
 
     /// Whether the group is done with the job.
-    pub(crate) fn is_settled(&self, offset: u64) -> bool {
+    pub fn is_settled(&self, offset: u64) -> bool {
         self.settled.contains(offset)
     }
 
     /// All jobs below this offset are settled.
-    pub(crate) fn floor(&self) -> u64 {
+    pub fn floor(&self) -> u64 {
         self.settled.floor()
     }
 
     /// The settled jobs above [`Self::floor`].
-    pub(crate) fn settled_above_floor(&self) -> &roaring::RoaringTreemap {
+    pub fn settled_above_floor(&self) -> &roaring::RoaringTreemap {
         self.settled.above()
     }
 
     /// Leased jobs, by offset.
-    pub(crate) fn leases(&self) -> &Ranges<Lease> {
+    pub fn leases(&self) -> &Ranges<Lease> {
         &self.leases
     }
 
     /// Jobs that wait for their next attempt, by offset.
-    pub(crate) fn pending(&self) -> &BTreeMap<u64, Pending> {
+    pub fn pending(&self) -> &BTreeMap<u64, Pending> {
         &self.pending
     }
 
     /// Leased and pending jobs.
-    pub(crate) fn outstanding_count(&self) -> usize {
+    pub fn outstanding_count(&self) -> usize {
         self.leases.len() + self.pending.len()
     }
 
     /// Whether the job is leased or pending.
-    pub(crate) fn is_outstanding(&self, offset: u64) -> bool {
+    pub fn is_outstanding(&self, offset: u64) -> bool {
         self.leases.get(offset).is_some() || self.pending.contains_key(&offset)
     }
 
     /// Whether `offset` is leased under `attempt`.
-    pub(crate) fn is_leased(&self, offset: u64, attempt: u32) -> bool {
+    pub fn is_leased(&self, offset: u64, attempt: u32) -> bool {
         self.leases.get(offset).is_some_and(|lease| lease.attempt == attempt)
     }
 
     /// The parts of `range` that are leased under its attempt: first offset, offset after the
     /// last, and the lease.
-    pub(crate) fn leased_within(&self, range: &OffsetRange) -> impl Iterator<Item = (u64, u64, &Lease)> {
+    pub fn leased_within(&self, range: &OffsetRange) -> impl Iterator<Item = (u64, u64, &Lease)> {
         let attempt = range.attempt;
         // No job has offset `u64::MAX`, so saturating loses none.
         let end = range.first.saturating_add(u64::from(range.count));
@@ -258,7 +258,7 @@ impl Queue {
     }
 
     /// Whether all of `range` is leased under its attempt.
-    pub(crate) fn is_all_leased(&self, range: &OffsetRange) -> bool {
+    pub fn is_all_leased(&self, range: &OffsetRange) -> bool {
         let end = range.first.checked_add(u64::from(range.count));
         end.is_some_and(|end| self.leases.has_all(range.first, end, |lease| lease.attempt == range.attempt))
     }
@@ -510,21 +510,21 @@ impl Queue {
 
 /// The queues of one partition, by group.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Queues {
+pub(crate) struct Queues {
     groups: BTreeMap<String, Queue>,
 }
 
 impl Queues {
-    pub(super) fn get(&self, group: &str) -> Option<&Queue> {
+    pub(crate) fn get(&self, group: &str) -> Option<&Queue> {
         self.groups.get(group)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &Queue)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &Queue)> {
         self.groups.iter().map(|(group, queue)| (group.as_str(), queue))
     }
 
     /// Keeps the log size and progress of a report, if its lease is valid.
-    pub(super) fn record_report(&mut self, report: JobReport) {
+    pub(crate) fn record_report(&mut self, report: JobReport) {
         let queue = self.groups.get_mut(&report.group);
         let Some(queue) = queue.filter(|queue| queue.is_leased(report.offset, report.delivery)) else { return };
         let earlier = queue.reports.remove(&report.offset).filter(|earlier| earlier.delivery == report.delivery);
@@ -536,14 +536,14 @@ impl Queues {
     }
 
     /// Stops these jobs from being delivered to any group.
-    pub(super) fn withdraw(&mut self, jobs: impl Iterator<Item = u64> + Clone) {
+    pub(crate) fn withdraw(&mut self, jobs: impl Iterator<Item = u64> + Clone) {
         for queue in self.groups.values_mut() {
             jobs.clone().for_each(|offset| queue.withdraw(offset));
         }
     }
 
     /// Marks the pending jobs in `ranges` for which `has_fired` holds as final, unless they have ended already.
-    pub(super) fn end_effect_unknown(&mut self, group: &str, ranges: &[OffsetRange], has_fired: impl Fn(u64) -> bool) {
+    pub(crate) fn end_effect_unknown(&mut self, group: &str, ranges: &[OffsetRange], has_fired: impl Fn(u64) -> bool) {
         let Some(queue) = self.groups.get_mut(group) else { return };
         let end = || Arc::new(JobEnd { kind: JobEndKind::EffectUnknown.into(), reason: String::new() });
         for range in ranges {
@@ -556,12 +556,12 @@ impl Queues {
 
     /// The offset below which every group has settled all jobs; 0 if there are no groups. A replay of samples has no
     /// jobs in the log, and does not count.
-    pub(super) fn floor(&self) -> u64 {
+    pub(crate) fn floor(&self) -> u64 {
         self.groups.values().map(Queue::floor).filter(|floor| *floor < SAMPLE_OFFSET_FIRST).min().unwrap_or(0)
     }
 
     /// Applies the commands in order and reports the stale leases of each.
-    pub(super) fn apply(&mut self, record: &ControlRecord, jobs: &Jobs) -> QueueOutcome {
+    pub(crate) fn apply(&mut self, record: &ControlRecord, jobs: &Jobs) -> QueueOutcome {
         let commands = record.queue.iter().map(|command| {
             let lost = command.command.as_ref().map(|inner| self.apply_command(&command.group, inner, jobs));
             CommandOutcome { lost: lost.unwrap_or_default() }
@@ -636,11 +636,11 @@ impl Queues {
         lost
     }
 
-    pub(super) fn encode(&self) -> Vec<QueueState> {
+    pub(crate) fn encode(&self) -> Vec<QueueState> {
         self.groups.iter().map(|(group, queue)| encode_queue(group, queue)).collect()
     }
 
-    pub(super) fn decode(states: Vec<QueueState>) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(states: Vec<QueueState>) -> Result<Self, DecodeError> {
         let mut groups = BTreeMap::new();
         // Workers take many jobs at a time: their leases share one owner.
         let mut owners = HashSet::new();

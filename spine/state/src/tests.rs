@@ -314,7 +314,7 @@ fn format_2_queue_matches_its_fixture() {
     );
     run(&mut state, grant(&[(0, 2)]));
     let written = state.checkpoint();
-    let bytes = fixtures::fixture("queue-state-v2.bin", &written);
+    let bytes = arqon_test_support::state_fixture("queue-state-v2.bin", &written);
     assert_eq!(bytes, written);
     let state = PartitionState::restore(&bytes).unwrap();
     let queue = state.queue(GROUP).unwrap();

@@ -13,20 +13,20 @@ use super::{
 impl PartitionState {
     /// For a batch rejected as a duplicate or as fenced: an offset below which its stored copy, if any, must be.
     /// `None` if nothing was ever written under its epoch and sequences.
-    pub(crate) fn search_bound(&self, header: &Header) -> Option<Offset> {
+    pub fn search_bound(&self, header: &Header) -> Option<Offset> {
         self.producers.search_bound(header)
     }
 }
 
 /// The deduplication state of all producers that the partition tracks.
 #[derive(Debug, Default)]
-pub(super) struct Producers {
+pub(crate) struct Producers {
     scopes: ProducerTable,
 }
 
 impl Producers {
     /// Whether the leader may propose the batch, seeing what is applied and what is in flight.
-    pub(super) fn check(&self, header: &Header, in_flight: Option<&InFlightProducer>) -> Result<(), Rejection> {
+    pub(crate) fn check(&self, header: &Header, in_flight: Option<&InFlightProducer>) -> Result<(), Rejection> {
         let first = header.base_sequence;
         let end = first.checked_add(u64::from(header.record_count)).ok_or(Rejection::SequenceOverflow)?;
         let applied = self.scopes.get(&header.producer_id);
@@ -63,7 +63,7 @@ impl Producers {
     }
 
     /// The newest epoch of a producer that has written.
-    pub(super) fn epoch(&self, id: &ProducerId) -> Option<u32> {
+    pub(crate) fn epoch(&self, id: &ProducerId) -> Option<u32> {
         self.scopes.get(id).map(|scope| scope.epoch)
     }
 
@@ -96,7 +96,7 @@ impl Producers {
     ///
     /// # Panics
     /// On a sequence or an epoch that the leader had to refuse.
-    pub(super) fn record(&mut self, header: &Header) {
+    pub(crate) fn record(&mut self, header: &Header) {
         let batch = wire::ProducerBatch {
             sequence: header.base_sequence,
             count: header.record_count,
@@ -126,7 +126,7 @@ impl Producers {
 
     /// Evicts producers that have been idle too long at `time_ms`, and the least recently used ones above the limit.
     /// The most recently used producer is always kept.
-    pub(super) fn expire(&mut self, time_ms: u64) {
+    pub(crate) fn expire(&mut self, time_ms: u64) {
         while let Some(oldest) = self.scopes.oldest()
             && self.scopes.len() > 1
         {
@@ -140,7 +140,7 @@ impl Producers {
 
     /// Encodes the scopes as repeated field `tag`, one at a time: there may be too many to hold a second copy of them
     /// as messages.
-    pub(super) fn encode(&self, tag: u32, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, tag: u32, out: &mut Vec<u8>) {
         for scope in self.scopes.iter() {
             let state = wire::ProducerState {
                 producer_id: scope.id().to_vec().into(),
@@ -153,7 +153,7 @@ impl Producers {
         }
     }
 
-    pub(super) fn decode(states: Vec<wire::ProducerState>) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(states: Vec<wire::ProducerState>) -> Result<Self, DecodeError> {
         let mut scopes = ProducerTable::default();
         for state in states {
             let id = ProducerId::try_from(&state.producer_id[..])

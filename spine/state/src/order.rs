@@ -16,7 +16,7 @@ use super::ranges::Ranges;
 
 /// Ordered jobs that were delivered or skipped, by key.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Order {
+pub struct Order {
     keys: Ranges<u64>,
     queues: HashMap<u64, KeyQueue>,
     /// Jobs that were skipped and never delivered.
@@ -75,35 +75,35 @@ fn update_free(free: &mut Ranges<()>, before: Option<u64>, now: Option<u64>) {
 
 impl Order {
     /// Whether a job of this key has to wait.
-    pub(crate) fn is_busy(&self, key: u64) -> bool {
+    pub fn is_busy(&self, key: u64) -> bool {
         self.queues.contains_key(&key)
     }
 
     /// Whether later jobs of the same key wait for this one.
-    pub(crate) fn is_ordered(&self, offset: u64) -> bool {
+    pub fn is_ordered(&self, offset: u64) -> bool {
         self.keys.get(offset).is_some()
     }
 
-    pub(crate) fn is_held(&self, offset: u64) -> bool {
+    pub fn is_held(&self, offset: u64) -> bool {
         self.held.get(offset).is_some()
     }
 
     /// Whether the job is held and ready to run.
-    pub(crate) fn is_free(&self, offset: u64) -> bool {
+    pub fn is_free(&self, offset: u64) -> bool {
         self.free.get(offset).is_some()
     }
 
-    pub(crate) fn held(&self) -> &Ranges<()> {
+    pub fn held(&self) -> &Ranges<()> {
         &self.held
     }
 
     /// Held jobs that are ready to run.
-    pub(crate) fn free(&self) -> impl Iterator<Item = u64> {
+    pub fn free(&self) -> impl Iterator<Item = u64> {
         self.free.each().map(|(offset, ())| offset)
     }
 
     /// Held jobs that become ready once the delivered jobs in `first..end` are done.
-    pub(crate) fn unblocked_by(&self, first: u64, end: u64) -> impl Iterator<Item = u64> {
+    pub fn unblocked_by(&self, first: u64, end: u64) -> impl Iterator<Item = u64> {
         self.keys.each_within(first, end).filter_map(|(offset, key)| {
             let queue = self.queues.get(key).filter(|queue| queue.outstanding_count == 1)?;
             if queue.first == offset { queue.others.front().copied() } else { Some(queue.first) }
@@ -111,7 +111,7 @@ impl Order {
     }
 
     /// Holds a job that the queue has skipped.
-    pub(super) fn hold(&mut self, OrderedJob { offset, order }: OrderedJob) {
+    pub(crate) fn hold(&mut self, OrderedJob { offset, order }: OrderedJob) {
         if self.keys.get(offset).is_some() {
             return;
         }
@@ -127,7 +127,7 @@ impl Order {
     }
 
     /// Marks a held job as delivered. Returns `false` if it was not held.
-    pub(super) fn release(&mut self, offset: u64) -> bool {
+    pub(crate) fn release(&mut self, offset: u64) -> bool {
         if !self.held.remove(offset, offset + 1) {
             return false;
         }
@@ -139,7 +139,7 @@ impl Order {
     }
 
     /// Removes jobs that are done or withdrawn.
-    pub(super) fn end(&mut self, first: u64, end: u64) {
+    pub(crate) fn end(&mut self, first: u64, end: u64) {
         self.keys.remove_and(first, end, |jobs, key, _| {
             for offset in jobs.offsets() {
                 let was_held = self.held.remove(offset, offset + 1);
@@ -157,16 +157,16 @@ impl Order {
         });
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
 
-    pub(super) fn encode(&self) -> Vec<OrderedJob> {
+    pub(crate) fn encode(&self) -> Vec<OrderedJob> {
         self.keys.each().map(|(offset, order)| OrderedJob { offset, order: *order }).collect()
     }
 
     /// Restores the state. Jobs for which `is_outstanding` is true count as delivered; the others are held.
-    pub(super) fn decode(jobs: Vec<OrderedJob>, is_outstanding: impl Fn(u64) -> bool) -> Self {
+    pub(crate) fn decode(jobs: Vec<OrderedJob>, is_outstanding: impl Fn(u64) -> bool) -> Self {
         let mut order = Self::default();
         // No job has the largest offset.
         for job in jobs.into_iter().filter(|job| job.offset < u64::MAX) {

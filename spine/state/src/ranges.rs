@@ -15,7 +15,7 @@ const BLOCK_SIZE: u64 = u64::BITS as u64;
 
 /// Some offsets of one block.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Part {
+pub struct Part {
     /// Where the block begins.
     pub block: u64,
     bits: u64,
@@ -29,7 +29,7 @@ impl Part {
     }
 
     /// In order.
-    pub(crate) fn offsets(self) -> impl Iterator<Item = u64> {
+    pub fn offsets(self) -> impl Iterator<Item = u64> {
         self.runs().flat_map(|(first, end)| first..end)
     }
 
@@ -83,7 +83,7 @@ impl<V> Block<V> {
 
 /// A sparse map from offsets to values. Iteration yields ranges of equal values, which may be split at any point.
 #[derive(Clone, Debug)]
-pub(crate) struct Ranges<V> {
+pub struct Ranges<V> {
     blocks: BTreeMap<u64, Block<V>>,
     len: usize,
 }
@@ -102,42 +102,42 @@ impl<V: PartialEq> PartialEq for Ranges<V> {
 
 impl<V> Ranges<V> {
     /// How many offsets have a value.
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.len
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    pub(crate) fn get(&self, offset: u64) -> Option<&V> {
+    pub fn get(&self, offset: u64) -> Option<&V> {
         let mut values = self.blocks.get(&block_of(offset))?.values.iter();
         values.find(|(bits, _)| bits >> (offset % BLOCK_SIZE) & 1 == 1).map(|(_, value)| value)
     }
 
     /// Each offset with its value, in order.
-    pub(crate) fn each(&self) -> impl Iterator<Item = (u64, &V)> {
+    pub fn each(&self) -> impl Iterator<Item = (u64, &V)> {
         self.each_within(0, u64::MAX)
     }
 
     /// Like [`Self::each`], limited to `first..end`.
-    pub(crate) fn each_within(&self, first: u64, end: u64) -> impl Iterator<Item = (u64, &V)> {
+    pub fn each_within(&self, first: u64, end: u64) -> impl Iterator<Item = (u64, &V)> {
         self.within(first, end).flat_map(|(first, end, value)| (first..end).map(move |offset| (offset, value)))
     }
 
     /// Each range: first offset, offset after the last, value.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, u64, &V)> {
+    pub fn iter(&self) -> impl Iterator<Item = (u64, u64, &V)> {
         self.within(0, u64::MAX)
     }
 
     /// The parts of `first..end` that have a value, in order.
-    pub(crate) fn within(&self, first: u64, end: u64) -> impl Iterator<Item = (u64, u64, &V)> {
+    pub fn within(&self, first: u64, end: u64) -> impl Iterator<Item = (u64, u64, &V)> {
         let blocks = self.blocks.range(if first < end { block_of(first)..end } else { 0..0 });
         blocks.flat_map(move |(at, block)| block.runs(Part::new(*at, first, end)))
     }
 
     /// The first offset of `first..end` that has a value.
-    pub(crate) fn first_within(&self, first: u64, end: u64) -> Option<u64> {
+    pub fn first_within(&self, first: u64, end: u64) -> Option<u64> {
         let part = parts(first, end).next()?;
         if end - part.block > BLOCK_SIZE {
             return self.within(first, end).next().map(|(first, ..)| first);
@@ -147,7 +147,7 @@ impl<V> Ranges<V> {
     }
 
     /// Whether every offset in `first..end` has a value that satisfies `predicate`.
-    pub(crate) fn has_all(&self, first: u64, end: u64, predicate: impl Fn(&V) -> bool) -> bool {
+    pub fn has_all(&self, first: u64, end: u64, predicate: impl Fn(&V) -> bool) -> bool {
         parts(first, end).all(|part| {
             self.blocks.get(&part.block).is_some_and(|block| {
                 let mut own = block.values.iter().filter(|(bits, _)| bits & part.bits != 0);
@@ -157,7 +157,7 @@ impl<V> Ranges<V> {
     }
 
     /// Removes the values in `first..end` and returns whether there were any.
-    pub(crate) fn remove(&mut self, first: u64, end: u64) -> bool {
+    pub fn remove(&mut self, first: u64, end: u64) -> bool {
         let before = self.len;
         self.remove_and(first, end, |_, _, _| {});
         self.len < before
@@ -165,7 +165,7 @@ impl<V> Ranges<V> {
 
     /// Like [`Self::remove`]. Calls `taken`, in no particular order, with the removed offsets, their value, and whether
     /// that value is now gone from the block.
-    pub(crate) fn remove_and(&mut self, first: u64, end: u64, mut taken: impl FnMut(Part, &V, bool)) {
+    pub fn remove_and(&mut self, first: u64, end: u64, mut taken: impl FnMut(Part, &V, bool)) {
         for part in parts(first, end) {
             let Entry::Occupied(mut entry) = self.blocks.entry(part.block) else { continue };
             let block = entry.get_mut();
@@ -195,12 +195,12 @@ impl<V: Clone + PartialEq> Ranges<V> {
     ///
     /// # Panics
     /// If one of the offsets already has a value.
-    pub(crate) fn insert(&mut self, first: u64, end: u64, value: &V) {
+    pub fn insert(&mut self, first: u64, end: u64, value: &V) {
         self.insert_and(first, end, value, |_| {});
     }
 
     /// Like [`Self::insert`]. Calls `new_in` for each block that did not contain the value before.
-    pub(crate) fn insert_and(&mut self, first: u64, end: u64, value: &V, mut new_in: impl FnMut(u64)) {
+    pub fn insert_and(&mut self, first: u64, end: u64, value: &V, mut new_in: impl FnMut(u64)) {
         for part in parts(first, end) {
             let block = self.blocks.entry(part.block).or_insert_with(|| Block { bits: 0, values: Vec::new() });
             assert!(block.bits & part.bits == 0, "offsets {first} to {end} are not free");
@@ -217,7 +217,7 @@ impl<V: Clone + PartialEq> Ranges<V> {
     }
 
     /// The ranges of a block that have the value, in order.
-    pub(crate) fn with_value(&self, block: u64, value: &V) -> impl Iterator<Item = (u64, u64)> {
+    pub fn with_value(&self, block: u64, value: &V) -> impl Iterator<Item = (u64, u64)> {
         let found = self.blocks.get(&block).and_then(|block| block.values.iter().find(|(_, known)| known == value));
         Part { block, bits: found.map_or(0, |(bits, _)| *bits) }.runs()
     }

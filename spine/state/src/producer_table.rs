@@ -13,7 +13,7 @@ use std::{collections::hash_map::RandomState, hash::BuildHasher};
 use arqon_proto::{limits, wire};
 use hashbrown::HashTable;
 
-pub(super) type ProducerId = [u8; 16];
+pub(crate) type ProducerId = [u8; 16];
 
 /// Batches remembered besides the newest.
 const OLDER_COUNT: usize = limits::PRODUCER_BATCH_COUNT - 1;
@@ -22,7 +22,7 @@ const NONE: u32 = u32::MAX;
 
 /// The deduplication state of one producer. It has at least one batch.
 #[derive(Debug)]
-pub(super) struct Scope {
+pub(crate) struct Scope {
     id: ProducerId,
     pub epoch: u32,
     /// Records of the newest batch, which ends at `next_sequence`.
@@ -47,7 +47,7 @@ struct Older {
 /// The previous epoch, kept to distinguish its last batches from batches that never arrived. It is not
 /// checkpointed: a restored replica searches the log instead.
 #[derive(Debug)]
-pub(super) struct PreviousEpoch {
+pub(crate) struct PreviousEpoch {
     pub epoch: u32,
     pub next_sequence: u64,
     /// Oldest first, at least one.
@@ -126,14 +126,14 @@ impl Scope {
 }
 
 /// Offset of `sequence` where one of `batches` holds it.
-pub(super) fn offset_in(mut batches: impl Iterator<Item = wire::ProducerBatch>, sequence: u64) -> Option<u64> {
+pub(crate) fn offset_in(mut batches: impl Iterator<Item = wire::ProducerBatch>, sequence: u64) -> Option<u64> {
     let held = batches.find(|batch| (batch.sequence..batch.sequence + u64::from(batch.count)).contains(&sequence));
     held.map(|batch| batch.offset + (sequence - batch.sequence))
 }
 
 /// Scopes by producer id, in least recently used order.
 #[derive(Debug)]
-pub(super) struct ProducerTable {
+pub(crate) struct ProducerTable {
     table: HashTable<u32>,
     hasher: RandomState,
     scopes: Vec<Scope>,

@@ -12,7 +12,7 @@ use super::offsets::{to_bytes, to_offsets};
 
 /// The options that the jobs of a lane have in common. Within a lane, jobs are delivered in log order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct LaneKey {
+pub struct LaneKey {
     pub priority: i32,
     /// Hash of the fairness key; 0 if there is none.
     pub share: u32,
@@ -22,7 +22,7 @@ pub(crate) struct LaneKey {
 
 /// The retained jobs of a partition that have needs or a share.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Lanes {
+pub struct Lanes {
     by_key: BTreeMap<LaneKey, RoaringTreemap>,
     /// The same jobs by their needs alone, if they have any.
     routes: BTreeMap<Arc<str>, RoaringTreemap>,
@@ -31,7 +31,7 @@ pub(crate) struct Lanes {
 
 impl Lanes {
     /// Adds a job to its lane. Returns `false` if it belongs in none.
-    pub(super) fn record(&mut self, offset: u64, job: &JobStamp) -> bool {
+    pub(crate) fn record(&mut self, offset: u64, job: &JobStamp) -> bool {
         if job.share == 0 && job.needs.is_empty() {
             return false;
         }
@@ -53,7 +53,7 @@ impl Lanes {
     }
 
     /// Drops the jobs below `offset`.
-    pub(super) fn trim(&mut self, offset: u64) {
+    pub(crate) fn trim(&mut self, offset: u64) {
         let trim = |offsets: &mut RoaringTreemap| {
             offsets.remove_range(..offset);
             !offsets.is_empty()
@@ -63,31 +63,31 @@ impl Lanes {
         trim(&mut self.all);
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&LaneKey, &RoaringTreemap)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&LaneKey, &RoaringTreemap)> {
         self.by_key.iter()
     }
 
-    pub(crate) fn get(&self, key: &LaneKey) -> Option<&RoaringTreemap> {
+    pub fn get(&self, key: &LaneKey) -> Option<&RoaringTreemap> {
         self.by_key.get(key)
     }
 
     /// The jobs of all lanes.
-    pub(crate) fn all(&self) -> &RoaringTreemap {
+    pub fn all(&self) -> &RoaringTreemap {
         &self.all
     }
 
     /// The needs of a job; empty if it has none.
-    pub(crate) fn needs_of(&self, offset: u64) -> Arc<str> {
+    pub fn needs_of(&self, offset: u64) -> Arc<str> {
         let route = self.routes.iter().find(|(_, offsets)| offsets.contains(offset));
         route.map(|(needs, _)| needs.clone()).unwrap_or_default()
     }
 
     /// The different sets of needs.
-    pub(crate) fn routes(&self) -> &BTreeMap<Arc<str>, RoaringTreemap> {
+    pub fn routes(&self) -> &BTreeMap<Arc<str>, RoaringTreemap> {
         &self.routes
     }
 
-    pub(super) fn encode(&self) -> Vec<LaneState> {
+    pub(crate) fn encode(&self) -> Vec<LaneState> {
         let encode = |(key, offsets): (&LaneKey, _)| LaneState {
             needs: key.needs.to_string(),
             priority: key.priority,
@@ -97,7 +97,7 @@ impl Lanes {
         self.iter().map(encode).collect()
     }
 
-    pub(super) fn decode(states: Vec<LaneState>) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(states: Vec<LaneState>) -> Result<Self, DecodeError> {
         let mut lanes = Self::default();
         for LaneState { needs, priority, share, offsets } in states {
             let (needs, offsets) = (Arc::<str>::from(needs), to_offsets(&offsets, "jobs of a lane")?);

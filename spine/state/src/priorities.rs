@@ -11,7 +11,7 @@ use super::jobs::iter_from;
 const PAGE_SIZE: u64 = 256;
 
 /// Looks up job priorities by offset, caching one page of offsets.
-pub(super) struct PriorityLookup<'a> {
+pub(crate) struct PriorityLookup<'a> {
     by_priority: &'a BTreeMap<i32, RoaringTreemap>,
     /// The first offset of the page that was looked up last, and the priority of each job in it.
     first: Option<u64>,
@@ -19,12 +19,12 @@ pub(super) struct PriorityLookup<'a> {
 }
 
 impl<'a> PriorityLookup<'a> {
-    pub(super) fn new(by_priority: &'a BTreeMap<i32, RoaringTreemap>) -> Self {
+    pub(crate) fn new(by_priority: &'a BTreeMap<i32, RoaringTreemap>) -> Self {
         Self { by_priority, first: None, page: [0; _] }
     }
 
     /// The first job in `from..to` with a non-zero priority, and that priority.
-    pub(super) fn first_within(&mut self, from: u64, to: u64) -> Option<(u64, i32)> {
+    pub(crate) fn first_within(&mut self, from: u64, to: u64) -> Option<(u64, i32)> {
         if self.by_priority.is_empty() || from >= to {
             return None;
         }
@@ -39,7 +39,7 @@ impl<'a> PriorityLookup<'a> {
     }
 
     /// Calls `with` for each job of `from..to` that has this priority.
-    pub(super) fn for_each_with(&self, priority: i32, from: u64, to: u64, with: impl FnMut(u64)) {
+    pub(crate) fn for_each_with(&self, priority: i32, from: u64, to: u64, with: impl FnMut(u64)) {
         if let Some(first) = self.first.filter(|first| *first <= from && to <= first + PAGE_SIZE) {
             (from..to).filter(|offset| self.page[(offset - first) as usize] == priority).for_each(with);
         } else if let Some(offsets) = self.by_priority.get(&priority) {

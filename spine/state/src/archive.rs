@@ -19,7 +19,7 @@ use arqon_proto::{
 
 /// The state of a partition that is archived.
 #[derive(Debug)]
-pub(crate) struct Archived {
+pub struct Archived {
     /// Replaced on each change, because readers keep it while they download.
     pub index: Arc<ArchiveIndex>,
     /// The last entry that is worth an upload. Recording an upload must not cause another.
@@ -30,7 +30,7 @@ pub(crate) struct Archived {
 
 impl Archived {
     /// Starts with the entries that all replicas still have.
-    pub(super) fn begin(begin: ArchiveBegin, log_start: Option<LogStart>, entry: &Header) -> Self {
+    pub(crate) fn begin(begin: ArchiveBegin, log_start: Option<LogStart>, entry: &Header) -> Self {
         let index = ArchiveIndex {
             archive_id: begin.archive_id,
             extents: Vec::new(),
@@ -43,11 +43,11 @@ impl Archived {
     }
 
     /// Whether the archive has every entry through `index` that changed anything.
-    pub(crate) fn has_uploaded(&self, index: u64) -> bool {
+    pub fn has_uploaded(&self, index: u64) -> bool {
         index.min(self.changed_index) < self.index.next_index
     }
 
-    pub(super) fn record_change(&mut self, entry: &Header) {
+    pub(crate) fn record_change(&mut self, entry: &Header) {
         if self.has_uploaded(u64::MAX) {
             self.pending_since_ms = entry.time_ms;
         }
@@ -55,7 +55,7 @@ impl Archived {
         self.pending_size += entry.batch_size() as u64;
     }
 
-    pub(super) fn append(&mut self, tail: Vec<Extent>) {
+    pub(crate) fn append(&mut self, tail: Vec<Extent>) {
         let (Some(first), Some(last)) = (tail.first(), tail.last()) else { return };
         if !extents::continues(&self.index.extents, self.index.next_index, &tail) && !planted::has(Bug::ArchiveGap) {
             return;
@@ -71,7 +71,7 @@ impl Archived {
         index.extents.extend(tail);
     }
 
-    pub(super) fn set_local_start(&mut self, start: LogStart) {
+    pub(crate) fn set_local_start(&mut self, start: LogStart) {
         let is_uploaded = start.index < self.index.next_index || planted::has(Bug::TrimBeforeUpload);
         if is_uploaded && start.index >= extents::first_index(self.index.local_start) {
             Arc::make_mut(&mut self.index).local_start = Some(start);
@@ -79,19 +79,19 @@ impl Archived {
     }
 
     /// Drops the extents before `log_start`.
-    pub(super) fn trim(&mut self, log_start: Option<LogStart>) {
+    pub(crate) fn trim(&mut self, log_start: Option<LogStart>) {
         let first_index = extents::first_index(log_start);
         if self.index.extents.first().is_some_and(|first| first.last_index < first_index) {
             Arc::make_mut(&mut self.index).extents.retain(|extent| extent.last_index >= first_index);
         }
     }
 
-    pub(super) fn encode(&self) -> ArchiveState {
+    pub(crate) fn encode(&self) -> ArchiveState {
         let Self { changed_index, pending_size, pending_since_ms, .. } = *self;
         ArchiveState { index: Some((*self.index).clone()), changed_index, pending_size, pending_since_ms }
     }
 
-    pub(super) fn decode(state: ArchiveState) -> Self {
+    pub(crate) fn decode(state: ArchiveState) -> Self {
         let ArchiveState { index, changed_index, pending_size, pending_since_ms } = state;
         Self { index: Arc::new(index.unwrap_or_default()), changed_index, pending_size, pending_since_ms }
     }

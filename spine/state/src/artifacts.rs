@@ -14,13 +14,13 @@ const STEP_MS: u64 = 3_600_000;
 
 /// Sorted by both offset and time.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Artifacts {
+pub struct Artifacts {
     named: VecDeque<NamedArtifacts>,
 }
 
 impl Artifacts {
     /// Records the artifact references of committed records.
-    pub(super) fn record(&mut self, base_offset: u64, jobs: &[(u64, JobStamp)]) {
+    pub(crate) fn record(&mut self, base_offset: u64, jobs: &[(u64, JobStamp)]) {
         for (index, job) in jobs.iter().filter(|(_, job)| job.artifacts_ms > 0) {
             let (offset, time_ms) = (base_offset + index, (job.artifacts_ms - job.artifacts_ms % STEP_MS).max(1));
             // This record is retained longer than earlier ones, so it supersedes them.
@@ -32,22 +32,22 @@ impl Artifacts {
     }
 
     /// Drops the entries below `offset`.
-    pub(super) fn trim(&mut self, offset: u64) {
+    pub(crate) fn trim(&mut self, offset: u64) {
         while self.named.front().is_some_and(|first| first.offset < offset) {
             self.named.pop_front();
         }
     }
 
     /// When the oldest referenced artifact was stored, rounded down to the hour.
-    pub(crate) fn first_ms(&self) -> Option<u64> {
+    pub fn first_ms(&self) -> Option<u64> {
         self.named.front().map(|first| first.time_ms)
     }
 
-    pub(super) fn encode(&self) -> Vec<NamedArtifacts> {
+    pub(crate) fn encode(&self) -> Vec<NamedArtifacts> {
         self.named.iter().copied().collect()
     }
 
-    pub(super) fn decode(named: Vec<NamedArtifacts>) -> Self {
+    pub(crate) fn decode(named: Vec<NamedArtifacts>) -> Self {
         Self { named: named.into() }
     }
 }

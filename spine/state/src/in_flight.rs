@@ -13,7 +13,7 @@ use super::{
 
 /// A producer's batches in flight.
 #[derive(Clone, Debug)]
-pub(super) struct InFlightProducer {
+pub(crate) struct InFlightProducer {
     pub epoch: u32,
     /// First sequence of this epoch that is in flight.
     pub first_sequence: u64,
@@ -24,24 +24,24 @@ pub(super) struct InFlightProducer {
 
 /// Results in flight of one queue.
 #[derive(Debug, Default)]
-pub(super) struct InFlightScope {
+pub(crate) struct InFlightScope {
     floor: u64,
     offsets: HashSet<u64>,
 }
 
 impl InFlightScope {
     /// Whether the job at `offset` will count as having a result once the in-flight batches are applied.
-    pub(super) fn contains(&self, offset: u64) -> bool {
+    pub(crate) fn contains(&self, offset: u64) -> bool {
         offset < self.floor || self.offsets.contains(&offset)
     }
 }
 
-pub(super) type InFlightResults = HashMap<JobScope, InFlightScope>;
+pub(crate) type InFlightResults = HashMap<JobScope, InFlightScope>;
 
 /// Everything that is in flight in one term. Entries of older terms are either applied or lost once the leader is
 /// ready in a newer one.
 #[derive(Debug, Default)]
-pub(crate) struct InFlight {
+pub struct InFlight {
     term: Term,
     last_time_ms: u64,
     next_offset: u64,
@@ -57,7 +57,7 @@ const EPOCH_STEP: u64 = 64;
 
 /// A permit to propose one batch.
 #[derive(Debug)]
-pub(crate) struct Admission {
+pub struct Admission {
     /// The time to write into the batch, ms since 1970.
     pub time_ms: u64,
     /// The offset that its first record gets if this node stays leader.
@@ -70,14 +70,14 @@ pub(crate) struct Admission {
 
 impl InFlight {
     /// Starts `term` with nothing in flight; no effect when it has been started.
-    pub(crate) fn begin(&mut self, term: Term, next_offset: Offset) {
+    pub fn begin(&mut self, term: Term, next_offset: Offset) {
         if self.term != term {
             *self = Self { term, next_offset: next_offset.0, ..Self::default() };
         }
     }
 
     /// The timestamp for the next entry: the clock time, but never earlier than a previous entry.
-    pub(crate) fn time_ms(&mut self, state: &PartitionState, now_ms: u64) -> u64 {
+    pub fn time_ms(&mut self, state: &PartitionState, now_ms: u64) -> u64 {
         self.last_time_ms = self.last_time_ms.max(state.last_time_ms()).max(now_ms);
         self.last_time_ms
     }
@@ -89,7 +89,7 @@ impl InFlight {
     /// that many elections the clock, which is a lower bound for epochs, has advanced. Even if an epoch is issued
     /// twice, or is evicted here among very many, no response is wrong: the second event with the same sequence is
     /// rejected, and its producer starts a new epoch.
-    pub(crate) fn open(&mut self, state: &PartitionState, id: [u8; 16], now_ms: u64) -> Option<u32> {
+    pub fn open(&mut self, state: &PartitionState, id: [u8; 16], now_ms: u64) -> Option<u32> {
         let in_flight = self.producers.get(&id).map(|flight| flight.epoch);
         let known = [state.producers.epoch(&id), in_flight, self.opened.get(&id).copied()];
         let above = known.into_iter().flatten().max().map_or(0, |epoch| u64::from(epoch) + 1);
@@ -107,12 +107,7 @@ impl InFlight {
     ///
     /// # Errors
     /// [`Rejection`].
-    pub(crate) fn check(
-        &self,
-        state: &PartitionState,
-        header: &Header,
-        stamps: Option<&Stamps>,
-    ) -> Result<(), Rejection> {
+    pub fn check(&self, state: &PartitionState, header: &Header, stamps: Option<&Stamps>) -> Result<(), Rejection> {
         if header.has_producer() {
             state.producers.check(header, self.producers.get(&header.producer_id))?;
         }
@@ -123,7 +118,7 @@ impl InFlight {
     ///
     /// # Errors
     /// [`Rejection`].
-    pub(crate) fn admit(
+    pub fn admit(
         &mut self,
         state: &PartitionState,
         header: &Header,
@@ -138,12 +133,7 @@ impl InFlight {
     ///
     /// # Errors
     /// [`Rejection::InFlight`] and [`Rejection::OutOfSequence`].
-    pub(crate) fn check_derived(
-        &self,
-        state: &PartitionState,
-        stamps: &Stamps,
-        before: Predecessor,
-    ) -> Result<(), Rejection> {
+    pub fn check_derived(&self, state: &PartitionState, stamps: &Stamps, before: Predecessor) -> Result<(), Rejection> {
         match state.derived.check(stamps, before, &self.derived) {
             SequenceCheck::Next => Ok(()),
             SequenceCheck::Rejected(reason) => Err(Rejection::OutOfSequence(reason)),
@@ -155,7 +145,7 @@ impl InFlight {
     ///
     /// # Errors
     /// As there.
-    pub(crate) fn admit_derived(
+    pub fn admit_derived(
         &mut self,
         state: &PartitionState,
         header: &Header,
@@ -200,7 +190,7 @@ impl InFlight {
     }
 
     /// Rolls back the last admitted batch. The caller must be certain that it was not proposed.
-    pub(crate) fn withdraw(&mut self, header: &Header, stamps: Option<&Stamps>, admission: Admission) {
+    pub fn withdraw(&mut self, header: &Header, stamps: Option<&Stamps>, admission: Admission) {
         self.next_offset -= u64::from(header.record_count);
         if let Some(before) = admission.before
             && let Some(flight) = self.producers.get_mut(&header.producer_id)
@@ -215,7 +205,7 @@ impl InFlight {
     }
 
     /// An entry was applied: what it held is no longer in flight.
-    pub(super) fn applied(&mut self, batch: &Batch) {
+    pub fn applied(&mut self, batch: &Batch) {
         let header = &batch.header;
         if header.term > self.term {
             // Another leader writes; whatever was still in flight here is gone.

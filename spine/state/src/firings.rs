@@ -7,11 +7,11 @@ use arqon_proto::wire::{JobsCommand, ScheduleFiring, ScheduleState};
 
 /// The schedules that have fired in this partition, by name.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Firings(BTreeMap<String, ScheduleState>);
+pub struct Firings(BTreeMap<String, ScheduleState>);
 
 impl Firings {
     /// Records the job of a firing. Returns `false` if the schedule is already past that firing.
-    pub(super) fn record_job(&mut self, firing: &ScheduleFiring, offset: u64) -> bool {
+    pub(crate) fn record_job(&mut self, firing: &ScheduleFiring, offset: u64) -> bool {
         let Some(state) = self.advance(firing) else { return false };
         (state.job, state.job_time_ms) = (Some(offset), firing.time_ms);
         state.job_count += 1;
@@ -19,7 +19,7 @@ impl Firings {
         true
     }
 
-    pub(super) fn apply(&mut self, command: &JobsCommand) {
+    pub(crate) fn apply(&mut self, command: &JobsCommand) {
         for skip in &command.skipped_firings {
             if let Some(state) = skip.firing.as_ref().and_then(|firing| self.advance(firing)) {
                 state.skipped_count += 1;
@@ -39,15 +39,15 @@ impl Firings {
         Some(state)
     }
 
-    pub(crate) fn get(&self, schedule: &str) -> Option<&ScheduleState> {
+    pub fn get(&self, schedule: &str) -> Option<&ScheduleState> {
         self.0.get(schedule)
     }
 
-    pub(crate) fn encode(&self) -> Vec<ScheduleState> {
+    pub fn encode(&self) -> Vec<ScheduleState> {
         self.0.values().cloned().collect()
     }
 
-    pub(super) fn decode(states: Vec<ScheduleState>) -> Self {
+    pub(crate) fn decode(states: Vec<ScheduleState>) -> Self {
         Self(states.into_iter().map(|state| (state.schedule.clone(), state)).collect())
     }
 }

@@ -17,7 +17,7 @@ use arqon_proto::{
 
 /// The replicated state of one edge.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Edge {
+pub struct Edge {
     /// The outputs of all events below this offset are written.
     cursor: u64,
     /// Never empty; the first one applies at the cursor.
@@ -28,33 +28,33 @@ pub(crate) struct Edge {
 }
 
 impl Edge {
-    pub(crate) fn cursor(&self) -> u64 {
+    pub fn cursor(&self) -> u64 {
         self.cursor
     }
 
     /// The definitions and the offsets from which they apply, in order.
-    pub(crate) fn boundaries(&self) -> &[EdgeBoundary] {
+    pub fn boundaries(&self) -> &[EdgeBoundary] {
         &self.boundaries
     }
 
     /// The newest definition.
-    pub(crate) fn definition(&self) -> &EdgeDefinition {
+    pub fn definition(&self) -> &EdgeDefinition {
         let newest = self.boundaries.last().and_then(|boundary| boundary.definition.as_ref());
         newest.expect("an edge is created and decoded only with a definition")
     }
 
     /// How often it was resumed.
-    pub(crate) fn resumes(&self) -> u64 {
+    pub fn resumes(&self) -> u64 {
         self.resumes
     }
 
     /// How often the source and target had permanently lost their quorum when the edge was started or resumed.
-    pub(crate) fn losses(&self) -> u64 {
+    pub fn losses(&self) -> u64 {
         self.losses
     }
 
     /// Why the edge is stopped, if it is. It stays stopped until it is resumed.
-    pub(crate) fn stopped(&self) -> Option<&wire::EdgeStop> {
+    pub fn stopped(&self) -> Option<&wire::EdgeStop> {
         self.stopped.as_ref()
     }
 
@@ -89,7 +89,7 @@ impl Edge {
 
 /// Whether `definition` supersedes `known`: its revision is later, partitions were added to its targets, or the
 /// cluster was upgraded to a newer language. Languages above 1 appear only in logs of format 7.
-pub(crate) fn is_newer(definition: &EdgeDefinition, known: &EdgeDefinition) -> bool {
+pub fn is_newer(definition: &EdgeDefinition, known: &EdgeDefinition) -> bool {
     let version_of = |definition: &EdgeDefinition| {
         let count = |target: &Option<wire::EdgeTarget>| target.as_ref().map_or(0, |target| target.partition_count);
         (definition.revision, count(&definition.target), count(&definition.failed), definition.language.max(1))
@@ -99,28 +99,28 @@ pub(crate) fn is_newer(definition: &EdgeDefinition, known: &EdgeDefinition) -> b
 
 /// All edges that read from one partition, by id.
 #[derive(Debug, Default)]
-pub(crate) struct Edges {
+pub struct Edges {
     edges: BTreeMap<u64, Edge>,
     /// Incremented on every change except cursor moves.
     version: u64,
 }
 
 impl Edges {
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &Edge)> {
+    pub fn iter(&self) -> impl Iterator<Item = (u64, &Edge)> {
         self.edges.iter().map(|(id, edge)| (*id, edge))
     }
 
-    pub(crate) fn get(&self, id: u64) -> Option<&Edge> {
+    pub fn get(&self, id: u64) -> Option<&Edge> {
         self.edges.get(&id)
     }
 
     /// A change counter: when it changes, callers must re-read the edges.
-    pub(crate) fn version(&self) -> u64 {
+    pub fn version(&self) -> u64 {
         self.version
     }
 
     /// Applies the edge commands of an entry that precedes offset `end`. `log_start` is the first retained offset.
-    pub(super) fn apply(&mut self, record: &wire::ControlRecord, log_start: u64, end: u64) {
+    pub(crate) fn apply(&mut self, record: &wire::ControlRecord, log_start: u64, end: u64) {
         for wire::EdgeCommand { edge_id, command } in &record.edges {
             self.version += 1;
             match command {
@@ -166,7 +166,7 @@ impl Edges {
         }
     }
 
-    pub(super) fn encode(&self) -> Vec<wire::EdgeState> {
+    pub(crate) fn encode(&self) -> Vec<wire::EdgeState> {
         let state = |(id, edge): (&u64, &Edge)| wire::EdgeState {
             edge_id: *id,
             cursor: edge.cursor,
@@ -178,7 +178,7 @@ impl Edges {
         self.edges.iter().map(state).collect()
     }
 
-    pub(super) fn decode(states: Vec<wire::EdgeState>) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(states: Vec<wire::EdgeState>) -> Result<Self, DecodeError> {
         let mut edges = BTreeMap::new();
         for wire::EdgeState { edge_id, cursor, boundaries, resumes, losses, stopped } in states {
             if boundaries.is_empty() || boundaries.iter().any(|boundary| boundary.definition.is_none()) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 /// Number of most recent failure reasons kept per job.
 const REASON_COUNT_MAX: usize = 5;
 /// Longest reason, in bytes.
-pub(crate) const REASON_SIZE_MAX: usize = 1 << 10;
+pub const REASON_SIZE_MAX: usize = 1 << 10;
 /// Reasons are never truncated below this many bytes, however many jobs are outstanding.
 const REASON_SIZE_MIN: usize = 64;
 /// Byte budget for the latest reasons of all outstanding jobs of a group. Above it, reasons are truncated further,
@@ -14,7 +14,7 @@ const REASONS_SIZE: usize = 8 << 20;
 
 /// The deliveries of a job that have ended. Jobs that failed together share one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct History(Option<Arc<Deliveries>>);
+pub struct History(Option<Arc<Deliveries>>);
 
 /// The counts and failure reasons of a job's past deliveries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,7 +26,7 @@ struct Deliveries {
 
 /// How one more delivery ended.
 #[derive(Clone, Debug)]
-pub(super) enum DeliveryEnd {
+pub(crate) enum DeliveryEnd {
     /// No worker had started the job.
     Unstarted,
     /// The attempt failed; the reason is empty if none was given.
@@ -37,7 +37,7 @@ pub(super) enum DeliveryEnd {
 
 impl DeliveryEnd {
     /// Truncates `reason` to fit the budget of a group with `outstanding_count` jobs.
-    pub(super) fn new(is_unstarted: bool, reason: &str, outstanding_count: usize) -> Self {
+    pub(crate) fn new(is_unstarted: bool, reason: &str, outstanding_count: usize) -> Self {
         if is_unstarted {
             return Self::Unstarted;
         }
@@ -46,7 +46,7 @@ impl DeliveryEnd {
     }
 
     /// Turns a failed attempt into a crash if `is_crash`.
-    pub(super) fn crashed_if(self, is_crash: bool) -> Self {
+    pub(crate) fn crashed_if(self, is_crash: bool) -> Self {
         match self {
             Self::Failed(reason) if is_crash => Self::Crashed(reason),
             other => other,
@@ -55,7 +55,7 @@ impl DeliveryEnd {
 }
 
 impl History {
-    pub(super) fn new(unstarted: u32, crashes: u32, reasons: Vec<String>) -> Self {
+    pub(crate) fn new(unstarted: u32, crashes: u32, reasons: Vec<String>) -> Self {
         if unstarted == 0 && crashes == 0 && reasons.is_empty() {
             return Self::default();
         }
@@ -64,22 +64,22 @@ impl History {
     }
 
     /// Deliveries that no worker started. They do not count as attempts.
-    pub(crate) fn unstarted(&self) -> u32 {
+    pub fn unstarted(&self) -> u32 {
         self.0.as_ref().map_or(0, |deliveries| deliveries.unstarted)
     }
 
     /// How many of the latest attempts, in a row, ended with the death of their worker.
-    pub(crate) fn crashes(&self) -> u32 {
+    pub fn crashes(&self) -> u32 {
         self.0.as_ref().map_or(0, |deliveries| deliveries.crashes)
     }
 
     /// Failure reasons of the latest attempts, in order. Attempts from before the cluster stored reasons have none.
-    pub(crate) fn reasons(&self) -> &[Arc<str>] {
+    pub fn reasons(&self) -> &[Arc<str>] {
         self.0.as_ref().map_or(&[], |deliveries| &deliveries.reasons)
     }
 
     /// Returns the history with one more delivery added.
-    pub(super) fn with(&self, end: &DeliveryEnd) -> Self {
+    pub(crate) fn with(&self, end: &DeliveryEnd) -> Self {
         let reason = match end {
             DeliveryEnd::Failed(reason) if reason.is_empty() => return self.clone(),
             DeliveryEnd::Failed(reason) | DeliveryEnd::Crashed(reason) => Some(reason),
@@ -102,7 +102,7 @@ impl History {
 }
 
 /// The start of `text` that has at most `size_max` bytes.
-pub(crate) fn truncated(text: &str, size_max: usize) -> &str {
+pub fn truncated(text: &str, size_max: usize) -> &str {
     let end = (0..=size_max.min(text.len())).rev().find(|end| text.is_char_boundary(*end));
     &text[..end.unwrap_or(0)]
 }

@@ -21,15 +21,15 @@ use bytes::Bytes;
 
 /// One session of one member.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct MemberId(u128);
+pub struct MemberId(u128);
 
 impl MemberId {
     /// Returns `None` if `bytes` is not a valid id.
-    pub(crate) fn new(bytes: &[u8]) -> Option<Self> {
+    pub fn new(bytes: &[u8]) -> Option<Self> {
         Some(Self(u128::from_be_bytes(bytes.try_into().ok()?)))
     }
 
-    pub(crate) fn to_bytes(self) -> Bytes {
+    pub fn to_bytes(self) -> Bytes {
         Bytes::copy_from_slice(&self.0.to_be_bytes())
     }
 }
@@ -42,14 +42,14 @@ impl fmt::Debug for MemberId {
 
 /// Identifies a group. It includes the topic id, because a topic may be re-created under the same name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct GroupKey {
-    pub(crate) tenant: String,
-    pub(crate) topic_id: Bytes,
-    pub(crate) name: String,
+pub struct GroupKey {
+    pub tenant: String,
+    pub topic_id: Bytes,
+    pub name: String,
 }
 
 impl GroupKey {
-    pub(crate) fn new(key: &wire::ConsumerGroupKey) -> Self {
+    pub fn new(key: &wire::ConsumerGroupKey) -> Self {
         Self { tenant: key.tenant.clone(), topic_id: owned(&key.topic_id), name: key.name.clone() }
     }
 }
@@ -65,25 +65,25 @@ fn own_position(position: &wire::ConsumerPosition) -> wire::ConsumerPosition {
 
 /// A member of a consumer group.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Member {
-    pub(crate) client: String,
-    pub(crate) session_ms: u32,
+pub struct Member {
+    pub client: String,
+    pub session_ms: u32,
     protocol: String,
     metadata: Bytes,
     /// Incremented when the member's assignment changes.
-    pub(crate) version: u64,
+    pub version: u64,
 }
 
 /// The owner and committed offset of one partition of the group's topic.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Assignment {
-    pub(crate) owner: Option<MemberId>,
-    pub(crate) epoch: u64,
+pub struct Assignment {
+    pub owner: Option<MemberId>,
+    pub epoch: u64,
     sequence: u64,
     /// The partition is being revoked: the owner must return it.
-    pub(crate) ends: bool,
+    pub ends: bool,
     successor: Option<MemberId>,
-    pub(crate) position: Option<wire::ConsumerPosition>,
+    pub position: Option<wire::ConsumerPosition>,
 }
 
 impl Assignment {
@@ -104,31 +104,31 @@ impl Assignment {
 
 /// One group.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct ConsumerGroup {
+pub struct ConsumerGroup {
     /// Name of its topic.
-    pub(crate) topic: String,
+    pub topic: String,
     members: BTreeMap<MemberId, Member>,
     shares: BTreeMap<u32, Assignment>,
-    pub(crate) empty_since_ms: u64,
+    pub empty_since_ms: u64,
     /// The topic's partition count when the group was created.
-    pub(crate) first_partition_count: u32,
+    pub first_partition_count: u32,
 }
 
 impl ConsumerGroup {
-    pub(crate) fn member(&self, id: MemberId) -> Option<&Member> {
+    pub fn member(&self, id: MemberId) -> Option<&Member> {
         self.members.get(&id)
     }
 
-    pub(crate) fn members(&self) -> impl ExactSizeIterator<Item = (MemberId, &Member)> {
+    pub fn members(&self) -> impl ExactSizeIterator<Item = (MemberId, &Member)> {
         self.members.iter().map(|(id, member)| (*id, member))
     }
 
-    pub(crate) fn shares(&self) -> impl ExactSizeIterator<Item = (u32, &Assignment)> {
+    pub fn shares(&self) -> impl ExactSizeIterator<Item = (u32, &Assignment)> {
         self.shares.iter().map(|(partition, share)| (*partition, share))
     }
 
     /// Applies a change and returns, for each of its commits, whether it was rejected.
-    pub(crate) fn apply(&mut self, change: &wire::ConsumerChange, time_ms: u64) -> Vec<bool> {
+    pub fn apply(&mut self, change: &wire::ConsumerChange, time_ms: u64) -> Vec<bool> {
         let rejected = change.commits.iter().map(|commit| !self.commit(commit)).collect();
         for wire::ConsumerPartition { partition, epoch } in &change.returned {
             if self.shares.get(partition).is_some_and(|share| share.epoch == *epoch) {
@@ -223,7 +223,7 @@ impl ConsumerGroup {
 
     /// Plans a rebalance with the fewest moves, so that all `partition_count` partitions are assigned and the members'
     /// partition counts differ by at most one.
-    pub(crate) fn plan(&self, partition_count: u32) -> Vec<wire::ConsumerAssign> {
+    pub fn plan(&self, partition_count: u32) -> Vec<wire::ConsumerAssign> {
         let count = self.shares.last_key_value().map_or(0, |(last, _)| last + 1).max(partition_count);
         if self.members.is_empty() {
             return Vec::new();
@@ -319,27 +319,27 @@ impl ConsumerGroup {
 
 /// All groups that a partition coordinates.
 #[derive(Debug, Default)]
-pub(crate) struct Consumers {
+pub struct Consumers {
     groups: BTreeMap<GroupKey, ConsumerGroup>,
 }
 
 impl Consumers {
-    pub(crate) fn get(&self, key: &GroupKey) -> Option<&ConsumerGroup> {
+    pub fn get(&self, key: &GroupKey) -> Option<&ConsumerGroup> {
         self.groups.get(key)
     }
 
-    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (&GroupKey, &ConsumerGroup)> {
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&GroupKey, &ConsumerGroup)> {
         self.groups.iter()
     }
 
     /// The groups of one topic, in their serialized form.
-    pub(crate) fn of_topic(&self, tenant: &str, topic_id: &[u8]) -> Vec<wire::ConsumerGroupState> {
+    pub fn of_topic(&self, tenant: &str, topic_id: &[u8]) -> Vec<wire::ConsumerGroupState> {
         let is_of = |key: &GroupKey| key.tenant == tenant && key.topic_id == topic_id;
         self.groups.iter().filter(|(key, _)| is_of(key)).map(|(key, group)| group.encode(key)).collect()
     }
 
     /// Applies the changes and returns, for each of their commits, whether it was rejected.
-    pub(super) fn apply(&mut self, changes: &[wire::ConsumerChange], time_ms: u64) -> Vec<bool> {
+    pub(crate) fn apply(&mut self, changes: &[wire::ConsumerChange], time_ms: u64) -> Vec<bool> {
         let mut rejected = Vec::new();
         for change in changes {
             let Some(named) = &change.group else { continue };
@@ -361,11 +361,11 @@ impl Consumers {
         rejected
     }
 
-    pub(super) fn encode(&self) -> Vec<wire::ConsumerGroupState> {
+    pub(crate) fn encode(&self) -> Vec<wire::ConsumerGroupState> {
         self.groups.iter().map(|(key, group)| group.encode(key)).collect()
     }
 
-    pub(super) fn decode(states: Vec<wire::ConsumerGroupState>) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(states: Vec<wire::ConsumerGroupState>) -> Result<Self, DecodeError> {
         Ok(Self { groups: states.into_iter().map(ConsumerGroup::decode).collect::<Result<_, _>>()? })
     }
 }

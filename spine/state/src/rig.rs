@@ -23,7 +23,7 @@ use super::{
 
 /// Empty unless the queue is exclusive.
 #[derive(Debug, Default)]
-pub(crate) struct Rig {
+pub struct Rig {
     /// Everything but `fired`.
     status: wire::RigState,
     /// By [`scope`]: the jobs that may have fired and are not repeatable.
@@ -46,24 +46,24 @@ fn combine(one: Option<Cost>, other: Option<Cost>, with: fn(u64, u64) -> u64) ->
 
 impl Rig {
     /// The holder, the budget and what was spent.
-    pub(crate) fn status(&self) -> &wire::RigState {
+    pub fn status(&self) -> &wire::RigState {
         &self.status
     }
 
-    pub(crate) fn holder(&self) -> Option<&RigHolder> {
+    pub fn holder(&self) -> Option<&RigHolder> {
         self.status.holder.as_ref()
     }
 
     /// Whether the job may have fired, and must not fire under another lease.
-    pub(crate) fn has_fired(&self, group: &str, offset: u64) -> bool {
+    pub fn has_fired(&self, group: &str, offset: u64) -> bool {
         !planted::has(Bug::FiresTwice) && self.fired.get(scope(group)).is_some_and(|fired| fired.contains(offset))
     }
 
-    pub(super) fn has_fired_jobs(&self) -> bool {
+    pub(crate) fn has_fired_jobs(&self) -> bool {
         !self.fired.is_empty()
     }
 
-    pub(super) fn apply(&mut self, command: Command) {
+    pub(crate) fn apply(&mut self, command: Command) {
         match command {
             Command::Acquire(holder) => {
                 self.release();
@@ -123,7 +123,7 @@ impl Rig {
     }
 
     /// Forgets the jobs before `log_start`, which cannot be delivered any more.
-    pub(super) fn trim(&mut self, log_start: u64) {
+    pub(crate) fn trim(&mut self, log_start: u64) {
         self.fired.retain(|_, fired| {
             fired.remove_range(..log_start);
             !fired.is_empty()
@@ -131,20 +131,20 @@ impl Rig {
     }
 
     /// A group was deleted. Only the scope of a replay ends with it.
-    pub(super) fn forget_group(&mut self, group: &str) {
+    pub(crate) fn forget_group(&mut self, group: &str) {
         if group.starts_with(REPLAY_GROUP) {
             self.fired.remove(group);
         }
     }
 
     /// `None` for a partition that never had a rig command, whose checkpoint must not change.
-    pub(super) fn encode(&self) -> Option<wire::RigState> {
+    pub(crate) fn encode(&self) -> Option<wire::RigState> {
         let fired =
             self.fired.iter().map(|(scope, fired)| wire::FiredJobs { scope: scope.clone(), offsets: to_bytes(fired) });
         Some(wire::RigState { fired: fired.collect(), ..self.status.clone() }).filter(|it| *it != Default::default())
     }
 
-    pub(super) fn decode(mut status: wire::RigState) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(mut status: wire::RigState) -> Result<Self, DecodeError> {
         let decode = |jobs: wire::FiredJobs| Ok((jobs.scope, to_offsets(&jobs.offsets, "fired jobs")?));
         let fired = std::mem::take(&mut status.fired).into_iter().map(decode).collect::<Result<_, DecodeError>>()?;
         Ok(Self { status, fired })

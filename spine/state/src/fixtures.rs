@@ -3,8 +3,6 @@
 //!
 //! A new format gets a new file; `ARQON_WRITE_FIXTURES=1` writes missing files and never changes existing ones.
 
-use std::{fs, path::PathBuf};
-
 use arqon_proto::{
     Header, Offset, encode_stamps,
     wire::{
@@ -12,18 +10,9 @@ use arqon_proto::{
         StampSource, queue_command::Command,
     },
 };
+use arqon_test_support::state_fixture;
 
 use super::*;
-
-/// Reads the fixture `name`. `written` is what this version writes for it.
-pub(crate) fn fixture(name: &str, written: &[u8]) -> Bytes {
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("fixtures").join(name);
-    if !path.exists() && std::env::var_os("ARQON_WRITE_FIXTURES").is_some() {
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(&path, written).unwrap();
-    }
-    fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display())).into()
-}
 
 fn data(producer: u8, epoch: u32, base_sequence: u64, count: u32, offset: u64) -> Batch {
     let mut header = Header::new(BatchKind::Data);
@@ -112,7 +101,7 @@ fn state() -> PartitionState {
 #[test]
 fn format_1_checkpoint_matches_its_fixture() {
     let written = state().checkpoint();
-    let bytes = fixture("partition-state-v1.bin", &written);
+    let bytes = state_fixture("partition-state-v1.bin", &written);
     assert_eq!(bytes, written);
     let state = PartitionState::restore(&bytes).unwrap();
     assert_eq!(state.checkpoint(), bytes);
@@ -189,7 +178,7 @@ fn state_of_format_2() -> PartitionState {
 #[test]
 fn format_2_checkpoint_matches_its_fixture() {
     let written = state_of_format_2().checkpoint();
-    let bytes = fixture("partition-state-v2.bin", &written);
+    let bytes = state_fixture("partition-state-v2.bin", &written);
     assert_eq!(bytes, written);
     let state = PartitionState::restore(&bytes).unwrap();
     assert_eq!(state.checkpoint(), bytes);
@@ -260,7 +249,7 @@ fn state_of_format_3() -> PartitionState {
 #[test]
 fn format_3_checkpoint_matches_its_fixture() {
     let written = state_of_format_3().checkpoint();
-    let bytes = fixture("partition-state-v3.bin", &written);
+    let bytes = state_fixture("partition-state-v3.bin", &written);
     assert_eq!(bytes, written);
     let state = PartitionState::restore(&bytes).unwrap();
     assert_eq!(state.checkpoint(), bytes);
@@ -338,7 +327,7 @@ fn state_of_format_4() -> PartitionState {
 #[test]
 fn format_4_checkpoint_matches_its_fixture() {
     let written = state_of_format_4().checkpoint();
-    let bytes = fixture("partition-state-v4.bin", &written);
+    let bytes = state_fixture("partition-state-v4.bin", &written);
     assert_eq!(bytes, written);
     let state = PartitionState::restore(&bytes).unwrap();
     assert_eq!(state.checkpoint(), bytes);
@@ -386,7 +375,7 @@ fn state_of_format_5() -> PartitionState {
 #[test]
 fn format_5_checkpoint_matches_its_fixture() {
     let written = state_of_format_5().checkpoint();
-    let bytes = fixture("partition-state-v5.bin", &written);
+    let bytes = state_fixture("partition-state-v5.bin", &written);
     assert_eq!(bytes, written);
     let state = PartitionState::restore(&bytes).unwrap();
     assert_eq!(state.checkpoint(), bytes);
@@ -412,7 +401,7 @@ fn state_of_format_7() -> PartitionState {
 #[test]
 fn format_7_checkpoint_matches_its_fixture() {
     let written = state_of_format_7().checkpoint();
-    let bytes = fixture("partition-state-v7.bin", &written);
+    let bytes = state_fixture("partition-state-v7.bin", &written);
     assert_eq!(bytes, written);
     let state = PartitionState::restore(&bytes).unwrap();
     assert_eq!((state.checkpoint(), state.format()), (bytes.to_vec().into(), 7));
@@ -462,7 +451,7 @@ fn state_of_format_8() -> PartitionState {
 fn format_8_checkpoint_matches_its_fixture() {
     use arqon_proto::wire::{Cost, JobEndKind};
     let written = state_of_format_8().checkpoint();
-    let bytes = fixture("partition-state-v8.bin", &written);
+    let bytes = state_fixture("partition-state-v8.bin", &written);
     assert_eq!(bytes, written);
     let state = PartitionState::restore(&bytes).unwrap();
     assert_eq!((state.checkpoint(), state.format()), (bytes.to_vec().into(), 8));
@@ -487,7 +476,7 @@ fn format_9_checkpoint_matches_its_fixture() {
         commands("g", vec![Command::Expire(QueueExpire { ranges: ranges_of([(0, 1)]), ..Default::default() })]),
     ]);
     let written = state.checkpoint();
-    let bytes = fixture("partition-state-v9.bin", &written);
+    let bytes = state_fixture("partition-state-v9.bin", &written);
     assert_eq!(bytes, written);
     let state = PartitionState::restore(&bytes).unwrap();
     assert_eq!((state.checkpoint(), state.format()), (bytes.to_vec().into(), 9));
@@ -517,7 +506,7 @@ fn format_10_checkpoint_matches_its_fixture() {
         control(ControlRecord { jobs, ..Default::default() }),
     ]);
     let written = state.checkpoint();
-    let bytes = fixture("partition-state-v10.bin", &written);
+    let bytes = state_fixture("partition-state-v10.bin", &written);
     assert_eq!(bytes, written);
     let state = PartitionState::restore(&bytes).unwrap();
     assert_eq!((state.checkpoint(), state.format()), (bytes.to_vec().into(), 10));
@@ -564,7 +553,7 @@ fn format_11_checkpoint_matches_its_fixture() {
     (0..).zip(&mut entries).for_each(|(index, entry)| entry.header.index = arqon_proto::RaftIndex(index));
     let pending_size = entries[6].header.batch_size() as u64;
     let written = after(entries).checkpoint();
-    let bytes = fixture("partition-state-v11.bin", &written);
+    let bytes = state_fixture("partition-state-v11.bin", &written);
     assert_eq!(bytes, written);
     let state = PartitionState::restore(&bytes).unwrap();
     assert_eq!((state.checkpoint(), state.format()), (bytes.to_vec().into(), 11));

@@ -23,7 +23,7 @@ const SCOPE_COUNT_MAX: usize = 4_096;
 
 /// The queue that granted a job.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct JobScope {
+pub(crate) struct JobScope {
     topic: String,
     partition: u32,
     group: String,
@@ -56,12 +56,12 @@ struct ScopeResults {
 
 /// The scopes of all queues whose results are in this partition.
 #[derive(Debug, Default)]
-pub(super) struct Results {
+pub(crate) struct Results {
     scopes: BTreeMap<JobScope, ScopeResults>,
 }
 
 /// Groups the job offsets in `stamps` by source. A record without a cause is not a job result.
-pub(super) fn by_source(stamps: &Stamps) -> Vec<(&StampSource, Vec<u64>)> {
+pub(crate) fn by_source(stamps: &Stamps) -> Vec<(&StampSource, Vec<u64>)> {
     if stamps.sources.iter().all(|source| source.topic.is_empty()) {
         return Vec::new();
     }
@@ -75,7 +75,7 @@ pub(super) fn by_source(stamps: &Stamps) -> Vec<(&StampSource, Vec<u64>)> {
 
 impl Results {
     /// Whether the leader may propose results with these stamps.
-    pub(super) fn check(&self, stamps: &Stamps, in_flight: &InFlightResults) -> Result<(), Rejection> {
+    pub(crate) fn check(&self, stamps: &Stamps, in_flight: &InFlightResults) -> Result<(), Rejection> {
         if planted::has(Bug::UnfencedLease) {
             return Ok(());
         }
@@ -108,7 +108,7 @@ impl Results {
     ///
     /// # Panics
     /// On a second result of one job.
-    pub(super) fn record(&mut self, stamps: &Stamps) {
+    pub(crate) fn record(&mut self, stamps: &Stamps) {
         // Floors are raised after all records, as the leader's check saw them.
         for (source, offsets) in by_source(stamps) {
             let scope = self.scopes.entry(JobScope::from(source)).or_default();
@@ -134,7 +134,7 @@ impl Results {
     }
 
     /// The tracked queues, as source identifiers.
-    pub(super) fn queues(&self) -> impl ExactSizeIterator<Item = StampSource> {
+    pub(crate) fn queues(&self) -> impl ExactSizeIterator<Item = StampSource> {
         self.scopes.keys().map(|scope| StampSource {
             topic: scope.topic.clone(),
             partition: scope.partition,
@@ -147,11 +147,11 @@ impl Results {
     }
 
     /// Drops the deduplication state of a queue for which no more results can be written.
-    pub(super) fn forget(&mut self, queue: &StampSource) {
+    pub(crate) fn forget(&mut self, queue: &StampSource) {
         self.scopes.remove(&JobScope::from(queue));
     }
 
-    pub(super) fn encode(&self) -> Vec<JobScopeState> {
+    pub(crate) fn encode(&self) -> Vec<JobScopeState> {
         let scopes = self.scopes.iter();
         scopes
             .map(|(scope, known)| JobScopeState {
@@ -168,7 +168,7 @@ impl Results {
             .collect()
     }
 
-    pub(super) fn decode(states: Vec<JobScopeState>) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(states: Vec<JobScopeState>) -> Result<Self, DecodeError> {
         let mut scopes = BTreeMap::new();
         for state in states {
             let jobs = Offsets::decode(state.floor, &state.above, "job scope")?;

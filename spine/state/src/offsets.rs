@@ -6,42 +6,42 @@ use roaring::RoaringTreemap;
 
 /// A set of offsets that includes everything below `floor`.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Offsets {
+pub(crate) struct Offsets {
     floor: u64,
     above: RoaringTreemap,
 }
 
 impl Offsets {
-    pub(super) fn starting_at(floor: u64) -> Self {
+    pub(crate) fn starting_at(floor: u64) -> Self {
         Self { floor, above: RoaringTreemap::new() }
     }
 
     /// Everything below is in the set.
-    pub(super) fn floor(&self) -> u64 {
+    pub(crate) fn floor(&self) -> u64 {
         self.floor
     }
 
     /// The members from the floor on.
-    pub(super) fn above(&self) -> &RoaringTreemap {
+    pub(crate) fn above(&self) -> &RoaringTreemap {
         &self.above
     }
 
-    pub(super) fn contains(&self, offset: u64) -> bool {
+    pub(crate) fn contains(&self, offset: u64) -> bool {
         offset < self.floor || self.above.contains(offset)
     }
 
     /// Adds `offset`; false when it was there.
-    pub(super) fn insert(&mut self, offset: u64) -> bool {
+    pub(crate) fn insert(&mut self, offset: u64) -> bool {
         offset >= self.floor && self.above.insert(offset)
     }
 
     /// Adds `first..end`.
-    pub(super) fn insert_range(&mut self, first: u64, end: u64) {
+    pub(crate) fn insert_range(&mut self, first: u64, end: u64) {
         self.above.insert_range(first.max(self.floor)..end);
     }
 
     /// Adds `first..end`. Returns false if any offset was already present; the range may then be partly added.
-    pub(super) fn insert_new(&mut self, first: u64, end: u64) -> bool {
+    pub(crate) fn insert_new(&mut self, first: u64, end: u64) -> bool {
         if first == self.floor && self.above.is_empty() {
             self.floor = end.max(first);
             return true;
@@ -50,7 +50,7 @@ impl Offsets {
     }
 
     /// Moves the floor up over the offsets that follow it without a gap.
-    pub(super) fn advance_floor(&mut self) {
+    pub(crate) fn advance_floor(&mut self) {
         let mut end = self.floor;
         for offset in &self.above {
             if offset != end {
@@ -62,7 +62,7 @@ impl Offsets {
     }
 
     /// Raises the floor; it never goes back.
-    pub(super) fn raise(&mut self, floor: u64) {
+    pub(crate) fn raise(&mut self, floor: u64) {
         if floor > self.floor {
             self.above.remove_range(self.floor..floor);
             self.floor = floor;
@@ -70,11 +70,11 @@ impl Offsets {
     }
 
     /// What lies above the floor.
-    pub(super) fn encode_above(&self) -> Bytes {
+    pub(crate) fn encode_above(&self) -> Bytes {
         serialize(&self.above)
     }
 
-    pub(super) fn decode(floor: u64, above: &[u8], field: &'static str) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(floor: u64, above: &[u8], field: &'static str) -> Result<Self, DecodeError> {
         let above = to_offsets(above, field)?;
         if let Some(low) = above.min().filter(|low| *low < floor) {
             return Err(DecodeError::Value { field, value: low });
@@ -98,11 +98,11 @@ fn serialize(offsets: &RoaringTreemap) -> Bytes {
 }
 
 /// Like [`serialize`], but an empty set gives no bytes.
-pub(crate) fn to_bytes(offsets: &RoaringTreemap) -> Bytes {
+pub fn to_bytes(offsets: &RoaringTreemap) -> Bytes {
     if offsets.is_empty() { Bytes::new() } else { serialize(offsets) }
 }
 
-pub(crate) fn to_offsets(bytes: &[u8], field: &'static str) -> Result<RoaringTreemap, DecodeError> {
+pub fn to_offsets(bytes: &[u8], field: &'static str) -> Result<RoaringTreemap, DecodeError> {
     if bytes.is_empty() {
         return Ok(RoaringTreemap::new());
     }

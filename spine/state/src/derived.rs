@@ -11,7 +11,7 @@ use roaring::RoaringTreemap;
 
 /// One edge on one partition of its source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Origin {
+pub struct Origin {
     /// The edge.
     pub edge: u64,
     partition: u32,
@@ -20,7 +20,7 @@ pub(crate) struct Origin {
 
 impl Origin {
     /// The origin of a batch, or `None` if no edge produced it.
-    pub(crate) fn of(stamps: &Stamps) -> Option<Self> {
+    pub fn of(stamps: &Stamps) -> Option<Self> {
         stamps.sources.first().filter(|source| source.edge_id > 0).map(Self::from)
     }
 }
@@ -33,7 +33,7 @@ impl From<&StampSource> for Origin {
 
 /// The sender's view of what the target already has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Predecessor {
+pub struct Predecessor {
     /// The source offset after the last event with an output in the target, or the edge's cursor.
     pub previous: u64,
     /// Whether `previous` is the cursor.
@@ -42,7 +42,7 @@ pub(crate) struct Predecessor {
 
 /// Why outputs are rejected. Offsets are source offsets, and exclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OutOfSequence {
+pub enum OutOfSequence {
     /// The target already has outputs up to this offset, including some of this batch.
     Known(u64),
     /// The target is missing earlier outputs; it has them up to this offset.
@@ -74,15 +74,15 @@ fn offsets(stamps: &Stamps) -> Vec<u64> {
 
 /// Outputs that are proposed but not yet applied: the source offset reached and the batch count, per origin.
 #[derive(Debug, Default)]
-pub(super) struct DerivedInFlight(HashMap<Origin, (u64, usize)>);
+pub(crate) struct DerivedInFlight(HashMap<Origin, (u64, usize)>);
 
 impl DerivedInFlight {
-    pub(super) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.0.clear();
     }
 
     /// Counts a batch as in flight and returns the source offset reached before it.
-    pub(super) fn admit(&mut self, origin: Origin, stamps: &Stamps) -> u64 {
+    pub(crate) fn admit(&mut self, origin: Origin, stamps: &Stamps) -> u64 {
         let flight = self.0.entry(origin).or_default();
         let next = stamps.stamps.last().map_or(flight.0, |stamp| stamp.offset + 1);
         flight.1 += 1;
@@ -90,14 +90,14 @@ impl DerivedInFlight {
     }
 
     /// Rolls back to `before`, because the last admitted batch was not proposed.
-    pub(super) fn withdraw(&mut self, origin: Origin, before: u64) {
+    pub(crate) fn withdraw(&mut self, origin: Origin, before: u64) {
         if let Some(flight) = self.0.get_mut(&origin) {
             flight.0 = before;
         }
     }
 
     /// A batch was applied, or withdrawn.
-    pub(super) fn settle(&mut self, origin: Origin) {
+    pub(crate) fn settle(&mut self, origin: Origin) {
         if let Some(flight) = self.0.get_mut(&origin) {
             flight.1 -= 1;
             if flight.1 == 0 {
@@ -109,14 +109,14 @@ impl DerivedInFlight {
 
 /// The source offset that each edge's applied outputs have reached, and the edges that may no longer write here.
 #[derive(Debug, Default)]
-pub(crate) struct Derived {
+pub struct Derived {
     next: BTreeMap<Origin, u64>,
     closed: RoaringTreemap,
 }
 
 /// The result of checking a batch of outputs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum SequenceCheck {
+pub(crate) enum SequenceCheck {
     /// The outputs are next in sequence.
     Next,
     /// The outputs are rejected.
@@ -126,7 +126,7 @@ pub(super) enum SequenceCheck {
 }
 
 impl Derived {
-    pub(super) fn check(
+    pub(crate) fn check(
         &self,
         stamps: &Stamps,
         predecessor: Predecessor,
@@ -146,14 +146,14 @@ impl Derived {
 
     /// Records committed outputs. The leader has checked their sequence. It is not checked again, because the entry is
     /// already in the log and halting the replica would not help.
-    pub(super) fn record(&mut self, stamps: &Stamps) {
+    pub(crate) fn record(&mut self, stamps: &Stamps) {
         let Some(origin) = Origin::of(stamps) else { return };
         let next = self.next.entry(origin).or_default();
         *next = stamps.stamps.last().map_or(*next, |stamp| (stamp.offset + 1).max(*next));
     }
 
     /// Rejects all further outputs from these edges.
-    pub(super) fn close(&mut self, edges: &[u64]) {
+    pub(crate) fn close(&mut self, edges: &[u64]) {
         if edges.is_empty() {
             return;
         }
@@ -162,12 +162,12 @@ impl Derived {
     }
 
     /// The edges that have written here, and may still.
-    pub(crate) fn edges(&self) -> impl Iterator<Item = u64> {
+    pub fn edges(&self) -> impl Iterator<Item = u64> {
         let mut last = None;
         self.next.keys().map(|origin| origin.edge).filter(move |edge| last.replace(*edge) != Some(*edge))
     }
 
-    pub(super) fn encode(&self) -> (Vec<wire::DerivedState>, Vec<u8>) {
+    pub(crate) fn encode(&self) -> (Vec<wire::DerivedState>, Vec<u8>) {
         let state = |(origin, next): (&Origin, &u64)| wire::DerivedState {
             edge_id: origin.edge,
             partition: origin.partition,
@@ -181,7 +181,7 @@ impl Derived {
         (self.next.iter().map(state).collect(), closed)
     }
 
-    pub(super) fn decode(states: Vec<wire::DerivedState>, closed: &[u8]) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(states: Vec<wire::DerivedState>, closed: &[u8]) -> Result<Self, DecodeError> {
         let next = states.into_iter().map(|state| {
             let origin = Origin { edge: state.edge_id, partition: state.partition, recoveries: state.recoveries };
             (origin, state.next)

@@ -11,16 +11,16 @@ const ZONE_JOB_COUNT: u64 = 256;
 
 /// The first and last entry with a report, by zone.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct ReportZones(BTreeMap<u64, (u64, u64)>);
+pub struct ReportZones(BTreeMap<u64, (u64, u64)>);
 
 impl ReportZones {
     /// Records that the entry at `index` reports on the job that was published at `job`.
-    pub(super) fn record(&mut self, job: u64, index: u64) {
+    pub(crate) fn record(&mut self, job: u64, index: u64) {
         self.0.entry(job / ZONE_JOB_COUNT).or_insert((index, index)).1 = index;
     }
 
     /// Drops the entries through `index`.
-    pub(super) fn trim(&mut self, index: u64) {
+    pub(crate) fn trim(&mut self, index: u64) {
         self.0.retain(|_, (first, last)| {
             *first = index.saturating_add(1).max(*first);
             first <= last
@@ -28,15 +28,15 @@ impl ReportZones {
     }
 
     /// The entries that may report on the job that was published at `job`.
-    pub(crate) fn entries_of(&self, job: u64) -> Option<RangeInclusive<u64>> {
+    pub fn entries_of(&self, job: u64) -> Option<RangeInclusive<u64>> {
         self.0.get(&(job / ZONE_JOB_COUNT)).map(|(first, last)| *first..=*last)
     }
 
-    pub(super) fn encode(&self) -> Vec<ReportZone> {
+    pub(crate) fn encode(&self) -> Vec<ReportZone> {
         self.0.iter().map(|(zone, (first, last))| ReportZone { zone: *zone, first: *first, last: *last }).collect()
     }
 
-    pub(super) fn decode(zones: Vec<ReportZone>) -> Self {
+    pub(crate) fn decode(zones: Vec<ReportZone>) -> Self {
         Self(zones.into_iter().map(|zone| (zone.zone, (zone.first, zone.last))).collect())
     }
 }

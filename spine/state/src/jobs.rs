@@ -33,7 +33,7 @@ const ID_SIZE: usize = 32;
 
 /// Job state of a partition that is independent of the per-group queues.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Jobs {
+pub struct Jobs {
     /// Due time and offset.
     scheduled: BTreeSet<(u64, u64)>,
     scheduled_offsets: RoaringTreemap,
@@ -118,7 +118,7 @@ impl Ids {
 }
 
 /// The members of `offsets` from `from` on.
-pub(crate) fn iter_from(offsets: &RoaringTreemap, from: u64) -> impl Iterator<Item = u64> {
+pub fn iter_from(offsets: &RoaringTreemap, from: u64) -> impl Iterator<Item = u64> {
     let mut members = offsets.iter();
     members.advance_to(from);
     members
@@ -126,7 +126,7 @@ pub(crate) fn iter_from(offsets: &RoaringTreemap, from: u64) -> impl Iterator<It
 
 impl Jobs {
     /// Records committed jobs and returns those with a duplicate id.
-    pub(super) fn record(&mut self, base_offset: u64, time_ms: u64, jobs: &[(u64, JobStamp)]) -> Vec<wire::KnownJob> {
+    pub(crate) fn record(&mut self, base_offset: u64, time_ms: u64, jobs: &[(u64, JobStamp)]) -> Vec<wire::KnownJob> {
         let mut known = Vec::new();
         for (index, job) in jobs {
             let offset = base_offset + index;
@@ -176,7 +176,7 @@ impl Jobs {
     }
 
     /// Applies the part of an entry that precedes its queue commands. Returns the withdrawn jobs.
-    pub(super) fn apply(&mut self, command: JobsCommand) -> Vec<u64> {
+    pub(crate) fn apply(&mut self, command: JobsCommand) -> Vec<u64> {
         self.firings.apply(&command);
         let mut withdrawn = Vec::new();
         for withdrawal in command.withdrawn {
@@ -215,7 +215,7 @@ impl Jobs {
     }
 
     /// Drops the state for offsets below `offset`.
-    pub(super) fn trim(&mut self, offset: u64) {
+    pub(crate) fn trim(&mut self, offset: u64) {
         self.parked.remove_range(..offset);
         self.cancelled.remove_range(..offset);
         self.by_priority.values_mut().for_each(|offsets| _ = offsets.remove_range(..offset));
@@ -225,131 +225,131 @@ impl Jobs {
     }
 
     /// Records that all groups have settled the jobs below `offset`.
-    pub(super) fn settled(&mut self, offset: u64) {
+    pub(crate) fn settled(&mut self, offset: u64) {
         // Keep the mapping for withdrawn jobs: their results must report the original offset.
         let ending = self.withdrawn.first_key_value().map_or(offset, |(ending, _)| *ending);
         self.moved.trim(offset.min(ending));
     }
 
     /// Scheduled jobs that are due by `now_ms`, as (due time, offset), earliest first.
-    pub(crate) fn due(&self, now_ms: u64) -> impl Iterator<Item = (u64, u64)> {
+    pub fn due(&self, now_ms: u64) -> impl Iterator<Item = (u64, u64)> {
         self.scheduled.range(..=(now_ms, u64::MAX)).copied()
     }
 
     /// The earliest due time, if any job is scheduled.
-    pub(crate) fn first_due_ms(&self) -> Option<u64> {
+    pub fn first_due_ms(&self) -> Option<u64> {
         self.scheduled.first().map(|(due_ms, _)| *due_ms)
     }
 
     /// Number of scheduled jobs.
-    pub(crate) fn scheduled_count(&self) -> usize {
+    pub fn scheduled_count(&self) -> usize {
         self.scheduled.len()
     }
 
     /// Number of scheduled jobs within `offsets`.
-    pub(crate) fn scheduled_count_in(&self, offsets: Range<u64>) -> u64 {
+    pub fn scheduled_count_in(&self, offsets: Range<u64>) -> u64 {
         let before = |offset: u64| offset.checked_sub(1).map_or(0, |last| self.scheduled_offsets.rank(last));
         before(offsets.end) - before(offsets.start)
     }
 
     /// Offsets of scheduled jobs, lowest first.
-    pub(crate) fn scheduled_offsets(&self) -> impl Iterator<Item = u64> {
+    pub fn scheduled_offsets(&self) -> impl Iterator<Item = u64> {
         self.scheduled_offsets.iter()
     }
 
     /// Whether the job at `offset` is waiting for its due time.
-    pub(crate) fn is_scheduled(&self, offset: u64) -> bool {
+    pub fn is_scheduled(&self, offset: u64) -> bool {
         self.scheduled_offsets.contains(offset)
     }
 
     /// Whether delivery skips `offset`.
-    pub(crate) fn is_parked(&self, offset: u64) -> bool {
+    pub fn is_parked(&self, offset: u64) -> bool {
         self.parked.contains(offset)
     }
 
     /// Whether the job with this current or original offset was cancelled and has its result.
-    pub(crate) fn is_cancelled(&self, offset: u64) -> bool {
+    pub fn is_cancelled(&self, offset: u64) -> bool {
         self.cancelled.contains(offset)
     }
 
     /// All offsets for which [`Self::is_cancelled`] holds.
-    pub(crate) fn cancelled(&self) -> &RoaringTreemap {
+    pub fn cancelled(&self) -> &RoaringTreemap {
         &self.cancelled
     }
 
     /// Offsets that delivery skips.
-    pub(crate) fn parked(&self) -> &RoaringTreemap {
+    pub fn parked(&self) -> &RoaringTreemap {
         &self.parked
     }
 
     /// In a dead-letter topic, the dead letters that were retried or dropped. They are stored as parked offsets.
-    pub(crate) fn handled_dead_letters(&self) -> &RoaringTreemap {
+    pub fn handled_dead_letters(&self) -> &RoaringTreemap {
         &self.parked
     }
 
     /// The current offset of the job that was published at `first`.
-    pub(crate) fn current_offset(&self, first: u64) -> u64 {
+    pub fn current_offset(&self, first: u64) -> u64 {
         self.moved.to_current.get(&first).or_else(|| self.deferred.to_current.get(&first)).copied().unwrap_or(first)
     }
 
     /// The original offset of the job at `offset`, if it was re-appended.
-    pub(crate) fn original_offset(&self, offset: u64) -> Option<u64> {
+    pub fn original_offset(&self, offset: u64) -> Option<u64> {
         self.moved.to_original.get(&offset).or_else(|| self.deferred.to_original.get(&offset)).copied()
     }
 
     /// The offset of the job with this id.
-    pub(crate) fn offset_of_id(&self, id: &[u8]) -> Option<u64> {
+    pub fn offset_of_id(&self, id: &[u8]) -> Option<u64> {
         self.ids.first.get(id.first_chunk::<16>()?).copied()
     }
 
     /// Withdrawn jobs whose results are not written yet, by offset.
-    pub(crate) fn withdrawn(&self) -> &BTreeMap<u64, Withdrawal> {
+    pub fn withdrawn(&self) -> &BTreeMap<u64, Withdrawal> {
         &self.withdrawn
     }
 
     /// Lowest offset that is needed for something other than a queue.
-    pub(crate) fn floor(&self) -> Option<u64> {
+    pub fn floor(&self) -> Option<u64> {
         let withdrawn = self.withdrawn.first_key_value().map(|(offset, _)| *offset);
         self.scheduled_offsets.min().into_iter().chain(withdrawn).min()
     }
 
     /// Whether delivery to `group` is paused.
-    pub(crate) fn is_paused(&self, group: &str) -> bool {
+    pub fn is_paused(&self, group: &str) -> bool {
         !self.paused.is_empty() && (self.paused.contains("") || self.paused.contains(group))
     }
 
     /// Paused groups; an empty name means all groups.
-    pub(crate) fn paused(&self) -> impl Iterator<Item = &String> {
+    pub fn paused(&self) -> impl Iterator<Item = &String> {
         self.paused.iter()
     }
 
     /// Job offsets for each non-zero priority.
-    pub(crate) fn by_priority(&self) -> &BTreeMap<i32, RoaringTreemap> {
+    pub fn by_priority(&self) -> &BTreeMap<i32, RoaringTreemap> {
         &self.by_priority
     }
 
     /// The jobs that have needs or a fairness key.
-    pub(crate) fn lanes(&self) -> &Lanes {
+    pub fn lanes(&self) -> &Lanes {
         &self.lanes
     }
 
     /// The offsets of all scheduled jobs.
-    pub(crate) fn scheduled(&self) -> &RoaringTreemap {
+    pub fn scheduled(&self) -> &RoaringTreemap {
         &self.scheduled_offsets
     }
 
     /// The offsets of the joins that still wait.
-    pub(crate) fn joins(&self) -> &RoaringTreemap {
+    pub fn joins(&self) -> &RoaringTreemap {
         &self.joins
     }
 
     /// The last firing of each schedule.
-    pub(crate) fn firings(&self) -> &Firings {
+    pub fn firings(&self) -> &Firings {
         &self.firings
     }
 
     /// Returns `None` if the state is empty.
-    pub(super) fn encode(&self) -> Option<JobsState> {
+    pub(crate) fn encode(&self) -> Option<JobsState> {
         if *self == Self::default() {
             return None;
         }
@@ -384,7 +384,7 @@ impl Jobs {
         })
     }
 
-    pub(super) fn decode(state: JobsState) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(state: JobsState) -> Result<Self, DecodeError> {
         let mut jobs = Self::default();
         if state.due_gaps.len() != state.due_offsets.len() || state.moved_first.len() != state.moved_to.len() {
             return Err(DecodeError::Value { field: "scheduled jobs", value: state.due_gaps.len() as u64 });

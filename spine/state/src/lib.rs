@@ -1,0 +1,472 @@
+//! The replicated state of a partition, derived from its log: producer sequences, job states and consumer offsets.
+//!
+//! ```text
+//!   producers.rs   contiguous sequences per producer          (deduplication; stored in producer_table.rs)
+//!   results.rs     one result per job, keyed by job offset    (deduplication)
+//!   queue.rs       next, floor, leases and pending per group  (work queues)
+//!   edges.rs       cursors of the circuit edges that read from this partition
+//!   derived.rs     progress of the circuit edges that write to this partition
+//!   consumers.rs   consumer groups: members, partition assignments and offsets
+//!   jobs.rs        scheduled, prioritized and withdrawn jobs, and job ids
+//!   lanes.rs       jobs by their needs and fairness key
+//!   firings.rs     the last firing of each schedule
+//!   report_zones.rs  the entries that hold the progress and logs of jobs
+//!   artifacts.rs   age of the artifacts that jobs and results reference
+//!   archive.rs     the entries that are in the object store
+//!   rig.rs         exclusive queues: who has the hardware, fired jobs, the budget
+//!   order.rs       jobs that wait for earlier jobs with the same key
+//!   history.rs     delivery history of a job
+//!   priorities.rs  cached priority lookups
+//!   ranges.rs      a map from offset ranges to values
+//!   offsets.rs     a set of offsets
+//!   in_flight.rs   entries that the leader has proposed but not yet applied
+//! ```
+//!
+//! This code is deterministic, with no clock, randomness or I/O: replicas that applied the same entries have
+//! byte-identical checkpoints. Time-dependent logic (producer expiry) uses batch timestamps.
+
+mod archive;
+mod artifacts;
+mod consumers;
+mod derived;
+mod edges;
+mod firings;
+#[cfg(test)]
+mod fixtures;
+mod history;
+mod in_flight;
+mod jobs;
+mod lanes;
+mod offsets;
+mod order;
+mod priorities;
+mod producer_table;
+mod producers;
+mod queue;
+mod ranges;
+mod report_zones;
+mod results;
+mod rig;
+#[cfg(test)]
+mod tests;
+
+use arqon_proto::planted::{self, Bug};
+use arqon_proto::{
+    Batch, BatchKind, DecodeError, FORMAT_NEWEST, decode_job_stamps, decode_stamps, may_have_causes, wire,
+    wire::queue_command::Command,
+};
+use arqon_proto::{Header, wire::archive_command::Command as ArchiveCommand};
+use bytes::Bytes;
+use prost::Message;
+
+pub use archive::Archived;
+pub use consumers::{ConsumerGroup, Consumers, GroupKey, MemberId};
+pub use derived::{Derived, OutOfSequence, Predecessor};
+pub use edges::{Edge, Edges, is_newer};
+pub use history::{REASON_SIZE_MAX, truncated};
+pub use in_flight::{Admission, InFlight};
+pub use jobs::{Jobs, iter_from};
+pub use lanes::LaneKey;
+pub use offsets::{to_bytes, to_offsets};
+pub use queue::{LeaseOwner, Pending, Queue, REPLAY_GROUP, push_range, ranges_of};
+pub use ranges::Ranges;
+use report_zones::ReportZones;
+pub use rig::Rig;
+
+use artifacts::Artifacts;
+use derived::Origin;
+use producers::Producers;
+use queue::Queues;
+use results::Results;
+
+/// Why the leader rejects a batch.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Rejection {
+    /// Some sequences are already in the log; all of them are listed.
+    Duplicate(Vec<wire::Duplicate>),
+    /// Some sequences are proposed but not yet committed; the caller waits for the commit.
+    InFlight,
+    /// The producer is unknown or has expired, and the sequence is above 0.
+    UnknownProducer,
+    /// A newer epoch has written.
+    Fenced {
+        /// The newest epoch.
+        epoch: u32,
+    },
+    /// The first sequence leaves a gap.
+    OutOfOrder {
+        /// The next expected sequence.
+        expected: u64,
+    },
+    /// The sequence numbers would overflow.
+    SequenceOverflow,
+    /// The partition has reached its limit of deduplication scopes for job results.
+    TooManyScopes,
+    /// The outputs of a circuit edge are out of sequence.
+    OutOfSequence(OutOfSequence),
+}
+
+/// The outcome of the commands in one control entry.
+#[derive(Clone, PartialEq, Message)]
+pub struct QueueOutcome {
+    /// One per command, in order.
+    #[prost(message, repeated, tag = "1")]
+    pub commands: Vec<CommandOutcome>,
+    /// For each consumer offset commit, in order: whether it was rejected.
+    #[prost(bool, repeated, tag = "2")]
+    pub refused_commits: Vec<bool>,
+    /// Jobs that this entry withdrew; they will not be delivered.
+    #[prost(uint64, repeated, tag = "3")]
+    pub withdrawn: Vec<u64>,
+}
+
+/// The outcome for the jobs in one data entry.
+#[derive(Clone, PartialEq, Message)]
+pub struct JobsOutcome {
+    /// Jobs whose id already belongs to another job.
+    #[prost(message, repeated, tag = "1")]
+    pub known: Vec<wire::KnownJob>,
+}
+
+/// The part of one command that had no effect.
+#[derive(Clone, PartialEq, Message)]
+pub struct CommandOutcome {
+    /// Leases that did not match the command, or no longer did.
+    #[prost(message, repeated, tag = "1")]
+    pub lost: Vec<wire::OffsetRange>,
+}
+
+/// Number of the field `producers` of `wire::PartitionState`.
+const PRODUCERS_TAG: u32 = 1;
+
+/// Decodes the commands of a control entry; fails if this binary does not know one of them.
+fn control_record(batch: &Batch) -> Result<wire::ControlRecord, DecodeError> {
+    let record = wire::ControlRecord::decode(&batch.records[..])
+        .expect("a leader encoded the control record and the log checked its bytes");
+    for command in &record.queue {
+        match &command.command {
+            None => return Err(DecodeError::Unknown { what: "queue command" }),
+            Some(Command::RaiseFormat(raise)) if raise.format > FORMAT_NEWEST => {
+                return Err(DecodeError::Unknown { what: "format of the cluster" });
+            }
+            Some(_) => {}
+        }
+    }
+    Ok(record)
+}
+
+/// The derived state of one partition.
+#[derive(Debug, Default)]
+pub struct PartitionState {
+    producers: Producers,
+    results: Results,
+    queues: Queues,
+    last_time_ms: u64,
+    log_start: Option<wire::LogStart>,
+    layouts: Vec<wire::Layout>,
+    edges: Edges,
+    derived: Derived,
+    consumers: Consumers,
+    jobs: Jobs,
+    artifacts: Artifacts,
+    rig: Rig,
+    report_zones: ReportZones,
+    archived: Option<Archived>,
+    /// 0 until the format is first raised.
+    format: u32,
+}
+
+impl PartitionState {
+    /// Applies one committed entry.
+    ///
+    /// # Errors
+    /// The entry has a queue command that only a newer version knows. The state is unchanged.
+    ///
+    /// # Panics
+    /// On a duplicate record, or on an entry that no leader could have written. The log has verified the bytes, so
+    /// either is a bug.
+    pub fn apply(&mut self, batch: &Batch) -> Result<Bytes, DecodeError> {
+        let record = match batch.header.kind {
+            BatchKind::Control => Some(control_record(batch)?),
+            BatchKind::Data | BatchKind::Raft => None,
+        };
+        self.last_time_ms = self.last_time_ms.max(batch.header.time_ms);
+        if let Some(archived) = self.archived.as_mut().filter(|_| record.as_ref().is_none_or(|it| it.archive.is_none()))
+        {
+            archived.record_change(&batch.header);
+        }
+        Ok(match (batch.header.kind, record) {
+            (BatchKind::Data, _) => self.apply_data(batch),
+            (_, Some(record)) => self.apply_control(record, &batch.header),
+            (_, None) => Bytes::new(),
+        })
+    }
+
+    /// Applies the record of the control entry with this header.
+    pub fn apply_control(&mut self, mut record: wire::ControlRecord, header: &Header) -> Bytes {
+        self.advance_log_start(record.log_start);
+        if let Some(command) = record.archive.take().and_then(|archive| archive.command) {
+            self.apply_to_archive(command, header);
+        }
+        for command in &record.queue {
+            if let Some(Command::RaiseFormat(raise)) = &command.command {
+                self.format = self.format.max(raise.format);
+            }
+        }
+        record.forgotten.iter().for_each(|queue| self.results.forget(queue));
+        if record.partition_count > self.partition_count() {
+            let offset = header.base_offset.0;
+            self.layouts.push(wire::Layout { partition_count: record.partition_count, offset });
+        }
+        let kept = self.log_start.map_or(0, |start| start.offset);
+        self.edges.apply(&record, kept, header.base_offset.0);
+        self.derived.close(&record.closed_edges);
+        let mut command = record.jobs.take().unwrap_or_default();
+        for report in command.reports.drain(..) {
+            self.report_zones.record(report.first, header.index.0);
+            self.queues.record_report(report);
+        }
+        let handled = command.handled.iter().flat_map(|range| range.first..range.first + u64::from(range.count));
+        self.queues.withdraw(handled);
+        let withdrawn = self.jobs.apply(command);
+        self.queues.withdraw(withdrawn.iter().copied());
+        record.rig.drain(..).filter_map(|rig| rig.command).for_each(|command| self.rig.apply(command));
+        let mut outcome = self.queues.apply(&record, &self.jobs);
+        if self.rig.has_fired_jobs() {
+            self.end_fired_jobs(&record.queue);
+        }
+        self.jobs.settled(self.queues.floor());
+        outcome.withdrawn = withdrawn;
+        outcome.refused_commits = self.consumers.apply(&record.consumers, self.last_time_ms);
+        outcome.encode_to_vec().into()
+    }
+
+    /// The log start never moves back, even if a leader with older state requests it.
+    fn advance_log_start(&mut self, start: Option<wire::LogStart>) {
+        let Some(start) = start.filter(|start| self.log_start.is_none_or(|known| known.index < start.index)) else {
+            return;
+        };
+        self.log_start = Some(start);
+        self.jobs.trim(start.offset);
+        self.artifacts.trim(start.offset);
+        self.rig.trim(start.offset);
+        self.report_zones.trim(start.index);
+        self.archived.iter_mut().for_each(|archived| archived.trim(Some(start)));
+    }
+
+    fn apply_to_archive(&mut self, command: ArchiveCommand, header: &Header) {
+        match (command, &mut self.archived) {
+            (ArchiveCommand::Begin(begin), None) => {
+                self.archived = Some(Archived::begin(begin, self.log_start, header))
+            }
+            (ArchiveCommand::Append(tail), Some(archived)) => {
+                archived.append(tail.extents);
+                archived.trim(self.log_start);
+            }
+            (ArchiveCommand::LocalStart(start), Some(archived)) => archived.set_local_start(start),
+            (ArchiveCommand::End(_), archived) => {
+                let local_start = archived.take().and_then(|archived| archived.index.local_start);
+                self.advance_log_start(local_start);
+            }
+            _ => {}
+        }
+    }
+
+    /// A job that may have fired is not retried: when its lease ends without an ack, only its result remains to be written.
+    fn end_fired_jobs(&mut self, commands: &[wire::QueueCommand]) {
+        for wire::QueueCommand { group, command } in commands {
+            match command {
+                Some(
+                    Command::Nack(wire::QueueNack { ranges, .. }) | Command::Expire(wire::QueueExpire { ranges, .. }),
+                ) => {
+                    self.queues.end_effect_unknown(group, ranges, |offset| self.rig.has_fired(group, offset));
+                }
+                Some(Command::Delete(_)) => self.rig.forget_group(group),
+                _ => {}
+            }
+        }
+    }
+
+    fn apply_data(&mut self, batch: &Batch) -> Bytes {
+        let header = &batch.header;
+        if header.has_producer() {
+            self.producers.record(header);
+        }
+        self.producers.expire(header.time_ms);
+        if batch.stamps.is_empty() {
+            return Bytes::new();
+        }
+        let jobs = self.record_causes(batch).expect("a leader encoded the stamps and the log checked their bytes");
+        self.artifacts.record(header.base_offset.0, &jobs);
+        let known = self.jobs.record(header.base_offset.0, header.time_ms, &jobs);
+        if known.is_empty() { Bytes::new() } else { JobsOutcome { known }.encode_to_vec().into() }
+    }
+
+    /// Records the provenance of the records and returns their job stamps.
+    fn record_causes(&mut self, batch: &Batch) -> Result<Vec<(u64, wire::JobStamp)>, DecodeError> {
+        if !may_have_causes(&batch.stamps) {
+            return decode_job_stamps(&batch.stamps);
+        }
+        let stamps = decode_stamps(&batch.stamps, batch.header.record_count)?.unwrap_or_default();
+        if Origin::of(&stamps).is_some() {
+            self.derived.record(&stamps);
+        } else {
+            self.results.record(&stamps);
+        }
+        Ok(stamps.jobs())
+    }
+
+    /// State of the jobs that need special handling, such as scheduled, prioritized and withdrawn ones.
+    pub fn jobs(&self) -> &Jobs {
+        &self.jobs
+    }
+
+    /// Whether the job that was published at `first` has ended, in whichever way. If it gets a result, that is stored.
+    pub fn has_ended(&self, first: u64) -> bool {
+        let offset = self.jobs.current_offset(first);
+        if self.jobs.is_scheduled(offset) || self.jobs.withdrawn().contains_key(&offset) {
+            return false;
+        }
+        if self.jobs.is_parked(offset) {
+            // Other groups pass over a job that is cancelled while one has it, before its result is written.
+            return self.live_queues().all(|(_, queue)| !queue.is_outstanding(offset));
+        }
+        self.log_start.is_some_and(|start| offset < start.offset)
+            || self.live_queues().any(|(_, queue)| queue.is_settled(offset))
+    }
+
+    /// Where the progress and logs of jobs are stored.
+    pub fn report_zones(&self) -> &ReportZones {
+        &self.report_zones
+    }
+
+    /// Age of the artifacts that records in this partition reference.
+    pub fn artifacts(&self) -> &Artifacts {
+        &self.artifacts
+    }
+
+    /// The hardware behind an exclusive queue.
+    pub fn rig(&self) -> &Rig {
+        &self.rig
+    }
+
+    /// Time of the newest batch in ms since 1970.
+    pub fn last_time_ms(&self) -> u64 {
+        self.last_time_ms
+    }
+
+    /// What the archive holds, if the partition is archived.
+    pub fn archived(&self) -> Option<&Archived> {
+        self.archived.as_ref()
+    }
+
+    /// The position up to which the log is no longer retained, once retention has set one.
+    pub fn log_start(&self) -> Option<wire::LogStart> {
+        self.log_start
+    }
+
+    /// The format version that a binary must support to apply later entries.
+    pub fn format(&self) -> u32 {
+        self.format.max(1)
+    }
+
+    /// The queues whose jobs have results here, if there are more than `count`.
+    pub fn result_queues_if_over(&self, count: usize) -> Vec<wire::StampSource> {
+        let queues = self.results.queues();
+        if queues.len() > count { queues.collect() } else { Vec::new() }
+    }
+
+    /// History of the topic's partition count, by starting offset. Empty until the log records one.
+    pub fn layouts(&self) -> &[wire::Layout] {
+        &self.layouts
+    }
+
+    /// The partition count that producers currently partition by; 0 until the log records one.
+    pub fn partition_count(&self) -> u32 {
+        self.layouts.last().map_or(0, |layout| layout.partition_count)
+    }
+
+    /// The circuit edges that read from this partition.
+    pub fn edges(&self) -> &Edges {
+        &self.edges
+    }
+
+    /// Progress of the circuit edges that write to this partition.
+    pub fn derived(&self) -> &Derived {
+        &self.derived
+    }
+
+    /// The consumer groups that this partition coordinates.
+    pub fn consumers(&self) -> &Consumers {
+        &self.consumers
+    }
+
+    /// The queue of `group`, once it had its first grant.
+    pub fn queue(&self, group: &str) -> Option<&Queue> {
+        self.queues.get(group)
+    }
+
+    /// All queues by group name, in order.
+    pub fn queues(&self) -> impl Iterator<Item = (&str, &Queue)> {
+        self.queues.iter()
+    }
+
+    /// As [`Self::queues`], without those of replays.
+    pub fn live_queues(&self) -> impl Iterator<Item = (&str, &Queue)> {
+        self.queues().filter(|(group, _)| !group.starts_with(REPLAY_GROUP))
+    }
+
+    /// Serializes the state. The bytes are identical on every replica at the same log position.
+    pub fn checkpoint(&self) -> Bytes {
+        let (derived, closed_edges) = self.derived.encode();
+        let state = wire::PartitionState {
+            producers: Vec::new(),
+            job_scopes: self.results.encode(),
+            queues: self.queues.encode(),
+            last_time_ms: self.last_time_ms,
+            log_start: self.log_start,
+            layouts: self.layouts.clone(),
+            format: self.format,
+            edges: self.edges.encode(),
+            derived,
+            closed_edges: closed_edges.into(),
+            consumers: self.consumers.encode(),
+            jobs: self.jobs.encode(),
+            artifacts: self.artifacts.encode(),
+            rig: self.rig.encode(),
+            report_zones: self.report_zones.encode(),
+            archive: self.archived.as_ref().map(Archived::encode),
+        };
+        let mut out = state.encode_to_vec();
+        if !planted::has(Bug::SequencesNotInCheckpoint) {
+            self.producers.encode(PRODUCERS_TAG, &mut out);
+        }
+        out.into()
+    }
+
+    /// Restores the state from the output of `checkpoint`. Empty input means an empty log.
+    ///
+    /// # Errors
+    /// The bytes are not a valid checkpoint.
+    pub fn restore(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let state =
+            wire::PartitionState::decode(bytes).map_err(|_| DecodeError::Protobuf { what: "partition state" })?;
+        Ok(Self {
+            producers: Producers::decode(state.producers)?,
+            results: Results::decode(state.job_scopes)?,
+            queues: Queues::decode(state.queues)?,
+            last_time_ms: state.last_time_ms,
+            log_start: state.log_start,
+            layouts: state.layouts,
+            edges: Edges::decode(state.edges)?,
+            derived: Derived::decode(state.derived, &state.closed_edges)?,
+            consumers: Consumers::decode(state.consumers)?,
+            jobs: state.jobs.map_or_else(|| Ok(Jobs::default()), Jobs::decode)?,
+            report_zones: ReportZones::decode(state.report_zones),
+            artifacts: Artifacts::decode(state.artifacts),
+            rig: Rig::decode(state.rig.unwrap_or_default())?,
+            archived: state.archive.map(Archived::decode),
+            format: state.format,
+        })
+    }
+}
