@@ -48,6 +48,8 @@ pub(crate) struct RegisteredLog {
     pub log: Log,
     /// The voters' nodes according to the state at open; two sets during joint consensus.
     pub voters_at_open: Vec<BTreeSet<NodeId>>,
+    /// The nodes that held replicas at open. The state may be older than their last change.
+    pub placement: BTreeSet<NodeId>,
     pub repaired_count: AtomicU64,
     state: Mutex<RepairState>,
 }
@@ -137,9 +139,14 @@ impl Repairs {
 
     /// Registers a log to be repaired and to serve repair requests from peers. `voters_at_open` are the voters' nodes
     /// according to the state machine.
-    pub(crate) fn add(&self, log: Log, voters_at_open: Vec<BTreeSet<NodeId>>) -> Arc<RegisteredLog> {
+    pub(crate) fn add(
+        &self,
+        log: Log,
+        voters_at_open: Vec<BTreeSet<NodeId>>,
+        placement: BTreeSet<NodeId>,
+    ) -> Arc<RegisteredLog> {
         let (repaired_count, state) = (AtomicU64::new(0), Mutex::default());
-        let registered = Arc::new(RegisteredLog { log, voters_at_open, repaired_count, state });
+        let registered = Arc::new(RegisteredLog { log, voters_at_open, placement, repaired_count, state });
         self.logs().insert(registered.log.group(), registered.clone());
         self.wake.notify_one();
         registered

@@ -87,8 +87,8 @@ pub struct GroupSpec {
     /// Initial voters of a new group and their nodes; all of them must get the same set. Empty for a replica that
     /// joins an existing group, because the leader adds it.
     pub initial: Vec<(ReplicaId, NodeId)>,
-    /// The nodes that hold the group's replicas now. They are assumed to be the voters until the replica has applied
-    /// a membership entry, which damage at the start of its log can prevent.
+    /// The nodes that hold the group's replicas now. They count as the voters while the replica opens, because damage
+    /// can prevent it from applying the latest membership entry.
     pub nodes: BTreeSet<NodeId>,
     /// Whether the replica may start with an empty log. A replica that once had a log may have voted and acknowledged
     /// entries, so it is quarantined if that log is missing.
@@ -291,11 +291,7 @@ impl Host {
                 Network { shared: self.shared.clone(), group: group.0, liveness: liveness.clone(), commit_delay_max };
             let repairs = self.shared.repairs.clone();
             // Register for repair before openraft reads the log, since it may need damaged entries.
-            let mut voters = voter_nodes(machine.members());
-            if voters.is_empty() {
-                voters.push(spec.nodes.clone());
-            }
-            let registered = repairs.add(log.clone(), voters);
+            let registered = repairs.add(log.clone(), voter_nodes(machine.members()), spec.nodes.clone());
             let mut store = LogStore::new(log.clone(), installed, spec.initial.len() == 1, repairs.clone());
             let (appended, missing) = (store.appended(), store.missing());
             if let Err(error) = store.read_vote().await {

@@ -161,11 +161,12 @@ fn record_attempt(registered: &RegisteredLog, problem: Option<String>) -> bool {
 
 /// Whether `nodes` form a quorum of the group's voters, according to the local replica.
 pub(crate) fn is_quorum(groups: &GroupTable, registered: &RegisteredLog, nodes: &BTreeSet<NodeId>) -> bool {
-    let configs = match groups.read().get(&registered.log.group()) {
-        Some(Replica::Running(running)) => running.voter_nodes(),
-        _ => registered.voters_at_open.clone(),
-    };
-    !configs.is_empty() && configs.iter().all(|voters| voters.intersection(nodes).count() * 2 > voters.len())
+    let is_majority = |voters: &BTreeSet<NodeId>| voters.intersection(nodes).count() * 2 > voters.len();
+    let is_quorum_of = |configs: &[BTreeSet<NodeId>]| !configs.is_empty() && configs.iter().all(is_majority);
+    match groups.read().get(&registered.log.group()) {
+        Some(Replica::Running(running)) => is_quorum_of(&running.voter_nodes()),
+        _ => is_quorum_of(&registered.voters_at_open) || is_majority(&registered.placement),
+    }
 }
 
 /// Transfers leadership away from a replica that has lost its retention checkpoint: only another leader can send the

@@ -6,7 +6,7 @@ use std::{
 };
 
 use arqon_proto::{NodeId, Offset, RaftIndex};
-use arqon_raft::{OpenError, ProposeError};
+use arqon_raft::{MembersStep, OpenError, ProposeError, WantedMembers};
 use arqon_storage::{
     Disk, DiskSpace, FaultyDisk, Identity, MemoryDisk, Operation, Options, ReadError, SpaceState, Store,
 };
@@ -145,6 +145,18 @@ impl Cluster {
             // The committed position is saved with the durable mark, shortly afterwards. Saving the vote waits for it.
             node.group.log().save_vote(node.group.log().vote().unwrap()).await.unwrap();
         }
+    }
+
+    async fn set_voters(&self, which: &[usize]) {
+        let members = which.iter().map(|at| (first_replica(*at as u64 + 1), NodeId(*at as u64 + 1)));
+        let (eligible, reachable) = members.clone().unzip();
+        let wanted = WantedMembers { replicas: members.collect(), eligible, reachable, may_shrink: true };
+        let change = async {
+            while !matches!(self.node(self.leader().await).group.step_members(&wanted).await, Ok(MembersStep::Done)) {
+                tokio::task::yield_now().await;
+            }
+        };
+        timeout(TIMEOUT, change).await.expect("the members change");
     }
 
     /// The first segment of a replica, which is full.
@@ -743,6 +755,31 @@ async fn replica_that_must_reapply_entries_purged_by_a_quorum_is_abandoned() {
     assert!(reason.contains("a quorum has purged"), "{reason}");
     cluster.publish(COUNT..COUNT + 2).await;
     cluster.stop(&[0, 1, 2].into_iter().filter(|other| *other != at).collect::<Vec<_>>()).await;
+}
+
+/// As above, but the replica's checkpoint is from a time when the other replicas were no quorum without it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replica_with_outdated_members_is_abandoned_too() {
+    let mut cluster = Cluster::start().await;
+    let leader = cluster.leader().await;
+    let (at, third) = ((leader + 1) % 3, (leader + 2) % 3);
+    cluster.set_voters(&[leader, at]).await;
+    let removed = cluster.nodes[third].take();
+    cluster.publish(0..2).await;
+    cluster.node(at).group.checkpoint().await.unwrap().unwrap();
+    cluster.nodes[third] = removed;
+    cluster.set_voters(&[0, 1, 2]).await;
+    cluster.publish(2..COUNT).await;
+    cluster.stop(&[at]).await;
+    cluster.damage(at, 4, false);
+    for other in [leader, third] {
+        trim(cluster.node(other), 40).await.unwrap();
+    }
+    cluster.disks[at] = MemoryDisk::copy_of(&cluster.disks[at]);
+    let listener = cluster.listeners(&[at]).await.remove(0).1;
+    let error = cluster.try_open(at, listener).await.err().expect("it must not open");
+    assert!(matches!(error, OpenError::Quarantined { .. }), "{error}");
+    cluster.stop(&[leader, third]).await;
 }
 
 /// A leader has lost its retention checkpoint, and a follower needs it as a snapshot. No replica stops, and the
