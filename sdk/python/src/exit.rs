@@ -58,5 +58,7 @@ pub fn flush_before_exit(timeout: f64) -> PyResult<()> {
     if let Some(process) = Process::started() {
         process.runtime.block_on(process.buffers.flush(timeout));
     }
+    #[cfg(unix)]
+    crate::sigterm::terminate_if_signalled();
     Ok(())
 }

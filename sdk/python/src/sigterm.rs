@@ -23,12 +23,15 @@ use crate::{
 /// The process that installed [`on_sigterm`], and the socket that wakes its flush task.
 static OWNER: AtomicU32 = AtomicU32::new(0);
 static WAKEUP: AtomicI32 = AtomicI32::new(-1);
+/// The process that has received the signal.
+static SIGNALLED: AtomicU32 = AtomicU32::new(0);
 
 extern "C" fn on_sigterm(_signal: libc::c_int) {
     if OWNER.load(Ordering::Acquire) != std::process::id() {
         // A forked child has inherited the handler, but not the task.
         return terminate();
     }
+    SIGNALLED.store(std::process::id(), Ordering::Release);
     // SAFETY: `write` is async-signal-safe, the socket is never closed, and `errno` is restored for the interrupted code.
     unsafe {
         let errno = *errno_location();
@@ -43,6 +46,13 @@ fn terminate() {
     unsafe {
         libc::signal(libc::SIGTERM, libc::SIG_DFL);
         libc::kill(libc::getpid(), libc::SIGTERM);
+    }
+}
+
+/// The application keeps running during the flush. If it reaches its end first, it must not report success.
+pub extern "C" fn terminate_if_signalled() {
+    if SIGNALLED.load(Ordering::Acquire) == std::process::id() {
+        terminate();
     }
 }
 
@@ -74,7 +84,10 @@ pub fn flush_on_sigterm(timeout: f64) -> PyResult<()> {
     });
     WAKEUP.store(wakeup.into_raw_fd(), Ordering::Release);
     OWNER.store(std::process::id(), Ordering::Release);
-    // SAFETY: the handler is async-signal-safe.
-    unsafe { libc::signal(libc::SIGTERM, handler) };
+    // SAFETY: both handlers are async-signal-safe, and Python never unloads this library.
+    unsafe {
+        libc::atexit(terminate_if_signalled);
+        libc::signal(libc::SIGTERM, handler);
+    }
     Ok(())
 }

@@ -23,7 +23,7 @@ from arqonbus import *
 
 def finish(process: "Popen[str]") -> str:
     out, errors = process.communicate(timeout=60)
-    assert (process.returncode, errors) == (0, "")
+    assert (process.returncode, errors) == (0, ""), errors
     return out
 
 
