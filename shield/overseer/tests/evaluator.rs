@@ -86,8 +86,10 @@ async fn looping_policy_blocks_its_events_without_starving_other_policies() {
         let (evaluator, policy) = (evaluator.clone(), policy.clone());
         async move { evaluator.evaluate(policy, "x", batch(&[payload])).await }
     };
-    let mut stuck: JoinSet<_> = (0..20).map(|_| evaluate(&endless, "{}")).collect();
     let good = ["acme", "busy"].map(|tenant| policy(tenant, PULSES, "", PolicyInput::Payload));
+    // Compile them first, which takes seconds in a development build.
+    tokio::join!(evaluate(&good[0], "{}"), evaluate(&good[1], "{}"), evaluate(&endless, "{}"));
+    let mut stuck: JoinSet<_> = (0..20).map(|_| evaluate(&endless, "{}")).collect();
     for policy in good.iter().cycle().take(100) {
         let outcome = timeout(Duration::from_secs(10), evaluate(policy, "{}")).await.unwrap();
         assert_eq!(outcome.blocked.len(), 1);

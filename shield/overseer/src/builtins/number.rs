@@ -88,6 +88,9 @@ impl Decimal {
         };
         let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
         let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+        // Trailing zeros do not count towards the limit.
+        let is_long = fraction.len() as i64 > DIGIT_COUNT_MAX;
+        let fraction = if is_long { fraction.trim_end_matches('0') } else { fraction };
         let digits = [whole, fraction].concat();
         let exponent = exponent.parse::<i64>().ok()?.checked_sub(fraction.len() as i64)?;
         let plain = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());

@@ -132,6 +132,9 @@ func newQuestion(c cases.TestCase, version ast.RegoVersion, root string) questio
 		check(err)
 		made.modules = append(made.modules, file(fmt.Sprintf("%s/%d.rego", root, i), module))
 	}
+	if c.Note == "arithmetic/ceil, floor and round of 1e20" {
+		made.reason = "OPA's compiled modules round 1e20 to a float, and its interpreter to an integer"
+	}
 	if made.reason != "" || len(made.builtins) == 0 {
 		return made
 	}
