@@ -86,7 +86,7 @@ pub async fn up(args: UpArgs) -> Result<(), Failure> {
         Err(failure) => return Err::<(), _>(failure).and(cluster.stop().await),
     };
     if let Some(warning) = crate::version::DEVELOPMENT_WARNING {
-        eprintln!("warning: {warning}");
+        tracing::warn!("{warning}");
     }
     announce(cluster.layout(), &cluster.pids(), Some(&console), args.json)?;
     let result = tokio::select! {

@@ -113,7 +113,7 @@ def jobs(bus, prefix):
 def start(pulse, daemon, jobs, programs):
     def start(device="cpal:lab|lab.monitor", wait=True):
         config = f'jobs_topic = "{jobs}"\n[settings]\ndevice = "{device}"'
-        return daemon([programs / "nvm-operator-cpal"], config, env=pulse.env, wait=wait)
+        return daemon([programs / "nvm-operator"], config, env=pulse.env, wait=wait)
 
     return start
 
@@ -146,7 +146,7 @@ def test_default_devices_are_listed_and_used(bus, jobs, programs, pulse, start):
     pulse.plug_in("rate=48000 format=s16le channels=2")
     pulse.pactl("set-default-sink", "lab")
     pulse.pactl("set-default-source", "lab.monitor")
-    listed = subprocess.check_output([programs / "nvm-operator-cpal", "--list-devices"], env=pulse.env, text=True)
+    listed = subprocess.check_output([programs / "nvm-operator", "--list-devices"], env=pulse.env, text=True)
     defaults = [line.split()[:2] for line in listed.splitlines() if "(48000 Hz, 2 ch, i16, default)" in line]
     assert defaults == [["output", "lab"], ["input", "lab.monitor"]]
     start("cpal")
