@@ -12,12 +12,13 @@
 //!   arqonbus-fairness-key jobs with different values take turns
 //!   arqonbus-after        deliver once other jobs have ended: see join.rs
 //!   arqonbus-after-timeout-ms  deliver after this long even if they have not; default: a year
+//!   arqonbus-retry-of     TOPIC/PARTITION/OFFSET of the run that this job retries
 //! ```
 //!
 //! Durations are in milliseconds, times in milliseconds since 1970. The leader converts the options to a [`JobStamp`].
 
 use crate::{
-    RecordRef,
+    FORMAT_JOBS, FORMAT_SCHEDULES, RecordRef,
     labels::{LARGE_PAYLOAD_LABEL, canonical, check_label, labels_in},
     limits,
     wire::JobStamp,
@@ -55,6 +56,8 @@ pub const FAIRNESS_KEY_HEADER: &str = "arqonbus-fairness-key";
 pub const AFTER_HEADER: &str = "arqonbus-after";
 /// See the table above.
 pub const AFTER_TIMEOUT_HEADER: &str = "arqonbus-after-timeout-ms";
+/// See the table above.
+pub const RETRY_OF_HEADER: &str = "arqonbus-retry-of";
 /// Starts the names of the headers that list the jobs of a join.
 pub(crate) const AFTER_JOBS_PREFIX: &str = "arqonbus-after-jobs-";
 /// The name of the schedule that submitted a job.
@@ -65,19 +68,99 @@ pub const SCHEDULE_TIME_HEADER: &str = "arqonbus-schedule-ms";
 /// [`LARGE_PAYLOAD_LABEL`].
 pub const LARGE_PAYLOAD_HEADER: &str = "arqonbus-large-payload";
 
-const HEADERS: [&str; 11] = [
-    DELAY_HEADER,
-    DUE_HEADER,
-    TTL_HEADER,
-    EXPIRES_HEADER,
-    PRIORITY_HEADER,
-    JOB_ID_HEADER,
-    IN_ORDER_HEADER,
-    NEEDS_HEADER,
-    FAIRNESS_KEY_HEADER,
-    AFTER_HEADER,
-    AFTER_TIMEOUT_HEADER,
+/// A job option. Code that treats options differently matches on this, so that a new one cannot be overlooked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the module's table describes them")]
+pub enum JobOption {
+    Delay,
+    Due,
+    Ttl,
+    Expires,
+    Priority,
+    Id,
+    InOrder,
+    Needs,
+    FairnessKey,
+    After,
+    AfterTimeout,
+    RetryOf,
+}
+
+/// How the other features treat a job option.
+#[derive(Debug)]
+pub struct JobOptionSpec {
+    /// The option.
+    pub option: JobOption,
+    /// The header that carries it.
+    pub header: &'static str,
+    /// The cluster format that a job with it needs.
+    pub format: u32,
+    /// Whether a schedule may set it, because it means the same for every firing.
+    pub in_schedules: bool,
+    /// Whether a retry has it too.
+    pub in_retries: bool,
+    /// The field by which a circuit edge keeps or sets it. `None` if it refers to other jobs: edges drop it, and
+    /// submitters do not set it directly.
+    pub edge_field: Option<&'static str>,
+}
+
+/// The one list of job options. Clients in other languages are tested against its copy, `job-options.json`.
+#[rustfmt::skip]
+pub const JOB_OPTIONS: &[JobOptionSpec] = &[
+    //   option                   header                format            schedules retries edges
+    spec(JobOption::Delay,        DELAY_HEADER,         FORMAT_JOBS,      false,    false,  Some("delay")),
+    spec(JobOption::Due,          DUE_HEADER,           FORMAT_JOBS,      false,    false,  Some("delay")),
+    spec(JobOption::Ttl,          TTL_HEADER,           FORMAT_JOBS,      true,     true,   Some("ttl")),
+    spec(JobOption::Expires,      EXPIRES_HEADER,       FORMAT_JOBS,      false,    false,  Some("ttl")),
+    spec(JobOption::Priority,     PRIORITY_HEADER,      FORMAT_JOBS,      true,     true,   Some("priority")),
+    spec(JobOption::Id,           JOB_ID_HEADER,        FORMAT_JOBS,      false,    false,  Some("job_id")),
+    spec(JobOption::InOrder,      IN_ORDER_HEADER,      FORMAT_JOBS,      false,    true,   Some("order")),
+    spec(JobOption::Needs,        NEEDS_HEADER,         FORMAT_SCHEDULES, true,     true,   Some("needs")),
+    spec(JobOption::FairnessKey,  FAIRNESS_KEY_HEADER,  FORMAT_SCHEDULES, true,     true,   Some("fairness_key")),
+    spec(JobOption::After,        AFTER_HEADER,         FORMAT_SCHEDULES, false,    true,   None),
+    spec(JobOption::AfterTimeout, AFTER_TIMEOUT_HEADER, FORMAT_SCHEDULES, false,    true,   None),
+    spec(JobOption::RetryOf,      RETRY_OF_HEADER,      FORMAT_JOBS,      false,    false,  None),
 ];
+
+const fn spec(
+    option: JobOption,
+    header: &'static str,
+    format: u32,
+    in_schedules: bool,
+    in_retries: bool,
+    edge_field: Option<&'static str>,
+) -> JobOptionSpec {
+    JobOptionSpec { option, header, format, in_schedules, in_retries, edge_field }
+}
+
+impl JobOptionSpec {
+    /// The option that a header carries, or is a part of.
+    #[must_use]
+    pub fn of(header: &str) -> Option<&'static Self> {
+        header.strip_prefix(PREFIX)?;
+        let header = if header.starts_with(AFTER_JOBS_PREFIX) { AFTER_HEADER } else { header };
+        JOB_OPTIONS.iter().find(|spec| spec.header == header)
+    }
+}
+
+impl crate::wire::EdgeJobOptions {
+    /// For each option that an edge can set: its field in a manifest, the header that the edge writes, and its text.
+    pub fn fields(&self) -> impl Iterator<Item = (&'static str, &'static JobOptionSpec, &str)> {
+        let Self { others: _, order, priority, delay, ttl, id, needs, fairness_key } = self;
+        let headers = [
+            IN_ORDER_HEADER,
+            PRIORITY_HEADER,
+            DUE_HEADER,
+            EXPIRES_HEADER,
+            JOB_ID_HEADER,
+            NEEDS_HEADER,
+            FAIRNESS_KEY_HEADER,
+        ];
+        let texts = [order, priority, delay, ttl, id, needs, fairness_key];
+        let specs = headers.into_iter().filter_map(JobOptionSpec::of);
+        specs.zip(texts).filter_map(|(spec, text)| Some((spec.edge_field?, spec, &**text)))
+    }
+}
 
 /// An invalid job option header.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -92,7 +175,44 @@ pub struct BadJobHeader {
 /// Whether a header is an option of this job only, and so does not apply to events derived from it.
 #[must_use]
 pub fn is_job_header(name: &str) -> bool {
-    name.starts_with(PREFIX) && (HEADERS.contains(&name) || name.starts_with(AFTER_JOBS_PREFIX))
+    JobOptionSpec::of(name).is_some()
+}
+
+/// Whether the retry of a job has this header of the job.
+#[must_use]
+pub fn is_kept_by_retries(name: &str) -> bool {
+    JobOptionSpec::of(name).is_none_or(|spec| spec.in_retries)
+}
+
+/// The headers that make a job the retry of the run that was published at `offset`.
+#[must_use]
+pub fn retry_headers(topic: &str, partition: u32, offset: u64) -> [(String, String); 2] {
+    [
+        (RETRY_OF_HEADER.to_owned(), format!("{topic}/{partition}/{offset}")),
+        (JOB_ID_HEADER.to_owned(), format!("retry-{partition}-{offset}")),
+    ]
+}
+
+/// The partition and offset in the id of a retry.
+#[must_use]
+pub fn parse_retry_id(id: &str) -> Option<(u32, u64)> {
+    let (partition, offset) = id.strip_prefix("retry-")?.split_once('-')?;
+    partition.parse().ok().zip(offset.parse().ok())
+}
+
+/// The partition and offset of the run that a job in `topic` retries. Both [`retry_headers`] must name it, so a client
+/// that copies a retry's headers to another job links nothing.
+pub fn retried_run<'a>(topic: &str, headers: impl Iterator<Item = (&'a str, &'a str)>) -> Option<(u32, u64)> {
+    let (mut run, mut id) = (None, None);
+    for (name, value) in headers {
+        match name {
+            RETRY_OF_HEADER => run = Some(value),
+            JOB_ID_HEADER => id = Some(value),
+            _ => {}
+        }
+    }
+    let (run, (partition, offset)) = (run?, parse_retry_id(id?)?);
+    (run == format!("{topic}/{partition}/{offset}")).then_some((partition, offset))
 }
 
 /// The hash that represents a job's key, if it has one. Never 0, which marks an unordered job in a stamp.
@@ -134,7 +254,9 @@ pub fn job_stamp_of<'a>(
     let (mut needs, mut join_timeout_ms) = (Vec::new(), None);
     for (name, value) in headers.filter(|(name, _)| name.starts_with(PREFIX)) {
         needs.extend((name == LARGE_PAYLOAD_HEADER).then_some(LARGE_PAYLOAD_LABEL));
-        let Some(header) = HEADERS.into_iter().find(|known| *known == name) else { continue };
+        let Some(&JobOptionSpec { option, header, .. }) = JOB_OPTIONS.iter().find(|spec| spec.header == name) else {
+            continue;
+        };
         let bad = |problem: String| BadJobHeader { header, problem };
         let ms = || {
             let ms =
@@ -146,12 +268,12 @@ pub fn job_stamp_of<'a>(
             }
             Ok(ms)
         };
-        match header {
-            DELAY_HEADER => stamp.due_ms = stamp.due_ms.max(now_ms + ms()?),
-            DUE_HEADER => stamp.due_ms = stamp.due_ms.max(ms()?),
-            TTL_HEADER => stamp.expires_ms = earlier(stamp.expires_ms, now_ms + ms()?),
-            EXPIRES_HEADER => stamp.expires_ms = earlier(stamp.expires_ms, ms()?.max(1)),
-            PRIORITY_HEADER => {
+        match option {
+            JobOption::Delay => stamp.due_ms = stamp.due_ms.max(now_ms + ms()?),
+            JobOption::Due => stamp.due_ms = stamp.due_ms.max(ms()?),
+            JobOption::Ttl => stamp.expires_ms = earlier(stamp.expires_ms, now_ms + ms()?),
+            JobOption::Expires => stamp.expires_ms = earlier(stamp.expires_ms, ms()?.max(1)),
+            JobOption::Priority => {
                 let range = -limits::PRIORITY_MAX..=limits::PRIORITY_MAX;
                 let priority = value.parse::<i32>().ok().filter(|priority| range.contains(priority));
                 stamp.priority = priority.ok_or_else(|| {
@@ -159,24 +281,26 @@ pub fn job_stamp_of<'a>(
                     bad(format!("is {value:?}; expected a number from -{max} to {max}"))
                 })?;
             }
-            JOB_ID_HEADER => {
+            JobOption::Id => {
                 if value.is_empty() || value.len() > limits::JOB_ID_SIZE_MAX {
                     return Err(bad(format!("has {} bytes; expected 1 to {}", value.len(), limits::JOB_ID_SIZE_MAX)));
                 }
                 stamp.id = job_id_stamp(value).to_vec().into();
             }
-            NEEDS_HEADER => {
+            JobOption::Needs => {
                 needs.extend(labels_in(value));
                 if needs.len() > limits::NEEDS_COUNT_MAX {
                     return Err(bad(format!("has {} labels, the limit is {}", needs.len(), limits::NEEDS_COUNT_MAX)));
                 }
                 labels_in(value).try_for_each(check_label).map_err(bad)?;
             }
-            FAIRNESS_KEY_HEADER if value.is_empty() => return Err(bad("is empty".to_owned())),
-            FAIRNESS_KEY_HEADER => stamp.share = share_of(value),
-            AFTER_HEADER => stamp.join = true,
-            AFTER_TIMEOUT_HEADER => join_timeout_ms = Some(ms()?),
-            _ => {
+            JobOption::FairnessKey if value.is_empty() => return Err(bad("is empty".to_owned())),
+            JobOption::FairnessKey => stamp.share = share_of(value),
+            JobOption::After => stamp.join = true,
+            JobOption::AfterTimeout => join_timeout_ms = Some(ms()?),
+            // Only the leader can check the link.
+            JobOption::RetryOf => {}
+            JobOption::InOrder => {
                 if value != "key" {
                     return Err(bad(format!("is {value:?}; the only supported value is \"key\"")));
                 }
@@ -274,5 +398,30 @@ mod tests {
             assert!(error.to_string().starts_with(&format!("header {header} of a job ")), "{error}");
         }
         assert_eq!(stamp_of("", &[(IN_ORDER_HEADER, "key")]).unwrap_err().header, IN_ORDER_HEADER);
+    }
+
+    #[test]
+    fn edges_have_a_field_for_each_option() {
+        let fields: Vec<_> = crate::wire::EdgeJobOptions::default().fields().map(|(name, ..)| name).collect();
+        assert!(JOB_OPTIONS.iter().filter_map(|spec| spec.edge_field).all(|name| fields.contains(&name)));
+    }
+
+    #[test]
+    fn the_list_for_other_languages_is_current() {
+        let entry = |JobOptionSpec { header, format, in_schedules, edge_field, .. }: &JobOptionSpec| {
+            let direct = edge_field.is_some();
+            format!(
+                r#"  {{"header": "{header}", "format": {format}, "direct": {direct}, "in_schedules": {in_schedules}}}"#
+            )
+        };
+        let expected = format!("[\n{}\n]\n", JOB_OPTIONS.iter().map(entry).collect::<Vec<_>>().join(",\n"));
+        assert!(include_str!("../job-options.json") == expected, "job-options.json should be:\n{expected}");
+    }
+
+    #[test]
+    fn a_copied_retry_header_links_nothing() {
+        let run = |topic, id| retried_run(topic, [(RETRY_OF_HEADER, "a.jobs/1/7"), (JOB_ID_HEADER, id)].into_iter());
+        assert_eq!(run("a.jobs", "retry-1-7"), Some((1, 7)));
+        assert_eq!([run("b.jobs", "retry-1-7"), run("a.jobs", "retry-1-9"), run("a.jobs", "mine")], [None; 3]);
     }
 }

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use crate::limits;
 
-/// The label of workers that resolve payloads which are stored as artifacts. Such a job needs it implicitly.
+/// The label of workers that resolve payloads which are stored as artifacts. Such a job needs it implicitly. For another
+/// queue's artifact, a colon and its topic follow.
 pub const LARGE_PAYLOAD_LABEL: &str = "arqonbus:large-payloads";
 
 /// Checks one label, such as `gpu` or `model=llama-3`.

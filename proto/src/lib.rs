@@ -94,9 +94,10 @@ pub use gather::Gather;
 pub use ids::{GroupId, NodeId, Offset, PartitionId, RaftIndex, ReplicaId, Term, partition_of};
 pub use job::{
     AFTER_HEADER, AFTER_TIMEOUT_HEADER, BadJobHeader, DEAD_SCHEMA, DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER,
-    FAIRNESS_KEY_HEADER, IN_ORDER_HEADER, JOB_ID_HEADER, LARGE_PAYLOAD_HEADER, NEEDS_HEADER, PRIORITY_HEADER,
-    RESTORED_ID_PREFIX, SCHEDULE_HEADER, SCHEDULE_TIME_HEADER, TTL_HEADER, is_job_header, job_id_stamp, job_stamp,
-    job_stamp_of, key_hash, share_of,
+    FAIRNESS_KEY_HEADER, IN_ORDER_HEADER, JOB_ID_HEADER, JOB_OPTIONS, JobOption, JobOptionSpec, LARGE_PAYLOAD_HEADER,
+    NEEDS_HEADER, PRIORITY_HEADER, RESTORED_ID_PREFIX, RETRY_OF_HEADER, SCHEDULE_HEADER, SCHEDULE_TIME_HEADER,
+    TTL_HEADER, is_job_header, is_kept_by_retries, job_id_stamp, job_stamp, job_stamp_of, key_hash, parse_retry_id,
+    retried_run, retry_headers, share_of,
 };
 pub use join::JoinedJobs;
 pub use labels::{LARGE_PAYLOAD_LABEL, check_label, labels_in};
@@ -133,6 +134,7 @@ pub use token::{
 pub use verdicts::VerdictSums;
 pub use version::{
     CLIENT_VERSIONS, FORMAT_ARCHIVE, FORMAT_ARTIFACTS, FORMAT_CIRCUITS, FORMAT_IDENTITY, FORMAT_JOBS, FORMAT_NEWEST,
-    FORMAT_OUTCOMES, FORMAT_POLICIES, FORMAT_QUOTAS, FORMAT_RIGS, FORMAT_SCHEDULES, PEER_VERSIONS, VersionRange,
+    FORMAT_OUTCOMES, FORMAT_POLICIES, FORMAT_QUOTAS, FORMAT_RETRIES, FORMAT_RIGS, FORMAT_SCHEDULES, PEER_VERSIONS,
+    VersionRange,
 };
 pub use work_request_id::{RetryLayer, WorkRequestId};

@@ -84,8 +84,12 @@ pub const NEEDS_COUNT_MAX: usize = 8;
 pub const WORKER_LABEL_COUNT_MAX: usize = 64;
 /// Different sets of needs among the retained jobs of a partition.
 pub const ROUTE_COUNT_MAX: usize = 1_024;
-/// Combinations of needs, priority and fairness key among the retained jobs of a partition. Further keys share a turn.
+/// Combinations of needs, priority and fairness key among the open jobs of a partition. Further keys share a turn.
 pub const LANE_COUNT_MAX: usize = 16_384;
+/// Retries among the retained jobs of a partition.
+pub const RETRY_COUNT_MAX: usize = 2_000_000;
+/// Assumed bound on clock skew between leaders. The search for a result starts this long before the job was written.
+pub const CLOCK_SKEW_MAX: std::time::Duration = std::time::Duration::from_secs(15);
 /// Jobs that a queue group skips because their keys are at a limit. Later jobs wait behind them.
 pub const THROTTLED_COUNT_MAX: usize = 1_000_000;
 /// Longest period of a rate limit, in milliseconds.

@@ -339,7 +339,11 @@ impl Producer {
                 Some(partition) => partition,
                 None => {
                     let headers = record.headers.iter().map(|(name, value)| (&**name, &**value));
-                    pipelines.layout.partition(partition_key(record.key, headers), self.shared())
+                    let retried =
+                        arqon_proto::retried_run(&shared.topic, headers.clone()).map(|(partition, _)| partition);
+                    retried.filter(|partition| *partition < pipelines.layout.partition_count).unwrap_or_else(|| {
+                        pipelines.layout.partition(partition_key(record.key, headers), self.shared())
+                    })
                 }
             };
             match layouts.pipeline(pipelines, partition).add(|accumulator| accumulator.add(record, event.id))? {

@@ -49,9 +49,9 @@ use futures_util::future::join3;
 use roaring::RoaringTreemap;
 use std::sync::{Arc, Mutex};
 
-use arqon_proto::{Batch, GroupId, Offset, PartitionId, TopicClass, wire};
+use arqon_proto::{Batch, GroupId, LARGE_PAYLOAD_LABEL, Offset, PartitionId, TopicClass, labels_in, wire};
 use arqon_raft::{Group, GroupSpec, Host, OpenError};
-use futures_util::{FutureExt, future::join5};
+use futures_util::{FutureExt, future::join4, future::join5};
 use tokio::{sync::watch, task::JoinHandle};
 
 pub(crate) use self::{
@@ -59,7 +59,7 @@ pub(crate) use self::{
     circuits::{JobOptions, LANGUAGE},
     depths::QueueDepth,
     metrics::{RUN_TIME_BOUNDS_MS, VersionCounters, VersionLabels},
-    queue::{Clearance, JobQuery, SCAN_TIME_MAX, WorkReply, job_of},
+    queue::{Clearance, JobQuery, WorkReply, job_of},
 };
 pub use self::{
     circuits::Derived,
@@ -130,15 +130,26 @@ impl Parts {
         let leader_tasks = term::in_each_term(replica.clone(), submissions.downgrade(), closed.clone(), {
             let (replica, size_limits, policies) = (replica.clone(), size_limits.clone(), policies.clone());
             let (circuits, consumer_groups, uploader) = (circuits.clone(), consumer_groups.clone(), uploader.clone());
+            let queue = queue.clone();
             move |leading| {
                 let circuits = circuits.clone().run(leading.clone());
                 let consumers = consumer_groups.clone().run(leading.clone());
                 let jobs = (replica.class == TopicClass::Jobs).then(|| {
                     let scheduler = || Scheduler::new(replica.clone(), leading.clone(), size_limits.clone());
                     let writer = Writer::new(replica.clone(), leading.submissions().clone(), policies.clone());
-                    let schedules = ScheduleRunner { replica: replica.clone(), leading: leading.clone(), writer };
+                    let schedules = ScheduleRunner {
+                        replica: replica.clone(),
+                        leading: leading.clone(),
+                        writer,
+                        queue: queue.clone(),
+                    };
                     let joins = release_joins(replica.clone(), joins.clone(), scheduler());
-                    Box::pin(join3(scheduler().run(), joins, schedules.run()))
+                    Box::pin(join4(
+                        scheduler().run(),
+                        joins,
+                        schedules.run(),
+                        queue::expire_jobs(replica.clone(), queue.clone()),
+                    ))
                 });
                 let replays = replay_progress::report(replica.clone());
                 let artifacts = artifacts.clone().run();
@@ -273,6 +284,16 @@ impl Partition {
         let (raft_group, backlogs) = (self.group_id().0, backlog::queue_backlogs(self.replica()));
         let archive = self.archive_status();
         wire::PartitionStatus { archive, holders, refuses, dropped_unworked, edges, raft_group, backlogs, ..status }
+    }
+
+    /// The answer to a request that names an artifacts topic.
+    pub(crate) fn artifacts_status(&self, request: &wire::StatusRequest) -> wire::PartitionStatus {
+        let (raft_group, term) = (self.group_id().0, self.group().status().term.0);
+        let is_asked = |topic: &str| {
+            topic == request.artifacts_topic || (topic.is_empty() && request.related_groups.contains(&raft_group))
+        };
+        let artifacts_ms = self.replica().machine.lock().state.oldest_artifact_ms(is_asked).unwrap_or(0);
+        wire::PartitionStatus { raft_group, term, artifacts_ms, ..Default::default() }
     }
 
     /// The partition's unfinished work. Only the leader's is accurate. Reads at most one batch for each queue group.
@@ -411,7 +432,7 @@ impl Partition {
 
     /// Searches this partition of a results topic.
     pub(crate) async fn find_results(&self, request: &wire::FindResultsRequest) -> Result<wire::FoundResults, Error> {
-        result_search::find(self.replica(), request).await
+        result_search::find(self.replica(), &self.parts.reader.results, request).await
     }
 
     /// Those of these jobs, by original offset, that have not ended.
@@ -425,9 +446,18 @@ impl Partition {
         Ok(self.replica().machine.lock().state.jobs().firings().encode())
     }
 
-    /// The topic id and recovery count by which results name this partition.
-    pub(crate) fn identity(&self) -> (bytes::Bytes, u32) {
-        (self.replica().topic_id.clone(), self.replica().settings().recoveries)
+    /// Adds a worker group that got its first job in another partition.
+    pub(crate) fn add_group(&self, group: &str) -> Result<(), Error> {
+        self.parts.queue.add_group(group)
+    }
+
+    /// The artifacts topics of other queues that have payloads of this partition's jobs.
+    pub(crate) fn other_payload_topics(&self) -> Vec<String> {
+        let state = &self.replica().machine.lock().state;
+        let labels = state.jobs().lanes().routes().keys().flat_map(|needs| labels_in(needs));
+        labels
+            .filter_map(|label| Some(label.strip_prefix(LARGE_PAYLOAD_LABEL)?.strip_prefix(':')?.to_owned()))
+            .collect()
     }
 
     /// Deletes a queue group, and returns whether it existed.

@@ -33,7 +33,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use self::tenant::Tenant;
+pub(crate) use self::tenant::Tenant;
 pub(crate) use self::{client::ClientQuota, jobs::QueueSlots, metrics::QuotaMetrics, writes::Charge};
 use crate::{
     error::Error,

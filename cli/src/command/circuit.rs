@@ -89,7 +89,7 @@ pub async fn circuit(command: CircuitCommand) -> Result<(), Failure> {
 }
 
 /// The fields of an edge under their manifest names. Omitted fields are empty.
-pub(super) fn fields(edge: &wire::EdgeSpec) -> [(&'static str, &str); 15] {
+pub(super) fn fields(edge: &wire::EdgeSpec) -> [(&'static str, &str); 17] {
     let job = |field: fn(&wire::EdgeJobOptions) -> &str| edge.job.as_ref().map_or("", field);
     [
         ("from", &edge.from),
@@ -107,6 +107,8 @@ pub(super) fn fields(edge: &wire::EdgeSpec) -> [(&'static str, &str); 15] {
         ("delay", job(|job| &job.delay)),
         ("ttl", job(|job| &job.ttl)),
         ("job_id", job(|job| &job.id)),
+        ("needs", job(|job| &job.needs)),
+        ("fairness_key", job(|job| &job.fairness_key)),
     ]
 }
 

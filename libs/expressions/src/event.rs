@@ -30,14 +30,27 @@ pub struct Decoded {
     payload: OnceCell<Value>,
 }
 
+/// Marks an event whose payload is stored elsewhere.
+const LARGE_PAYLOAD_HEADER: &str = "arqonbus-large-payload";
+
 impl Event<'_> {
+    /// Expressions read the payload only through this, so none mistakes a large one for an empty one.
+    fn payload(&self) -> Result<&[u8], EvalError> {
+        if self.headers.iter().any(|(name, _)| *name == LARGE_PAYLOAD_HEADER) {
+            return Err(EvalError::new(
+                "an expression cannot read a large payload; put what it needs in the key or a header",
+            ));
+        }
+        Ok(self.payload)
+    }
+
     pub(crate) fn data(&self) -> &Result<Value, EvalError> {
-        self.decoded.data.get_or_init(|| parse_json::parse(self.payload).map_err(not_json))
+        self.decoded.data.get_or_init(|| parse_json::parse(self.payload()?).map_err(not_json))
     }
 
     /// The payload as version 1 of the language reads it.
     pub(crate) fn rounded_data(&self) -> &Result<Value, EvalError> {
-        self.decoded.rounded_data.get_or_init(|| json::read(self.payload).map_err(not_json))
+        self.decoded.rounded_data.get_or_init(|| json::read(self.payload()?).map_err(not_json))
     }
 
     fn headers(&self) -> &Value {
@@ -97,7 +110,10 @@ impl Field {
             }
             Self::KeyBytes => Value::Bytes(event.key.into()),
             Self::Headers => event.headers().clone(),
-            Self::Payload => event.decoded.payload.get_or_init(|| Value::Bytes(event.payload.into())).clone(),
+            Self::Payload => {
+                let payload = event.payload()?;
+                event.decoded.payload.get_or_init(|| Value::Bytes(payload.into())).clone()
+            }
         })
     }
 
@@ -107,7 +123,7 @@ impl Field {
             Self::Schema => !event.schema.is_empty(),
             Self::Key | Self::KeyBytes => !event.key.is_empty(),
             Self::Headers => !event.headers.is_empty(),
-            Self::Payload => !event.payload.is_empty(),
+            Self::Payload => !event.payload().is_ok_and(<[u8]>::is_empty),
             Self::Id | Self::Topic | Self::Partition | Self::Offset | Self::Time => true,
         }
     }

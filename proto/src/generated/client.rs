@@ -338,6 +338,15 @@ pub struct JobReport {
     #[prost(uint32, tag = "11")]
     pub delivery: u32,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ArtifactHold {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub time_ms: u64,
+    #[prost(bool, tag = "3")]
+    pub until_derived: bool,
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ScheduleOverlap {
@@ -556,7 +565,7 @@ pub struct StampSource {
     #[prost(string, tag = "16")]
     pub operator: ::prost::alloc::string::String,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Stamp {
     #[prost(uint32, tag = "1")]
     pub source: u32,
@@ -573,7 +582,7 @@ pub struct Stamp {
     #[prost(uint64, optional, tag = "7")]
     pub run_us: ::core::option::Option<u64>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct JobStamp {
     #[prost(uint64, tag = "1")]
     pub due_ms: u64,
@@ -597,6 +606,10 @@ pub struct JobStamp {
     pub join: bool,
     #[prost(message, optional, boxed, tag = "11")]
     pub firing: ::core::option::Option<::prost::alloc::boxed::Box<ScheduleFiring>>,
+    #[prost(uint64, optional, tag = "12")]
+    pub retry_of: ::core::option::Option<u64>,
+    #[prost(message, repeated, tag = "13")]
+    pub holds: ::prost::alloc::vec::Vec<ArtifactHold>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JobOrigin {
@@ -1330,6 +1343,8 @@ pub struct Work {
     pub isolates: bool,
     #[prost(string, repeated, tag = "14")]
     pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "15")]
+    pub not_ready: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Leased {
@@ -1525,6 +1540,8 @@ pub struct DescribeJob {
     pub recoveries: u32,
     #[prost(bool, tag = "6")]
     pub list_cancelled: bool,
+    #[prost(uint64, repeated, tag = "7")]
+    pub latest_runs_of: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CancelJob {
@@ -1569,6 +1586,12 @@ pub struct JobDescription {
     pub needs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, optional, tag = "12")]
     pub wait: ::core::option::Option<JobWait>,
+    #[prost(uint64, optional, tag = "13")]
+    pub latest_run: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "14")]
+    pub retry_of: ::core::option::Option<u64>,
+    #[prost(uint64, repeated, tag = "21")]
+    pub latest_runs: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CancelledJobs {
@@ -1631,6 +1654,8 @@ pub struct ListJobs {
     pub limit: u32,
     #[prost(uint64, optional, tag = "12")]
     pub cursor: ::core::option::Option<u64>,
+    #[prost(bool, tag = "13")]
+    pub unlinked_retries: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct JobList {
@@ -1665,6 +1690,12 @@ pub struct JobSummary {
     pub result: ::core::option::Option<ResultSummary>,
     #[prost(uint64, tag = "11")]
     pub current_offset: u64,
+    #[prost(uint64, optional, tag = "12")]
+    pub latest_run: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "13")]
+    pub retry_of: ::core::option::Option<u64>,
+    #[prost(bool, tag = "14")]
+    pub follow_up: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResultSummary {
@@ -1684,6 +1715,8 @@ pub struct ResultSummary {
     pub operator_version: ::prost::alloc::string::String,
     #[prost(string, tag = "8")]
     pub error: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "9")]
+    pub run_us: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportJob {

@@ -1052,12 +1052,16 @@ pub struct ReportZone {
     #[prost(uint64, tag = "3")]
     pub last: u64,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NamedArtifacts {
     #[prost(uint64, tag = "1")]
     pub offset: u64,
     #[prost(uint64, tag = "2")]
     pub time_ms: u64,
+    #[prost(string, tag = "3")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(bool, tag = "4")]
+    pub until_derived: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct JobsState {
@@ -1087,6 +1091,12 @@ pub struct JobsState {
     pub joins: ::prost::bytes::Bytes,
     #[prost(message, repeated, tag = "13")]
     pub schedules: ::prost::alloc::vec::Vec<ScheduleState>,
+    #[prost(uint64, repeated, tag = "14")]
+    pub retried: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "15")]
+    pub retries: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bytes = "bytes", tag = "16")]
+    pub expiring: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LaneState {
@@ -1644,6 +1654,10 @@ pub struct EdgeJobOptions {
     pub ttl: ::prost::alloc::string::String,
     #[prost(string, tag = "6")]
     pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "7")]
+    pub needs: ::prost::alloc::string::String,
+    #[prost(string, tag = "8")]
+    pub fairness_key: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CircuitState {
@@ -7055,6 +7069,10 @@ pub struct StatusRequest {
     pub groups: ::prost::alloc::vec::Vec<u64>,
     #[prost(message, optional, tag = "2")]
     pub replay: ::core::option::Option<ReplaySpec>,
+    #[prost(string, tag = "3")]
+    pub artifacts_topic: ::prost::alloc::string::String,
+    #[prost(uint64, repeated, tag = "4")]
+    pub related_groups: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatusAnswer {
@@ -7285,6 +7303,13 @@ pub struct OpenJobsRequest {
     #[prost(bytes = "bytes", tag = "2")]
     pub offsets: ::prost::bytes::Bytes,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddGroupRequest {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct OpenJobsAnswer {
     #[prost(oneof = "open_jobs_answer::Answer", tags = "1, 2")]
@@ -7326,6 +7351,8 @@ pub struct FindResultsRequest {
     pub operator_id: ::prost::alloc::string::String,
     #[prost(uint32, tag = "12")]
     pub restores: u32,
+    #[prost(uint64, tag = "13")]
+    pub from: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FindResultsAnswer {
@@ -7348,6 +7375,10 @@ pub struct FoundResults {
     pub results: ::prost::alloc::vec::Vec<ResultSummary>,
     #[prost(uint64, optional, tag = "2")]
     pub before: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "3")]
+    pub next: ::core::option::Option<u64>,
+    #[prost(uint64, repeated, tag = "4")]
+    pub contested: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ScheduleStatesRequest {

@@ -2,7 +2,10 @@
 
 use std::collections::VecDeque;
 
-use arqon_proto::{ARTIFACT_CHUNK_SCHEMA, ARTIFACT_MANIFEST_SCHEMA, digest_text, limits, wire};
+use arqon_proto::{
+    ARTIFACT_CHUNK_SCHEMA, ARTIFACT_MANIFEST_SCHEMA, BatchBuilder, Compression, digest_text, limits, wire,
+    wire::ErrorCode,
+};
 use bytes::{Bytes, BytesMut};
 use ring::digest::{Context, SHA256};
 use tokio::time::{Duration, Instant};
@@ -178,21 +181,26 @@ impl ArtifactWriter {
         let key = manifest.digest.clone();
         let id = uuid::Uuid::now_v7().into_bytes();
         let event = NewEvent::new(manifest.encode()).schema(ARTIFACT_MANIFEST_SCHEMA).key(key.clone()).id(id);
-        let batch = seal_batch(&digest, now_ms() / REUSE_AGE_MS_MAX, Some(event))?;
+        let batch = seal_batch(&digest, now_ms() / REUSE_AGE_MS_MAX, Some(event.clone()))?;
         let store = &self.store;
-        match store.write_sealed(&digest, &batch).await {
-            Ok(produced) => {
-                let partition = arqon_proto::partition_of(key.as_bytes(), store.partition_count);
-                Ok(Artifact { topic: store.topic.clone(), partition, offset: produced.base_offset, time_ms, digest })
-            }
+        let produced = match store.write_sealed(&digest, &batch).await {
+            Ok(produced) => produced,
             // Another client may have just uploaded the same content.
             Err(error) => {
                 match store.find_sealed(&digest, limits::ARTIFACT_REFERENCE_MS_MAX - REUSE_AGE_MS_MAX / 4).await {
-                    Ok(Some(artifact)) => Ok(artifact),
-                    _ => Err(error),
+                    Ok(Some(artifact)) => return Ok(artifact),
+                    // The earlier copy cannot be read, so this one does without a seal.
+                    _ if matches!(error.code(), Some(ErrorCode::UnknownOutcome | ErrorCode::UnknownProducer)) => {
+                        let mut builder = BatchBuilder::new();
+                        event.checked(|record| builder.append(&record))?;
+                        store.write_sealed(&digest, &builder.build(Compression::None, None)).await?
+                    }
+                    _ => return Err(error),
                 }
             }
-        }
+        };
+        let partition = arqon_proto::partition_of(key.as_bytes(), store.partition_count);
+        Ok(Artifact { topic: store.topic.clone(), partition, offset: produced.base_offset, time_ms, digest })
     }
 
     async fn first_time_ms(&self) -> Result<u64, Error> {

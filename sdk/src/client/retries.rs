@@ -1,21 +1,20 @@
 //! Retries the failed jobs that match a filter.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use arqon_proto::{DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, JOB_ID_HEADER, Outcome, limits, wire};
+use arqon_proto::{Outcome, limits, parse_retry_id, wire};
 use wire::ErrorCode;
 
 use super::Client;
 use crate::{
     error::Error,
     event::{Event, Events, NewEvent, Origin},
+    jobs::listing,
     jobs::listing::JobFilter,
     large_payload,
     producer::{Producer, ProducerOptions},
 };
 
-/// The options that applied to the first run only.
-const ORIGINAL_ONLY_HEADERS: [&str; 4] = [DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, JOB_ID_HEADER];
 const OUTCOMES: [Outcome; 2] = [Outcome::Failed, Outcome::DeadLettered];
 /// Jobs that one selection may have.
 const JOB_COUNT_MAX: usize = 10_000_000;
@@ -26,16 +25,32 @@ const FETCH_SIZE: u32 = 256 << 10;
 pub struct FailedJobs {
     client: Client,
     topic: String,
-    /// By partition: the offsets of the jobs with a failed result.
-    failed: BTreeMap<u32, BTreeSet<u64>>,
-    /// By partition of the dead-letter topic: the offsets of open dead letters.
-    dead_letters: BTreeMap<u32, Vec<u64>>,
+    /// The follow-ups of joins come second, so that they wait for the retries of their jobs.
+    phases: [Phase; 2],
     filter_error: Option<String>,
 }
 
+#[derive(Clone, Debug, Default)]
+struct Phase {
+    /// By partition and current offset: the original offsets of the runs with a failed result.
+    failed: BTreeMap<u32, BTreeMap<u64, u64>>,
+    /// By partition of the dead-letter topic: the offsets of open dead letters.
+    dead_letters: BTreeMap<u32, Vec<u64>>,
+}
+
+/// The runs that ended with a failure or a dead letter, by partition and original offset.
+type FailedRuns = BTreeMap<(u32, u64), FailedRun>;
+
+struct FailedRun {
+    current_offset: u64,
+    latest_run: Option<u64>,
+    is_dead: bool,
+    is_follow_up: bool,
+}
+
 impl Client {
-    /// Selects the jobs of `topic` that match `filter` and have a failed result or an open dead letter. The filter's
-    /// outcomes may narrow that to one of the two. Nothing changes until [`FailedJobs::retry`].
+    /// Selects the jobs of `topic` that match `filter` and whose latest run has a failed result or an open dead letter.
+    /// The filter's outcomes may narrow that to one of the two. Nothing changes until [`FailedJobs::retry`].
     ///
     /// ```no_run
     /// # async fn example(client: arqon_sdk::Client) -> Result<(), arqon_sdk::Error> {
@@ -52,47 +67,84 @@ impl Client {
             return Err(Error::invalid("state", "must be failed or dead; other jobs cannot be retried"));
         }
         let outcomes = if filter.outcomes.is_empty() { OUTCOMES.to_vec() } else { filter.outcomes.clone() };
+        let all = JobFilter { outcomes: outcomes.clone(), ..Default::default() };
         let filter = JobFilter { outcomes, ..filter.clone() };
-        let (mut failed, mut dead) = (BTreeMap::<u32, BTreeSet<u64>>::new(), BTreeSet::new());
-        let (mut cursor, mut count, mut filter_error) = (None, 0, None);
-        loop {
-            let page = self.list_jobs(topic, &filter, limits::JOB_LIST_COUNT_MAX, cursor.as_deref()).await?;
-            filter_error = filter_error.or(page.filter_error);
-            count += page.jobs.len();
-            if count > JOB_COUNT_MAX {
-                return Err(Error::invalid("filter", format!("matches more than {JOB_COUNT_MAX} jobs; narrow it")));
-            }
-            for job in page.jobs {
-                match job.result.is_some_and(|result| result.outcome() == wire::Outcome::DeadLettered) {
-                    true => dead.insert((job.partition, job.current_offset)),
-                    false => failed.entry(job.partition).or_default().insert(job.current_offset),
-                };
-            }
-            cursor = page.cursor;
-            if cursor.is_none() {
-                break;
+        let (mut runs, filter_error) = self.failed_runs(topic, &filter).await?;
+        let unlinked = if runs.is_empty() { BTreeMap::new() } else { self.unlinked_retries(topic, &filter).await? };
+        let next_run = |(partition, _): (u32, u64), run: &FailedRun| {
+            run.latest_run.map(|latest| (partition, latest)).or(unlinked.get(&(partition, run.current_offset)).copied())
+        };
+        let mut selected: Vec<_> = runs.keys().copied().collect();
+        if filter != all && runs.iter().any(|(at, run)| next_run(*at, run).is_some()) {
+            // A retry has another id and time than the job that the filter selects.
+            (runs, _) = self.failed_runs(topic, &JobFilter { since: filter.since, ..all }).await?;
+        }
+        let (mut phases, mut dead) = (<[Phase; 2]>::default(), BTreeMap::new());
+        while let Some((partition, offset)) = selected.pop() {
+            let Some(run) = runs.remove(&(partition, offset)) else { continue };
+            let phase = usize::from(run.is_follow_up);
+            match next_run((partition, offset), &run).or(unlinked.get(&(partition, offset)).copied()) {
+                Some(next) => selected.push(next),
+                None if run.is_dead => _ = dead.insert((partition, run.current_offset), phase),
+                None => _ = phases[phase].failed.entry(partition).or_default().insert(run.current_offset, offset),
             }
         }
-        let mut dead_letters = BTreeMap::<u32, Vec<u64>>::new();
         if !dead.is_empty() {
             let (jobs, mut letters) = (self.describe_topic(topic).await?, self.dead_letters(topic).await?);
             while let Some(letter) = letters.next().await? {
                 let cause = letter.cause.filter(|cause| jobs.is_named_by(&cause.topic, &cause.topic_id));
-                if cause.is_some_and(|cause| dead.contains(&(cause.partition, cause.offset))) {
-                    dead_letters.entry(letter.partition).or_default().push(letter.offset);
+                if let Some(phase) = cause.and_then(|cause| dead.get(&(cause.partition, cause.offset))) {
+                    phases[*phase].dead_letters.entry(letter.partition).or_default().push(letter.offset);
                 }
             }
         }
-        Ok(FailedJobs { client: self.clone(), topic: topic.to_owned(), failed, dead_letters, filter_error })
+        Ok(FailedJobs { client: self.clone(), topic: topic.to_owned(), phases, filter_error })
+    }
+
+    async fn failed_runs(&self, topic: &str, filter: &JobFilter) -> Result<(FailedRuns, Option<String>), Error> {
+        let mut runs = FailedRuns::new();
+        let add = |job: wire::JobSummary| {
+            if runs.len() == JOB_COUNT_MAX {
+                return Err(Error::invalid("filter", format!("matches more than {JOB_COUNT_MAX} jobs; narrow it")));
+            }
+            let wire::JobSummary { current_offset, latest_run, follow_up: is_follow_up, .. } = job;
+            let is_dead = job.result.is_some_and(|result| result.outcome() == wire::Outcome::DeadLettered);
+            runs.insert((job.partition, job.offset), FailedRun { current_offset, latest_run, is_dead, is_follow_up });
+            Ok(())
+        };
+        let filter_error =
+            listing::for_each(self.router(), filter.request(topic, limits::JOB_LIST_COUNT_MAX)?, add).await?;
+        Ok((runs, filter_error))
+    }
+
+    /// The newest retry of each run, among those that an older client or cluster has not linked to it.
+    async fn unlinked_retries(
+        &self,
+        topic: &str,
+        filter: &JobFilter,
+    ) -> Result<BTreeMap<(u32, u64), (u32, u64)>, Error> {
+        let request =
+            JobFilter { since: filter.since, ..Default::default() }.request(topic, limits::JOB_LIST_COUNT_MAX)?;
+        let mut retries = BTreeMap::new();
+        let add = |job: wire::JobSummary| {
+            if let Some(run) = parse_retry_id(&job.job_id) {
+                retries.entry(run).or_insert((job.partition, job.offset));
+            }
+            Ok(())
+        };
+        listing::for_each(self.router(), wire::ListJobs { unlinked_retries: true, ..request }, add).await?;
+        Ok(retries)
     }
 }
 
 impl FailedJobs {
-    /// The number of selected jobs. It includes jobs with a failed result that were retried before.
+    /// The number of selected jobs.
     #[must_use]
     pub fn count(&self) -> u64 {
-        let failed = self.failed.values().map(BTreeSet::len);
-        failed.chain(self.dead_letters.values().map(Vec::len)).sum::<usize>() as u64
+        let counts = self.phases.iter().flat_map(|phase| {
+            phase.failed.values().map(BTreeMap::len).chain(phase.dead_letters.values().map(Vec::len))
+        });
+        counts.sum::<usize>() as u64
     }
 
     /// See [`crate::JobPage::filter_error`].
@@ -104,28 +156,29 @@ impl FailedJobs {
     /// Submits each job again as a new job with the same payload, key and headers, but without its delay, expiry time
     /// and id. Returns the number of new jobs.
     ///
-    /// A dead letter is retried only once. A job with a failed result gets the id `retry-PARTITION-OFFSET`, so it is not
-    /// retried again while the queue remembers that id (see [`NewEvent::job_id`]).
+    /// Each run is retried only once; see [`NewEvent::retry_of`].
     ///
     /// # Errors
     /// No permission to read and publish to the topic, the errors of [`Client::retry_dead_letters`], or a timeout. Safe to
     /// call again.
     pub async fn retry(&self) -> Result<u64, Error> {
-        let mut count = self.client.handle_dead_letters_at(&self.topic, &self.dead_letters, true).await?;
-        let producer = self.client.producer(&self.topic, ProducerOptions::default()).await?;
-        for (partition, offsets) in &self.failed {
-            let mut next = 0;
-            while let Some(first) = offsets.range(next..).next() {
-                let jobs;
-                (jobs, next) = self.read(*partition, *first, offsets).await?;
-                count += self.resubmit(&producer, jobs).await?;
+        let (producer, mut count) = (self.client.producer(&self.topic, ProducerOptions::default()).await?, 0);
+        for phase in &self.phases {
+            count += self.client.handle_dead_letters_at(&self.topic, &phase.dead_letters, true).await?;
+            for (partition, offsets) in &phase.failed {
+                let mut next = 0;
+                while let Some((first, _)) = offsets.range(next..).next() {
+                    let jobs;
+                    (jobs, next) = self.read(*partition, *first, offsets).await?;
+                    count += self.resubmit(&producer, jobs, offsets).await?;
+                }
             }
         }
         Ok(count)
     }
 
     /// The wanted jobs in one fetch from `offset`, and the offset at which to continue.
-    async fn read(&self, partition: u32, offset: u64, wanted: &BTreeSet<u64>) -> Result<(Vec<Event>, u64), Error> {
+    async fn read(&self, partition: u32, offset: u64, wanted: &BTreeMap<u64, u64>) -> Result<(Vec<Event>, u64), Error> {
         let topic = self.topic.clone();
         let fetch = wire::Fetch { topic, partition, offset, bytes_max: FETCH_SIZE, ..Default::default() };
         let batches = match self.client.fetch_raw(fetch).await {
@@ -140,7 +193,7 @@ impl FailedJobs {
         let mut jobs = Vec::new();
         for batch in &batches {
             let mut events = Events::new(origin.clone(), batch).map_err(bad)?;
-            while let Some(job) = events.next(|at| at >= offset && wanted.contains(&at)).map_err(bad)? {
+            while let Some(job) = events.next(|at| at >= offset && wanted.contains_key(&at)).map_err(bad)? {
                 jobs.push(job);
             }
         }
@@ -148,15 +201,19 @@ impl FailedJobs {
         Ok((jobs, last.header.next_offset().0))
     }
 
-    async fn resubmit(&self, producer: &Producer, jobs: Vec<Event>) -> Result<u64, Error> {
+    async fn resubmit(
+        &self,
+        producer: &Producer,
+        jobs: Vec<Event>,
+        originals: &BTreeMap<u64, u64>,
+    ) -> Result<u64, Error> {
         let mut deliveries = Vec::new();
         for job in jobs {
             let Event { schema, key, payload, r#type: event_type, traceparent, .. } = job;
-            let headers = job.headers.into_iter().filter(|(name, _)| !ORIGINAL_ONLY_HEADERS.contains(&&**name));
-            let (schema, headers) = (schema.to_string(), headers.collect());
+            let (schema, headers) = (schema.to_string(), job.headers.into_iter().collect());
             let again = NewEvent { id: None, schema, key, payload, headers, event_type, traceparent };
             let again = large_payload::renew_artifacts(&self.client.session, &self.topic, again).await?;
-            deliveries.push(producer.send(again.job_id(format!("retry-{}-{}", job.partition, job.offset))).await?);
+            deliveries.push(producer.send(again.retry_of((&self.topic, job.partition, originals[&job.offset]))).await?);
         }
         let mut count = 0;
         for delivery in deliveries {

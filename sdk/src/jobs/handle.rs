@@ -149,6 +149,23 @@ impl JobHandle {
         self.request_job(Body::DescribeJob(request), "describe").await
     }
 
+    /// The latest runs of up to 1,000 jobs of this job's partition, by job. An older cluster reports none.
+    pub(super) async fn latest_runs(&self, jobs: &BTreeSet<u64>) -> Result<BTreeMap<u64, u64>, Error> {
+        let (topic, partition, offset) = (self.topic.to_string(), self.partition, self.offset);
+        let request = wire::DescribeJob {
+            topic,
+            partition,
+            offset,
+            latest_runs_of: jobs.iter().copied().collect(),
+            ..Default::default()
+        };
+        Ok(jobs
+            .iter()
+            .copied()
+            .zip(self.request_job(Body::DescribeJob(request), "describe").await?.latest_runs)
+            .collect())
+    }
+
     /// Reads the log output and progress reports of the job's attempts. With `follow`, waits for more until the job ends.
     ///
     /// # Errors

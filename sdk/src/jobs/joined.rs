@@ -42,7 +42,7 @@ impl Event {
 /// One job of a join.
 #[derive(Clone, Debug)]
 pub struct JoinedOutcome {
-    /// The job.
+    /// The job, or its latest retry.
     pub job: JobHandle,
     /// How it ended. `None` if it has not ended, which happens when the join timed out.
     pub outcome: Option<JobOutcome>,
@@ -107,17 +107,22 @@ impl JoinedOutcomes {
             Err(error) if error.code() == Some(ErrorCode::TargetNotFound) => true,
             described => described?.topic_id != self.joined.topic_id,
         };
-        let mut ended = BTreeMap::new();
+        let mut ended = BTreeMap::<u32, (BTreeMap<u64, u64>, BTreeMap<u64, JobOutcome>)>::new();
         if !is_deleted {
-            let load = |(partition, offsets)| async move {
-                Ok::<_, Error>((partition, self.ended_in(partition, offsets).await?))
+            let load = |(partition, offsets): (u32, BTreeSet<u64>)| async move {
+                let runs =
+                    self.job(partition, offsets.first().copied().unwrap_or_default()).latest_runs(&offsets).await?;
+                let latest = offsets.iter().map(|job| *runs.get(job).unwrap_or(job)).collect();
+                Ok::<_, Error>((partition, (runs, self.ended_in(partition, latest).await?)))
             };
             let loads: Vec<_> = offsets.into_iter().map(load).collect();
             ended = stream::iter(loads).buffer_unordered(CONCURRENT_COUNT).try_collect().await?;
         }
-        let with_outcome = |&(partition, offset): &(u32, u64)| JoinedOutcome {
-            job: self.job(partition, offset),
-            outcome: ended.get(&partition).map_or(Some(JobOutcome::Gone), |ended| ended.get(&offset).cloned()),
+        let with_outcome = |&(partition, offset): &(u32, u64)| {
+            let known = ended.get(&partition);
+            let run = *known.and_then(|(runs, _)| runs.get(&offset)).unwrap_or(&offset);
+            let outcome = known.map_or(Some(JobOutcome::Gone), |(_, outcomes)| outcomes.get(&run).cloned());
+            JoinedOutcome { job: self.job(partition, run), outcome }
         };
         Ok(chunk.iter().map(with_outcome).collect())
     }

@@ -93,7 +93,7 @@ impl JobFilter {
     }
 
     /// The request for the first page of partition 0.
-    fn request(&self, topic: &str, limit: u32) -> Result<wire::ListJobs, Error> {
+    pub(crate) fn request(&self, topic: &str, limit: u32) -> Result<wire::ListJobs, Error> {
         if !(1..=limits::JOB_LIST_COUNT_MAX).contains(&limit) {
             return Err(Error::invalid("limit", format!("is {limit}; expected 1 to {}", limits::JOB_LIST_COUNT_MAX)));
         }
@@ -178,6 +178,25 @@ pub(crate) async fn list(
         async move { Ok::<_, Error>((partition, partition_page(router, request).await?)) }
     });
     Ok(merge(try_join_all(pages).await?, by_result, limit as usize))
+}
+
+/// Visits all jobs that match `request`, in any order. Returns the first error of its filter.
+pub(crate) async fn for_each(
+    router: &Arc<Router>,
+    request: wire::ListJobs,
+    mut visit: impl FnMut(JobSummary) -> Result<(), Error>,
+) -> Result<Option<String>, Error> {
+    let mut filter_error = None;
+    for partition in 0..require_format_10(router, &request.topic, "listing jobs").await?.partitions.len() as u32 {
+        let mut cursor = Some(u64::MAX);
+        while cursor.is_some() {
+            let page = partition_page(router, wire::ListJobs { partition, cursor, ..request.clone() }).await?;
+            filter_error = filter_error.or(Some(page.filter_error).filter(|error| !error.is_empty()));
+            page.jobs.into_iter().try_for_each(&mut visit)?;
+            cursor = page.cursor;
+        }
+    }
+    Ok(filter_error)
 }
 
 /// The newest job with this id in the first partition that finds one.

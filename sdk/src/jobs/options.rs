@@ -3,8 +3,9 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use arqon_proto::{
-    AFTER_HEADER, DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, FAIRNESS_KEY_HEADER, FORMAT_JOBS, FORMAT_SCHEDULES,
-    IN_ORDER_HEADER, JOB_ID_HEADER, NEEDS_HEADER, PRIORITY_HEADER, TTL_HEADER, is_job_header, job_stamp_of,
+    DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, FAIRNESS_KEY_HEADER, FORMAT_JOBS, IN_ORDER_HEADER, JOB_ID_HEADER,
+    JobOptionSpec, NEEDS_HEADER, PRIORITY_HEADER, TTL_HEADER, is_job_header, is_kept_by_retries, job_stamp_of,
+    retry_headers,
 };
 
 use crate::{error::Error, event::NewEvent};
@@ -89,10 +90,26 @@ impl NewEvent {
         self.set_job_option(FAIRNESS_KEY_HEADER, key.into())
     }
 
+    /// Makes this the retry of the run at a [location](crate::JobHandle::location) in the same topic, and removes the
+    /// options that applied to that run only: its delay, expiry time and id.
+    ///
+    /// A run has one retry: a second one gets the receipt of the latest run. From then on, so does a submission with the
+    /// job's id. Before cluster format 12, the retry is only remembered for as long as a job id.
+    #[must_use]
+    pub fn retry_of(mut self, (topic, partition, offset): (&str, u32, u64)) -> Self {
+        self.headers.retain(|(name, _)| is_kept_by_retries(name));
+        self.headers.extend(retry_headers(topic, partition, offset));
+        self
+    }
+
     /// The cluster format that the job's options need.
     pub(crate) fn job_options_format(&self) -> u32 {
-        let is_newer = |name: &str| [NEEDS_HEADER, FAIRNESS_KEY_HEADER, AFTER_HEADER].contains(&name);
-        if self.headers.iter().any(|(name, _)| is_newer(name)) { FORMAT_SCHEDULES } else { FORMAT_JOBS }
+        self.headers
+            .iter()
+            .filter_map(|(name, _)| JobOptionSpec::of(name))
+            .map(|spec| spec.format)
+            .max()
+            .unwrap_or(FORMAT_JOBS)
     }
 
     fn set_job_option(mut self, header: &str, value: impl ToString) -> Self {

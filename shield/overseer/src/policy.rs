@@ -137,6 +137,9 @@ impl Policy {
     }
 
     fn run(&self, tenant: &str, event: &Event<'_>) -> Result<Evaluation, PolicyError> {
+        if event.headers.iter().any(|(name, _)| *name == arqon_proto::LARGE_PAYLOAD_HEADER) {
+            return Ok(Evaluation::block("a policy cannot read a large payload, which is stored as an artifact"));
+        }
         let limits = &self.0.limits.with_payload(event.payload.len());
         match &self.0.guest {
             Guest::Transform(program) => program.evaluate(event, limits),

@@ -80,15 +80,20 @@ impl JobApi {
         }
         let checked = request.labels.iter().try_for_each(|label| check_label(label));
         checked.map_err(|problem| invalid("labels", format_args!("labels {problem}")))?;
-        // A worker that may not read the queue's artifacts cannot load large payloads.
-        let artifact_topics = [artifacts_topic_of(&request.topic), format!("{}.artifacts", request.topic)];
-        if !artifact_topics.iter().any(|topic| Need::Read(topic).is_met_by(session)) {
-            request.labels.retain(|label| label != LARGE_PAYLOAD_LABEL);
-        }
+
         // Look up the partition first: a starting node does not know the operators yet either.
         let expected =
             ExpectedTopic { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
         let partition = self.router.expected_partition(session, &request.topic, expected).map_err(Error::for_poll)?;
+        // A worker can load only the large payloads whose artifacts it may read.
+        if request.labels.extract_if(.., |label| label.starts_with(LARGE_PAYLOAD_LABEL)).count() > 0 {
+            let may_read = |topic: &str| Need::Read(topic).is_met_by(session);
+            let may_read_own =
+                may_read(&artifacts_topic_of(&request.topic)) || may_read(&format!("{}.artifacts", request.topic));
+            request.labels.extend(may_read_own.then(|| LARGE_PAYLOAD_LABEL.to_owned()));
+            let others = partition.other_payload_topics().into_iter().filter(|topic| may_read(topic));
+            request.labels.extend(others.map(|topic| format!("{LARGE_PAYLOAD_LABEL}:{topic}")));
+        }
         if request.operator_id.is_empty() {
             return Ok((partition, named_operator(session)));
         }

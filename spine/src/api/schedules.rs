@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{
-    ARTIFACTS_HEADER, FAIRNESS_KEY_HEADER, FORMAT_SCHEDULES, LARGE_PAYLOAD_HEADER, NEEDS_HEADER, Need, PRIORITY_HEADER,
-    SCHEDULE_HEADER, SCHEDULE_TIME_HEADER, Session, TTL_HEADER, Verb, check_tenant, is_job_header, job_stamp_of,
+    ARTIFACTS_HEADER, FORMAT_SCHEDULES, JobOptionSpec, LARGE_PAYLOAD_HEADER, Need, SCHEDULE_HEADER,
+    SCHEDULE_TIME_HEADER, Session, Verb, check_tenant, job_stamp_of,
     wire::{self, change_schedule::Change, metadata_command::Command, schedule_command},
 };
 use futures_util::{StreamExt, stream};
@@ -20,8 +20,6 @@ use crate::{
     routing::{PARTITION_COUNT_MAX, Router, leader_requests::ScheduleStates},
 };
 
-/// The job options that mean the same for every firing.
-const OPTION_HEADERS: [&str; 4] = [PRIORITY_HEADER, TTL_HEADER, NEEDS_HEADER, FAIRNESS_KEY_HEADER];
 /// Headers that the Spine sets, or whose artifacts nothing would retain between firings.
 const RESERVED_HEADERS: [&str; 4] = [SCHEDULE_HEADER, SCHEDULE_TIME_HEADER, ARTIFACTS_HEADER, LARGE_PAYLOAD_HEADER];
 const NEXT_COUNT: usize = 3;
@@ -57,6 +55,14 @@ impl ScheduleApi {
                 authorize(session, &Need::Topic(Verb::Publish, &schedule.topic))?;
                 let schedule = wire::Schedule { name: name.clone(), ..schedule };
                 check(&schedule, time_ms)?;
+                if metadata
+                    .published()
+                    .state
+                    .schedule(&session.tenant, &name)
+                    .is_none_or(|known| known.cron != schedule.cron)
+                {
+                    Cron::check_steps(&schedule.cron)?;
+                }
                 schedule_command::Change::Set(schedule)
             }
             _ if topic.is_none() => return Err(not_found("schedule", &name)),
@@ -136,9 +142,12 @@ fn check(schedule: &wire::Schedule, now_ms: u64) -> Result<(), Error> {
     wire::ScheduleCatchUp::try_from(schedule.catch_up).map_err(|_| invalid("catch_up", "unknown catch-up policy"))?;
     let headers = schedule.headers.iter().map(|header| (&*header.name, &*header.value));
     let is_refused =
-        |name: &str| RESERVED_HEADERS.contains(&name) || (is_job_header(name) && !OPTION_HEADERS.contains(&name));
+        |name: &str| RESERVED_HEADERS.contains(&name) || JobOptionSpec::of(name).is_some_and(|spec| !spec.in_schedules);
     if let Some((name, _)) = headers.clone().find(|(name, _)| is_refused(name)) {
-        return Err(invalid("headers", format_args!("a schedule cannot set the header {name:.100}")));
+        return Err(invalid(
+            "headers",
+            format_args!("a schedule cannot set the header {name:.100}, which applies to one job only"),
+        ));
     }
     job_stamp_of(&[], headers, now_ms).map_err(|cause| invalid(cause.header, &cause))?;
     job_of(schedule, now_ms).check().map_err(|cause| invalid("payload", cause))

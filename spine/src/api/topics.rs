@@ -67,6 +67,7 @@ impl TopicApi {
         let (tenant, name) = (session.tenant.clone(), request.topic);
         self.router.metadata.refresh().await;
         self.check_unused_by_replays(&tenant, &name)?;
+        self.check_unused_artifacts(&tenant, &name).await?;
         let topic_id = self.router.metadata.published().state.topic(&tenant, &name).map_or(0, |topic| topic.id);
         let command = wire::DeleteTopicCommand { tenant: tenant.clone(), name: name.clone(), topic_id };
         self.router.metadata.submit(wire::metadata_command::Command::DeleteTopic(command)).await?;
@@ -337,6 +338,22 @@ impl TopicApi {
         Err(invalid(
             "name",
             format!("topic {topic:?} is used by a replay; run `arqon replay cancel {}` first", user.name),
+        ))
+    }
+
+    /// # Errors
+    /// VALIDATION_ERROR: the topic stores artifacts that another queue or topic references.
+    async fn check_unused_artifacts(&self, tenant: &str, name: &str) -> Result<(), Error> {
+        let state = &self.router.metadata.published().state;
+        let Some(topic) = state.topic(tenant, name).filter(|topic| !topic.config.artifacts_of.is_empty()) else {
+            return Ok(());
+        };
+        let own = state.topics_of_queue(tenant, &topic.config.artifacts_of);
+        let users = self.statuses.artifact_users(&topic.config).await?;
+        let Some((user, _)) = users.iter().find(|(user, _)| !own.contains(user)) else { return Ok(()) };
+        Err(invalid(
+            "name",
+            format!("topic {name:?} has artifacts that {user:?} references; trim or delete that topic first"),
         ))
     }
 

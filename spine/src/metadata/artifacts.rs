@@ -1,6 +1,6 @@
 //! Topics that keep artifacts for the jobs of another topic.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use arqon_proto::{FORMAT_ARTIFACTS, TopicClass, limits, wire};
 
@@ -13,16 +13,21 @@ impl MetadataState {
         self.topics_of(tenant).find(|topic| topic.config.artifacts_of == jobs)
     }
 
-    /// The topics whose records may reference the artifacts of `jobs`: the jobs topic itself, and the topics that
-    /// receive its jobs and results.
-    ///
-    /// # Errors
-    /// TARGET_NOT_FOUND: the jobs topic no longer exists, so the list is unknown.
-    pub(crate) fn topics_with_artifacts(&self, tenant: &str, jobs: &str) -> Result<Vec<Arc<Topic>>, Error> {
-        let topic = self.topic(tenant, jobs).ok_or_else(|| not_found("topic", jobs))?;
-        let others = [topic.config.results_topic.clone(), dead_topic(jobs), replay_results(jobs)];
-        let others = others.iter().filter_map(|name| self.topic(tenant, name));
-        Ok(std::iter::once(topic).chain(others).cloned().collect())
+    /// The names of a jobs topic and of the topics that receive its dead letters and results.
+    pub(crate) fn topics_of_queue(&self, tenant: &str, jobs: &str) -> [String; 4] {
+        let results = self.topic(tenant, jobs).map(|topic| topic.config.results_topic.clone());
+        [jobs.to_owned(), results.unwrap_or_default(), dead_topic(jobs), replay_results(jobs)]
+    }
+
+    /// The topics that the records of a queue can reach through circuits, including its own.
+    pub(crate) fn topics_downstream_of(&self, tenant: &str, jobs: &str) -> BTreeSet<String> {
+        let revisions = self.circuits_of(tenant).flat_map(|circuit| &circuit.revisions);
+        let mut edges: Vec<_> = revisions.flat_map(|revision| &revision.edges).collect();
+        let mut reached = BTreeSet::from(self.topics_of_queue(tenant, jobs));
+        while let Some(index) = edges.iter().position(|edge| reached.contains(&edge.from)) {
+            reached.extend(self.topics_of_queue(tenant, &edges.swap_remove(index).to));
+        }
+        reached
     }
 
     /// Fills in the settings that an artifacts topic inherits from its jobs topic.
@@ -94,7 +99,8 @@ mod tests {
         assert_eq!((created.config.partitions, created.config.replication, &*created.config.class), (3, 2, "events"));
         assert_eq!(created.config.retention_ms, limits::ARTIFACT_RETENTION_MS_MIN);
         assert_eq!(state.artifacts_topic("acme", "a.jobs"), Some(&created));
-        let named: Vec<_> = state.topics_with_artifacts("acme", "a.jobs").unwrap();
+        let named: Vec<_> =
+            state.topics_of_queue("acme", "a.jobs").iter().filter_map(|name| state.topic("acme", name)).collect();
         assert!(named.iter().map(|topic| &*topic.config.name).eq(["a.jobs", "a.results", "a.jobs.dead"]));
         let before = state.clone();
         for (name, of) in [("b", "a.jobs"), ("b", "a.results"), ("b", "nothing"), ("b.results", "a.jobs")] {

@@ -2,7 +2,10 @@
 
 use crate::{
     archive::NodeArchive,
-    routing::{leader_requests::OpenJobs, placement},
+    routing::{
+        leader_requests::{AddGroup, FindResults, OpenJobs},
+        placement,
+    },
     state::{to_bytes, to_offsets},
 };
 use bytes::Bytes;
@@ -24,7 +27,7 @@ use crate::{
     panics::catch_panic,
     partition::{Derived, ReadAhead, Services},
     policies::Policies,
-    quotas::{QueueSlots, Quotas},
+    quotas::{Quotas, Tenant},
     routing::{
         Router,
         forward::{derive, produce_anywhere},
@@ -125,8 +128,36 @@ impl Services for NodeServices {
         })
     }
 
-    fn job_slots(&self, tenant: &str) -> QueueSlots {
-        QueueSlots::new(self.quotas.tenant(tenant))
+    fn find_results(
+        &self,
+        jobs: Arc<wire::TopicConfig>,
+        partition: u32,
+        request: wire::FindResultsRequest,
+    ) -> BoxFuture<'static, Result<wire::FoundResults, Error>> {
+        let router = self.router.clone();
+        Box::pin(async move {
+            let router = running(&router)?;
+            let restores = placement(&*router.current_topic(&jobs.tenant, &jobs.name)?, partition)?.restores;
+            let results = router.current_topic(&jobs.tenant, &jobs.results_topic)?;
+            let placement = placement(&results, partition)?;
+            let request = wire::FindResultsRequest { group: placement.group, restores, ..request };
+            router.call_at_leader::<FindResults>(placement, &request).await
+        })
+    }
+
+    fn spread_group(&self, jobs: &wire::TopicConfig, group: &str) {
+        let Some(router) = self.router.upgrade() else { return };
+        let Ok(topic) = router.current_topic(&jobs.tenant, &jobs.name) else { return };
+        for placement in topic.partitions.iter().filter(|_| topic.partitions.len() > 1).cloned() {
+            let (router, request) =
+                (router.clone(), wire::AddGroupRequest { group: placement.group, name: group.to_owned() });
+            // A partition that cannot be reached adds the group with its first grant.
+            tokio::spawn(async move { router.call_at_leader::<AddGroup>(&placement, &request).await.ok() });
+        }
+    }
+
+    fn quotas(&self, tenant: &str) -> Arc<Tenant> {
+        self.quotas.tenant(tenant)
     }
 
     fn has_storage_quota(&self, tenant: &str) -> bool {
@@ -184,19 +215,19 @@ impl Services for NodeServices {
         Box::pin(async move { running(&router)?.metadata.submit(Command::FinishReplayPart(command)).await })
     }
 
-    fn keeps_artifacts(&self, tenant: &str, topic: &str, named_in: &str) -> bool {
-        let Some(router) = self.router.upgrade() else { return false };
-        let published = router.metadata.published();
-        let Some(keeper) = published.state.topic(tenant, topic) else { return false };
-        let named = published.state.topics_with_artifacts(tenant, &keeper.config.artifacts_of);
-        named.is_ok_and(|named| named.iter().any(|topic| topic.config.name == named_in))
+    fn owns_artifacts(&self, topic: &wire::TopicConfig, artifacts: &str) -> Option<bool> {
+        let state = &self.router.upgrade()?.metadata.published().state;
+        let jobs = &state.topic(&topic.tenant, artifacts)?.config.artifacts_of;
+        (!jobs.is_empty()).then(|| state.topics_of_queue(&topic.tenant, jobs).contains(&topic.name))
     }
 
-    fn artifacts_needed_ms(&self, tenant: String, jobs: String) -> BoxFuture<'static, Result<Option<u64>, Error>> {
+    fn artifacts_needed_ms(&self, artifacts: Arc<wire::TopicConfig>) -> BoxFuture<'static, Result<Option<u64>, Error>> {
         let (router, operators) = (self.router.clone(), self.operators.clone());
         Box::pin(async move {
             let statuses = PartitionStatuses { router: running(&router)?, operators };
-            catch_panic(statuses.artifacts_needed_ms(&tenant, &jobs)).await
+            // Without the jobs topic it is unknown where its results are.
+            statuses.router.current_topic(&artifacts.tenant, &artifacts.artifacts_of)?;
+            Ok(catch_panic(statuses.artifact_users(&artifacts)).await?.into_iter().map(|(_, time_ms)| time_ms).min())
         })
     }
 

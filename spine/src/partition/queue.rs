@@ -20,12 +20,14 @@
 //!   Inspection
 //!   listing.rs   pages of jobs                         reports.rs    stores progress and logs
 //!   explain.rs   why a job waits                       job_log.rs    reads them
+//!   ends.rs      whether a job has ended
 //!
 //!   Jobs that end without a worker's result            Replays
 //!   cancel.rs              job cancellation            replays.rs          delivery, after live jobs
 //!   notices.rs             notifies the job's worker   replay_jobs.rs      filter and sample
 //!   finalizer.rs           removes ended jobs          replay_progress.rs  reports to the cluster metadata
 //!   dead_letter_writer.rs  dead letters and results    scan_budget.rs      limits the scan per entry
+//!   expiry.rs              jobs that wait past their TTL
 //!
 //!   Exclusive queues
 //!   rig.rs  who has the hardware, and may fire         budget.rs  checks the cost of a pulse
@@ -51,7 +53,9 @@ mod dead_letter_writer;
 mod deadlines;
 mod describe;
 mod dispatch;
+mod ends;
 mod entry;
+mod expiry;
 mod explain;
 mod finalizer;
 mod grants;
@@ -89,6 +93,7 @@ use tokio::sync::{mpsc, watch};
 
 pub(super) use self::{
     dead_letter_admin::DeadLetterAdmin,
+    expiry::expire_jobs,
     handle::QueueHandle,
     joins::{Joins, release_joins},
     scheduler::Scheduler,
@@ -99,12 +104,7 @@ use self::{
     leader::{Exit, QueueLeader},
     requests::Request,
 };
-pub(crate) use self::{
-    listing::{JobQuery, SCAN_TIME_MAX},
-    requests::WorkReply,
-    rig::Clearance,
-    schedules::job_of,
-};
+pub(crate) use self::{listing::JobQuery, requests::WorkReply, rig::Clearance, schedules::job_of};
 use super::{Replica, log::WeakSubmitQueue, term::Leading};
 
 /// The queue task: runs a [`QueueLeader`] in each term in which this replica leads, and rejects requests in between.

@@ -220,7 +220,7 @@ impl Replica {
             scheduled: shared.state.jobs().scheduled_count() as u64,
             due_ms: shared.state.jobs().first_due_ms().unwrap_or(0),
             paused: shared.state.jobs().paused().cloned().collect(),
-            artifacts_ms: shared.state.artifacts().first_ms().unwrap_or(0),
+            artifacts_ms: shared.state.oldest_artifact_ms(|_| true).unwrap_or(0),
             rig: self.topic.exclusive.then(|| shared.state.rig().status().clone()),
             ..Default::default()
         }

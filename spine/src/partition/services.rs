@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 
 use super::{Derived, ReadAhead};
 use crate::{
-    archive::NodeArchive, error::Error, metadata::BoundPolicies, quotas::QueueSlots, state::Predecessor, traces::Tracer,
+    archive::NodeArchive, error::Error, metadata::BoundPolicies, quotas::Tenant, state::Predecessor, traces::Tracer,
 };
 
 /// Node services that a partition depends on. Methods never block; those that have to wait return a future.
@@ -64,8 +64,17 @@ pub trait Services: Send + Sync + 'static {
         offsets: &RoaringTreemap,
     ) -> BoxFuture<'static, Result<RoaringTreemap, Error>>;
 
-    /// A queue's access to the tenant's quota of running jobs.
-    fn job_slots(&self, tenant: &str) -> QueueSlots;
+    /// Searches the results of a jobs partition, which any node may lead.
+    fn find_results(
+        &self,
+        jobs: Arc<wire::TopicConfig>,
+        partition: u32,
+        request: wire::FindResultsRequest,
+    ) -> BoxFuture<'static, Result<wire::FoundResults, Error>>;
+    /// Adds a worker group to the other partitions of a jobs topic, in the background.
+    fn spread_group(&self, _jobs: &wire::TopicConfig, _group: &str) {}
+    /// The tenant's quotas and their use.
+    fn quotas(&self, tenant: &str) -> Arc<Tenant>;
 
     /// Whether a quota limits the tenant's stored bytes.
     fn has_storage_quota(&self, tenant: &str) -> bool;
@@ -101,11 +110,10 @@ pub trait Services: Send + Sync + 'static {
         part: wire::ReplayPart,
     ) -> BoxFuture<'static, Result<(), Error>>;
 
-    /// Whether `topic` stores the artifacts referenced by records in `named_in`.
-    fn keeps_artifacts(&self, tenant: &str, topic: &str, named_in: &str) -> bool;
-
-    /// Upload time of the oldest artifact referenced by a topic's jobs or their results, if there is one.
-    fn artifacts_needed_ms(&self, tenant: String, jobs: String) -> BoxFuture<'static, Result<Option<u64>, Error>>;
+    /// Whether `artifacts` is the artifacts topic of the queue that `topic` belongs to. `None` if it is no artifacts topic.
+    fn owns_artifacts(&self, topic: &wire::TopicConfig, artifacts: &str) -> Option<bool>;
+    /// Upload time of the oldest artifact in a topic that is still referenced, if there is one.
+    fn artifacts_needed_ms(&self, artifacts: Arc<wire::TopicConfig>) -> BoxFuture<'static, Result<Option<u64>, Error>>;
 
     /// The policies attached to a topic, if any.
     fn policies(&self, tenant: &str, topic: &str) -> Option<BoundPolicies>;

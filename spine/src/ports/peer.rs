@@ -1,6 +1,6 @@
 //! The peer port's requests other than Raft's own: dispatches each kind to the component that serves it.
 
-use crate::routing::leader_requests::{FindResults, OpenJobs, ScheduleStates};
+use crate::routing::leader_requests::{AddGroup, FindResults, OpenJobs, ScheduleStates};
 use crate::{api::ArchiveApi, peer::requests::GetArchiveReport, routing::leader_requests::ReadBackup};
 use std::sync::Arc;
 
@@ -109,6 +109,7 @@ impl PeerPort {
             Trim::KIND => self.handle_as_leader::<Trim>(request).await,
             DeleteGroup::KIND => self.handle_as_leader::<DeleteGroup>(request).await,
             PauseQueue::KIND => self.handle_as_leader::<PauseQueue>(request).await,
+            AddGroup::KIND => self.handle_as_leader::<AddGroup>(request).await,
             OpenJobs::KIND => self.handle_as_leader::<OpenJobs>(request).await,
             FindResults::KIND => self.handle_as_leader::<FindResults>(request).await,
             ScheduleStates::KIND => self.handle_as_leader::<ScheduleStates>(request).await,

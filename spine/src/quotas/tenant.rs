@@ -16,7 +16,7 @@ use crate::peer::usage::NodeUsage;
 
 /// Clients and queues keep a reference to it, so that they look nothing up per request.
 #[derive(Default)]
-pub(crate) struct Tenant {
+pub struct Tenant {
     pub(super) name: String,
     pub(super) writes: Writes,
     pub(super) connections: Mutex<Connections>,

@@ -253,7 +253,7 @@ impl Tenant {
         }
     }
 
-    /// Runs `write`, which writes a circuit's outputs, within the quotas. A circuit retries after any error.
+    /// Runs `write`, which writes the outputs of a circuit or schedule, within the quotas. Both retry after any error.
     ///
     /// # Errors
     /// QUOTA_EXCEEDED, or the error of `write`.

@@ -83,6 +83,8 @@ leader_requests! {
         = delete_group;
     /// Pauses or resumes a queue. The outcome is always true.
     PauseQueue = "queue-pause": PauseRequest => PauseAnswer, pause_answer::Done(bool) = pause;
+    /// Adds a worker group. The outcome is always true.
+    AddGroup = "add-group": AddGroupRequest => PauseAnswer, pause_answer::Done(bool) = add_group;
     /// Returns those of some jobs that have not ended.
     OpenJobs = "open-jobs": OpenJobsRequest => OpenJobsAnswer, open_jobs_answer::Offsets(Bytes) = open_jobs;
     /// Searches a results partition.
@@ -122,6 +124,10 @@ async fn delete_group(partition: &Partition, request: &wire::ForgetGroupRequest)
 
 async fn pause(partition: &Partition, request: &wire::PauseRequest) -> Result<bool, Error> {
     partition.pause(&request.pause.clone().unwrap_or_default()).await.map(|()| true)
+}
+
+async fn add_group(partition: &Partition, request: &wire::AddGroupRequest) -> Result<bool, Error> {
+    partition.add_group(&request.name).map(|()| true)
 }
 
 async fn open_jobs(partition: &Partition, request: &wire::OpenJobsRequest) -> Result<Bytes, Error> {

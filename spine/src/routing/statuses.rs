@@ -43,7 +43,7 @@ impl PartitionStatuses {
         replay: Option<wire::ReplaySpec>,
     ) -> Vec<wire::PartitionStatus> {
         let groups: Vec<u64> = topic.partitions.iter().map(|at| at.group).collect();
-        let request = wire::StatusRequest { groups, replay };
+        let request = wire::StatusRequest { groups, replay, ..Default::default() };
         let mut statuses = self.led_statuses(&request).partitions;
         let holds = |node: &NodeId| topic.partitions.iter().any(|at| at.replicas.iter().any(|at| at.node == node.0));
         let others = self.router.others().into_iter().filter(holds);
@@ -67,9 +67,12 @@ impl PartitionStatuses {
         if groups.is_empty() {
             return BTreeMap::new();
         }
-        let request = wire::StatusRequest { groups: groups.into_iter().collect(), replay: None };
-        let responses = call_all::<GetStatus>(STATUS_TIMEOUT, &self.router.host, self.router.others(), &request).await;
-        let mut statuses = catch_panic_sync(|| Ok(self.led_statuses(&request).partitions)).unwrap_or_default();
+        self.ask_all(&wire::StatusRequest { groups: groups.into_iter().collect(), ..Default::default() }).await
+    }
+
+    async fn ask_all(&self, request: &wire::StatusRequest) -> BTreeMap<u64, wire::PartitionStatus> {
+        let responses = call_all::<GetStatus>(STATUS_TIMEOUT, &self.router.host, self.router.others(), request).await;
+        let mut statuses = catch_panic_sync(|| Ok(self.led_statuses(request).partitions)).unwrap_or_default();
         statuses.extend(responses.into_iter().flat_map(|(_, response)| response.partitions));
         // During a leader change two nodes may respond; the higher term wins.
         statuses.sort_by_key(|status| status.term);
@@ -78,24 +81,40 @@ impl PartitionStatuses {
         by_group
     }
 
-    /// Upload time of the oldest artifact referenced by the jobs in `jobs` or their results, if there is one.
+    /// The topics that reference the artifacts in `artifacts`, each with the upload time of the oldest.
     ///
     /// # Errors
-    /// TARGET_NOT_FOUND if the topic is gone; OVERLOADED if a leader does not respond, which leaves the time unknown.
-    pub(crate) async fn artifacts_needed_ms(&self, tenant: &str, jobs: &str) -> Result<Option<u64>, Error> {
+    /// OVERLOADED if a leader does not respond, which leaves its references unknown.
+    pub(crate) async fn artifact_users(&self, artifacts: &wire::TopicConfig) -> Result<Vec<(String, u64)>, Error> {
         self.router.require_started()?;
-        let topics = self.router.metadata.published().state.topics_with_artifacts(tenant, jobs)?;
-        let mut first_ms = None;
-        for topic in topics {
-            let statuses = self.leader_statuses(&topic).await;
-            if statuses.len() < topic.partitions.len() {
-                let message = format!("some partition leaders of {:?} did not respond", topic.config.name);
-                return Err(error(ErrorKind::Overloaded, message));
-            }
-            let named = statuses.iter().map(|status| status.artifacts_ms).filter(|time_ms| *time_ms > 0);
-            first_ms = named.chain(first_ms).min();
+        let state = &self.router.metadata.published().state;
+        let topics = state.topics_of(&artifacts.tenant).filter(|topic| topic.config.artifacts_of.is_empty());
+        let partitions: Vec<_> =
+            topics.flat_map(|topic| topic.partitions.iter().map(|at| (&topic.config.name, at.group))).collect();
+        let related = state.topics_downstream_of(&artifacts.tenant, &artifacts.artifacts_of);
+        let request = wire::StatusRequest {
+            groups: partitions.iter().map(|(_, group)| *group).collect(),
+            artifacts_topic: artifacts.name.clone(),
+            related_groups: partitions
+                .iter()
+                .filter(|(name, _)| related.contains(*name))
+                .map(|(_, group)| *group)
+                .collect(),
+            replay: None,
+        };
+        let (statuses, mut users) = (self.ask_all(&request).await, Vec::new());
+        // A leader that has lost its quorum may not know the newest references.
+        let is_reachable = |node| self.router.host.peer_reachable(node);
+        let mut placements = state.topics_of(&artifacts.tenant).flat_map(|topic| &topic.partitions);
+        if !placements.all(|placement| has_quorum(placement, is_reachable)) {
+            return Err(error(ErrorKind::Overloaded, "some partitions have no quorum"));
         }
-        Ok(first_ms)
+        for (name, group) in partitions {
+            let silent = || error(ErrorKind::Overloaded, format!("some partition leaders of {name:?} did not respond"));
+            let time_ms = statuses.get(&group).ok_or_else(silent)?.artifacts_ms;
+            users.extend((time_ms > 0).then(|| (name.clone(), time_ms)));
+        }
+        Ok(users)
     }
 
     pub(crate) fn led_statuses(&self, request: &wire::StatusRequest) -> wire::StatusAnswer {
@@ -103,7 +122,11 @@ impl PartitionStatuses {
         let led = open.filter(|partition| partition.group().is_ready());
         let status = |partition: Partition| wire::PartitionStatus {
             replay: request.replay.as_ref().map(|spec| self.replay_outlook(&partition, spec)),
-            ..partition.full_status()
+            ..if request.artifacts_topic.is_empty() {
+                partition.full_status()
+            } else {
+                partition.artifacts_status(request)
+            }
         };
         wire::StatusAnswer { partitions: led.map(status).collect() }
     }

@@ -380,7 +380,7 @@ fn format_5_checkpoint_matches_its_fixture() {
     let state = PartitionState::restore(&bytes).unwrap();
     assert_eq!(state.checkpoint(), bytes);
     assert_eq!(state.format(), 5);
-    let first_ms = state.artifacts().first_ms().unwrap();
+    let first_ms = state.oldest_artifact_ms(|_| true).unwrap();
     assert!((1_700_000_000_000 + 4 * 3_600_000..=1_700_000_000_000 + 5 * 3_600_000).contains(&first_ms));
 }
 
@@ -561,4 +561,27 @@ fn format_11_checkpoint_matches_its_fixture() {
     assert_eq!((index.archive_id, &index.extents, index.local_start), (77, &extents, Some(local_start)));
     assert_eq!((index.next_index, index.next_offset, archived.changed_index), (4, 5, 6));
     assert_eq!((archived.pending_size, archived.pending_since_ms), (pending_size, 1_700_000_000_007));
+}
+
+/// A job that expires and holds an artifact, its retry, a second retry of the same run, and a retry of the retry.
+#[test]
+fn format_12_checkpoint_matches_its_fixture() {
+    use arqon_proto::{
+        encode_job_stamps,
+        wire::{ArtifactHold, JobStamp, RaiseFormatCommand},
+    };
+    let holds = vec![ArtifactHold { topic: "a.artifacts".into(), time_ms: 3_600_000, until_derived: false }];
+    let job = JobStamp { expires_ms: u64::MAX, artifacts_ms: 3_600_000, holds, ..Default::default() };
+    let retry = |run| JobStamp { retry_of: Some(run), ..Default::default() };
+    let mut jobs = data(0, 0, 0, 4, 0);
+    jobs.set_stamps(encode_job_stamps([job, retry(0), retry(0), retry(1)].map(Some)));
+    let written =
+        after([commands("", vec![Command::RaiseFormat(RaiseFormatCommand { format: 12 })]), jobs]).checkpoint();
+    let bytes = state_fixture("partition-state-v12.bin", &written);
+    assert_eq!(bytes, written);
+    let state = PartitionState::restore(&bytes).unwrap();
+    assert_eq!(state.checkpoint(), bytes);
+    assert_eq!((state.jobs().latest_run(0), state.jobs().is_parked(2)), (3, true));
+    assert!(state.jobs().expiring().iter().eq([0]));
+    assert_eq!(state.oldest_artifact_ms(|topic| topic == "a.artifacts"), Some(3_600_000));
 }

@@ -9,6 +9,7 @@
 //!   with needs or a fairness key ---> a lane (lanes.rs)
 //!   a join          ---> scheduled for its timeout, and made due earlier by the leader
 //!   from a schedule ---> parked if that firing already has a job
+//!   a retry         ---> parked if that run already has a retry
 //! ```
 //!
 //! A *parked* offset is never delivered, whatever record it holds: the leader skips it when granting leases.
@@ -20,7 +21,7 @@ use std::{
 };
 
 use arqon_proto::{
-    DecodeError, limits,
+    DecodeError, FORMAT_RETRIES, limits,
     wire::{self, JobStamp, JobsCommand, JobsState, Withdrawal},
 };
 use bytes::{BufMut, BytesMut};
@@ -54,6 +55,10 @@ pub struct Jobs {
     /// The scheduled jobs that are joins.
     joins: RoaringTreemap,
     firings: Firings,
+    /// From each run that was retried to its retry, both by original offset.
+    retries: OffsetMap,
+    /// The jobs that may expire while they wait.
+    expiring: RoaringTreemap,
 }
 
 /// Maps between the original and current offsets of re-appended jobs.
@@ -131,11 +136,19 @@ impl Jobs {
         for (index, job) in jobs {
             let offset = base_offset + index;
             if let Some(first) = self.record_one(offset, time_ms, job) {
-                known.push(wire::KnownJob { offset, first });
+                known.push(wire::KnownJob { offset, first: self.latest_run(first) });
             }
         }
         self.ids.expire(time_ms);
         known
+    }
+
+    /// Indexes the jobs that can expire. One that is written after its expiry, as by a restore, stays available to replays.
+    pub(crate) fn record_expiring(&mut self, base_offset: u64, time_ms: u64, jobs: &[(u64, JobStamp)]) {
+        let can_expire = |job: &JobStamp| {
+            job.expires_ms > 0 && job.due_ms == 0 && (job.expires_ms >= time_ms || job.origin.is_some())
+        };
+        self.expiring.extend(jobs.iter().filter(|(_, job)| can_expire(job)).map(|(index, _)| base_offset + index));
     }
 
     /// Records one job. If its id is a duplicate, returns the offset of the existing job.
@@ -149,6 +162,9 @@ impl Jobs {
             self.deferred.remove(origin.first);
             let moved = if job.due_ms > 0 { &mut self.deferred } else { &mut self.moved };
             moved.put(origin.first, offset);
+        } else if let Some(retry) = job.retry_of.and_then(|run| self.retry_of(run)) {
+            self.parked.insert(offset);
+            return Some(retry);
         } else if let Ok(id) = <[u8; 16]>::try_from(&job.id[..])
             && let Some(first) = self.ids.register(id, offset, time_ms)
         {
@@ -157,6 +173,8 @@ impl Jobs {
         } else if job.firing.as_ref().is_some_and(|firing| !self.firings.record_job(firing, offset)) {
             self.parked.insert(offset);
             return None;
+        } else if let Some(run) = job.retry_of.filter(|run| *run < offset) {
+            self.retries.put(run, offset);
         }
         if job.due_ms > 0 {
             self.joins.extend(job.join.then_some(offset));
@@ -222,13 +240,19 @@ impl Jobs {
         self.by_priority.retain(|_, offsets| !offsets.is_empty());
         self.moved.trim(offset);
         self.lanes.trim(offset);
+        self.retries.trim(offset);
+        self.expiring.remove_range(..offset);
     }
 
     /// Records that all groups have settled the jobs below `offset`.
-    pub(crate) fn settled(&mut self, offset: u64) {
+    pub(crate) fn settled(&mut self, offset: u64, format: u32) {
         // Keep the mapping for withdrawn jobs: their results must report the original offset.
         let ending = self.withdrawn.first_key_value().map_or(offset, |(ending, _)| *ending);
         self.moved.trim(offset.min(ending));
+        if format >= FORMAT_RETRIES {
+            self.expiring.remove_range(..offset);
+            self.lanes.merge_settled(offset);
+        }
     }
 
     /// Scheduled jobs that are due by `now_ms`, as (due time, offset), earliest first.
@@ -295,6 +319,26 @@ impl Jobs {
     /// The original offset of the job at `offset`, if it was re-appended.
     pub fn original_offset(&self, offset: u64) -> Option<u64> {
         self.moved.to_original.get(&offset).or_else(|| self.deferred.to_original.get(&offset)).copied()
+    }
+
+    /// The retry of the run that was published at `first`.
+    pub fn retry_of(&self, first: u64) -> Option<u64> {
+        self.retries.to_current.get(&first).copied()
+    }
+
+    /// The last retry of the job that was published at `first`, or else that job.
+    pub fn latest_run(&self, first: u64) -> u64 {
+        std::iter::successors(Some(first), |run| self.retry_of(*run)).last().unwrap_or(first)
+    }
+
+    /// Number of retained retries.
+    pub fn retry_count(&self) -> usize {
+        self.retries.to_current.len()
+    }
+
+    /// The jobs that may expire while they wait.
+    pub fn expiring(&self) -> &RoaringTreemap {
+        &self.expiring
     }
 
     /// The offset of the job with this id.
@@ -381,6 +425,9 @@ impl Jobs {
             lanes: self.lanes.encode(),
             joins: to_bytes(&self.joins),
             schedules: self.firings.encode(),
+            retried: self.retries.to_current.keys().copied().collect(),
+            retries: self.retries.to_current.values().copied().collect(),
+            expiring: to_bytes(&self.expiring),
         })
     }
 
@@ -419,6 +466,13 @@ impl Jobs {
         jobs.lanes = Lanes::decode(state.lanes)?;
         jobs.joins = to_offsets(&state.joins, "offsets of jobs")?;
         jobs.firings = Firings::decode(state.schedules);
+        for (run, retry) in state.retried.into_iter().zip(state.retries) {
+            if retry <= run {
+                return Err(DecodeError::Value { field: "retry", value: retry });
+            }
+            jobs.retries.put(run, retry);
+        }
+        jobs.expiring = to_offsets(&state.expiring, "offsets of jobs")?;
         Ok(jobs)
     }
 }
@@ -443,7 +497,7 @@ mod tests {
         let mut restored = Jobs::decode(jobs.encode().expect("it has a job")).expect("its own state");
         assert_eq!(restored, jobs);
         // All groups are far ahead, but clients still refer to the job by its original offset until it has a result.
-        restored.settled(1_000);
+        restored.settled(1_000, 1);
         assert_eq!(restored.current_offset(3), 40);
     }
 
@@ -457,10 +511,10 @@ mod tests {
             withdrawn: vec![Withdrawal { offset: 40, ..Default::default() }],
             ..Default::default()
         });
-        jobs.settled(1_000);
+        jobs.settled(1_000, 1);
         assert_eq!(jobs.original_offset(40), Some(3));
         jobs.apply(JobsCommand { ended: vec![40], ..Default::default() });
-        jobs.settled(1_000);
+        jobs.settled(1_000, 1);
         assert_eq!(jobs.original_offset(40), None);
     }
 }

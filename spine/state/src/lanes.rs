@@ -52,6 +52,17 @@ impl Lanes {
         true
     }
 
+    /// Makes room for new fairness keys: the lanes that are settled below `floor` share one turn from now on.
+    pub(crate) fn merge_settled(&mut self, floor: u64) {
+        if self.by_key.len() < limits::LANE_COUNT_MAX / 16 {
+            return;
+        }
+        let is_settled = |key: &LaneKey, offsets: &mut RoaringTreemap| key.share > 1 && offsets.max() < Some(floor);
+        for (key, offsets) in self.by_key.extract_if(.., is_settled).collect::<Vec<_>>() {
+            *self.by_key.entry(LaneKey { share: 1, ..key }).or_default() |= offsets;
+        }
+    }
+
     /// Drops the jobs below `offset`.
     pub(crate) fn trim(&mut self, offset: u64) {
         let trim = |offsets: &mut RoaringTreemap| {

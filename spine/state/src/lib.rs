@@ -52,8 +52,8 @@ mod tests;
 
 use arqon_proto::planted::{self, Bug};
 use arqon_proto::{
-    Batch, BatchKind, DecodeError, FORMAT_NEWEST, decode_job_stamps, decode_stamps, may_have_causes, wire,
-    wire::queue_command::Command,
+    Batch, BatchKind, DecodeError, FORMAT_NEWEST, FORMAT_RETRIES, decode_job_stamps, decode_stamps, may_have_causes,
+    wire, wire::queue_command::Command,
 };
 use arqon_proto::{Header, wire::archive_command::Command as ArchiveCommand};
 use bytes::Bytes;
@@ -235,7 +235,7 @@ impl PartitionState {
         if self.rig.has_fired_jobs() {
             self.end_fired_jobs(&record.queue);
         }
-        self.jobs.settled(self.queues.floor());
+        self.jobs.settled(self.queues.floor(), self.format);
         outcome.withdrawn = withdrawn;
         outcome.refused_commits = self.consumers.apply(&record.consumers, self.last_time_ms);
         outcome.encode_to_vec().into()
@@ -298,6 +298,9 @@ impl PartitionState {
         }
         let jobs = self.record_causes(batch).expect("a leader encoded the stamps and the log checked their bytes");
         self.artifacts.record(header.base_offset.0, &jobs);
+        if self.format >= FORMAT_RETRIES {
+            self.jobs.record_expiring(header.base_offset.0, header.time_ms, &jobs);
+        }
         let known = self.jobs.record(header.base_offset.0, header.time_ms, &jobs);
         if known.is_empty() { Bytes::new() } else { JobsOutcome { known }.encode_to_vec().into() }
     }
@@ -321,8 +324,9 @@ impl PartitionState {
         &self.jobs
     }
 
-    /// Whether the job that was published at `first` has ended, in whichever way. If it gets a result, that is stored.
-    pub fn has_ended(&self, first: u64) -> bool {
+    /// Whether the job that was published at `first` is settled by all groups, of which there is at least one, or is
+    /// delivered to none. If it gets a result, that is stored.
+    pub fn is_settled(&self, first: u64) -> bool {
         let offset = self.jobs.current_offset(first);
         if self.jobs.is_scheduled(offset) || self.jobs.withdrawn().contains_key(&offset) {
             return false;
@@ -332,7 +336,12 @@ impl PartitionState {
             return self.live_queues().all(|(_, queue)| !queue.is_outstanding(offset));
         }
         self.log_start.is_some_and(|start| offset < start.offset)
-            || self.live_queues().any(|(_, queue)| queue.is_settled(offset))
+            || self.live_queues().map(|(_, queue)| queue.is_settled(offset)).min() == Some(true)
+    }
+
+    /// In a results partition: for each of these jobs, how many groups may have a result for it.
+    pub fn possible_result_counts(&self, topic: &str, jobs: &[u64]) -> Vec<usize> {
+        self.results.possible_counts(topic, jobs)
     }
 
     /// Where the progress and logs of jobs are stored.
@@ -340,9 +349,11 @@ impl PartitionState {
         &self.report_zones
     }
 
-    /// Age of the artifacts that records in this partition reference.
-    pub fn artifacts(&self) -> &Artifacts {
-        &self.artifacts
+    /// Upload time of the oldest artifact that this partition needs from the selected topics, rounded down to the hour.
+    /// References from before format 12 have an empty topic.
+    pub fn oldest_artifact_ms(&self, is_selected: impl Fn(&str) -> bool) -> Option<u64> {
+        let underived = self.edges.iter().map(|(_, edge)| edge.cursor()).min();
+        self.artifacts.first_ms(is_selected, underived.unwrap_or(u64::MAX))
     }
 
     /// The hardware behind an exclusive queue.

@@ -133,6 +133,13 @@ impl Results {
         }
     }
 
+    /// A job below a queue's floor is counted, although it may have been settled without a result.
+    pub(crate) fn possible_counts(&self, topic: &str, jobs: &[u64]) -> Vec<usize> {
+        let live: Vec<_> =
+            self.scopes.iter().filter(|(scope, _)| scope.topic == topic && scope.replay_id.is_empty()).collect();
+        jobs.iter().map(|job| live.iter().filter(|(_, known)| known.jobs.contains(*job)).count()).collect()
+    }
+
     /// The tracked queues, as source identifiers.
     pub(crate) fn queues(&self) -> impl ExactSizeIterator<Item = StampSource> {
         self.scopes.keys().map(|scope| StampSource {

@@ -82,6 +82,8 @@ struct Edge {
     ttl: Option<Text>,
     #[serde(default, deserialize_with = "required_value")]
     job_id: Option<Text>,
+    needs: Option<Text>,
+    fairness_key: Option<Text>,
 }
 
 /// Deserializes an optional field, but treats a field without a value as an error rather than as omitted.
@@ -204,6 +206,8 @@ impl Edge {
             ("delay", &self.delay),
             ("ttl", &self.ttl),
             ("job_id", &self.job_id),
+            ("needs", &self.needs),
+            ("fairness_key", &self.fairness_key),
         ];
         let options = options.into_iter().filter_map(|(field, value)| Some((field, value.as_ref()?)));
         [("name", &self.name), ("from", &self.from), ("to", &self.to)].into_iter().chain(options)
@@ -219,6 +223,8 @@ impl Edge {
             delay: text(self.delay),
             ttl: text(self.ttl),
             id: text(self.job_id),
+            needs: text(self.needs),
+            fairness_key: text(self.fairness_key),
         };
         EdgeSpec {
             name: self.name.value,
@@ -274,7 +280,7 @@ fn check_field(edge: &Edge, field: &str, value: &Text) -> Result<Option<ResultTy
         "results" => one_of(&["good", "failed", "all"]),
         "start" => one_of(&["latest", "earliest"]),
         // The server checks them, and names the field.
-        "job_options" | "order" | "priority" | "delay" | "ttl" | "job_id" => Ok(None),
+        "job_options" | "order" | "priority" | "delay" | "ttl" | "job_id" | "needs" | "fairness_key" => Ok(None),
         "when" => Ok(Some(ResultType::Bool)),
         "key" => Ok(Some(ResultType::Key)),
         _ => Ok(Some(ResultType::Any)),

@@ -68,6 +68,7 @@ fn row(topic: &str, job: &JobSummary) -> Vec<String> {
         None => escaped(text),
     };
     let detail = job.result.as_ref().map(|result| result.error.clone()).or(job.progress.as_ref().map(progress_text));
+    let retried = job.latest_run.map(|run| format!("(retried as {}/{run}) ", job.partition));
     vec![
         format!("{topic}/{}/{}", job.partition, job.offset),
         JobPage::state_name(job).to_owned(),
@@ -76,14 +77,17 @@ fn row(topic: &str, job: &JobSummary) -> Vec<String> {
         cell(&printable(&job.key).1),
         if job.attempt == 0 { cell("") } else { job.attempt.to_string() },
         cell(worker(job)),
-        cell(&detail.unwrap_or_default()),
+        cell(&(retried.unwrap_or_default() + &detail.unwrap_or_default())),
     ]
 }
 
 fn document(topic: &str, job: &JobSummary) -> Value {
     let text = |text: &str| if text.is_empty() { Value::Null } else { json!(text) };
+    let run = |offset: u64| format!("{topic}/{}/{offset}", job.partition);
     let mut document = json!({
-        "job": format!("{topic}/{}/{}", job.partition, job.offset),
+        "job": run(job.offset),
+        "latest_run": job.latest_run.map(run),
+        "retry_of": job.retry_of.map(run),
         "partition": job.partition,
         "offset": job.offset,
         "state": JobPage::state_name(job),

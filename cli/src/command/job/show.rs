@@ -52,6 +52,8 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
     {
         eprintln!("arqon: cannot find its dead letter and retry: {error}");
     }
+    let run = |offset| EventPosition { offset, ..position.clone() };
+    retry.retry_job = retry.retry_job.or(known.latest_run.map(run));
     if args.json {
         return output::json(&document(&known, result, &retry));
     }
@@ -78,6 +80,9 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
             output::line(format_args!("  why it waits: {}", escaped(&wait.message)))?;
         }
         group.reasons.iter().try_for_each(|reason| output::line(format_args!("  an attempt failed: {reason}")))?;
+    }
+    if let Some(earlier) = known.retry_of.map(run) {
+        output::line(format_args!("retry of {earlier}"))?;
     }
     if let Some(dead_letter) = &retry.dead_letter {
         output::line(format_args!("dead letter: {dead_letter}"))?;
@@ -190,6 +195,7 @@ fn wait_document(wait: &JobWait) -> Value {
 
 fn document(job: &JobDescription, result: Option<&Event>, retry: &Retry) -> Value {
     let time = |time_ms: u64| if time_ms == 0 { Value::Null } else { json!(time_ms) };
+    let run = |offset: u64| format!("{}/{}/{offset}", job.topic, job.partition);
     let groups: Vec<Value> = job
         .groups
         .iter()
@@ -220,6 +226,8 @@ fn document(job: &JobDescription, result: Option<&Event>, retry: &Retry) -> Valu
         "groups": groups,
         "outcome": result.map(|result| result.outcome().as_str()),
         "dead_letter": retry.dead_letter.as_ref().map(ToString::to_string),
+        "retry_of": job.retry_of.map(run),
+        "latest_run": job.latest_run.map(run),
         "retried_as": retry.retry_job.as_ref().map(ToString::to_string),
         "error": result.and_then(Event::job_error),
         "result": result.map_or(Value::Null, event_document),

@@ -59,7 +59,15 @@ impl<'a> TopicClient<'a> {
         while offset < end {
             let (topic, topic_id) = (self.topic.topic.clone(), self.topic.topic_id.clone());
             let recoveries = self.recoveries(partition);
-            let request = wire::DescribeJob { topic, partition, offset, topic_id, recoveries, list_cancelled: true };
+            let request = wire::DescribeJob {
+                topic,
+                partition,
+                offset,
+                topic_id,
+                recoveries,
+                list_cancelled: true,
+                ..Default::default()
+            };
             let (Body::JobDescription(job), _) = self.client.request(Body::DescribeJob(request), Vec::new()).await?
             else {
                 return Err(Error::failed("unexpected response to DescribeJob").at(self.location(partition)));

@@ -1,6 +1,6 @@
 //! Checks the job options of an edge against its topics, and warns about those that it drops.
 
-use arqon_proto::{FORMAT_OUTCOMES, TopicClass, wire::EdgeSpec};
+use arqon_proto::{FORMAT_OUTCOMES, FORMAT_RETRIES, TopicClass, wire::EdgeSpec};
 
 use crate::{
     error::{Error, invalid},
@@ -12,7 +12,8 @@ use crate::{
 /// VALIDATION_ERROR naming edge and field; UPGRADE_UNFINISHED, since older nodes would ignore the options.
 pub(crate) fn check(state: &MetadataState, tenant: &str, edge: &EdgeSpec) -> Result<(), Error> {
     let Some(options) = &edge.job else { return Ok(()) };
-    state.require_format(FORMAT_OUTCOMES)?;
+    let is_newer = !options.needs.is_empty() || !options.fairness_key.is_empty();
+    state.require_format(if is_newer { FORMAT_RETRIES } else { FORMAT_OUTCOMES })?;
     let reject = |field: &str, problem: String| {
         invalid(&format!("edges.{}.{field}", edge.name), format!("edge {:?}, {field}: {problem}", edge.name))
     };

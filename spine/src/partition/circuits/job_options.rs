@@ -1,11 +1,12 @@
-//! The order, priority, delay, TTL and id that an edge gives to the jobs it creates.
+//! The job options that an edge gives to the jobs it creates.
 //!
 //! They become job headers, which the target's leader stamps as it does for a client. Times are absolute and count from
 //! the source event, so a second computation gives the same headers.
 
 use arqon_expressions::{Expression, ResultType, Type, Value};
 use arqon_proto::{
-    DUE_HEADER, EXPIRES_HEADER, IN_ORDER_HEADER, JOB_ID_HEADER, PRIORITY_HEADER, job_stamp_of, limits,
+    AFTER_HEADER, JOB_ID_HEADER, JobOption, JobOptionSpec, NEEDS_HEADER, RETRY_OF_HEADER, job_stamp_of, labels_in,
+    limits, parse_retry_id,
     quantity::parse_span,
     wire::{EdgeJobOptions, JobStamp},
 };
@@ -19,13 +20,10 @@ const HIGH: i32 = 5;
 pub(crate) struct JobOptions(Vec<(Field, Setting)>);
 
 /// A job option that an edge can set.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Field {
-    Order,
-    Priority,
-    Delay,
-    Ttl,
-    Id,
+struct Field {
+    /// The name in a manifest.
+    name: &'static str,
+    spec: &'static JobOptionSpec,
 }
 
 /// Where the value of a job option comes from.
@@ -40,44 +38,23 @@ enum Setting {
 }
 
 impl Field {
-    /// The name in a manifest.
-    fn name(self) -> &'static str {
-        match self {
-            Self::Order => "order",
-            Self::Priority => "priority",
-            Self::Delay => "delay",
-            Self::Ttl => "ttl",
-            Self::Id => "job_id",
-        }
-    }
-
-    fn header(self) -> &'static str {
-        match self {
-            Self::Order => IN_ORDER_HEADER,
-            Self::Priority => PRIORITY_HEADER,
-            Self::Delay => DUE_HEADER,
-            Self::Ttl => EXPIRES_HEADER,
-            Self::Id => JOB_ID_HEADER,
-        }
-    }
-
     /// Parses a value other than `keep` and `drop`.
-    fn parse(self, text: &str) -> Result<Setting, String> {
+    fn parse(&self, text: &str) -> Result<Setting, String> {
         let expression = |literals: &str| {
             let compiled = Expression::compile(text, ResultType::Any).map(Setting::Computed);
             compiled.map_err(|refusal| format!("{text:?} is not keep, drop, {literals}or an expression ({refusal})"))
         };
-        match (self, text) {
-            (Self::Order, "key") => Ok(Setting::Fixed(text.to_owned())),
-            (Self::Order, _) => Err(format!("{text:?} is not keep, drop or key")),
-            (Self::Priority, "high") => Ok(Setting::Fixed(HIGH.to_string())),
-            (Self::Priority, "low") => Ok(Setting::Fixed((-HIGH).to_string())),
-            (Self::Priority, _) => match text.parse() {
+        match (self.spec.option, text) {
+            (JobOption::InOrder, "key") => Ok(Setting::Fixed(text.to_owned())),
+            (JobOption::InOrder, _) => Err(format!("{text:?} is not keep, drop or key")),
+            (JobOption::Priority, "high") => Ok(Setting::Fixed(HIGH.to_string())),
+            (JobOption::Priority, "low") => Ok(Setting::Fixed((-HIGH).to_string())),
+            (JobOption::Priority, _) => match text.parse() {
                 Ok(number) => priority(number).map(Setting::Fixed),
                 Err(_) if text.parse::<f64>().is_ok() => Err(format!("{text} is not an integer")),
                 Err(_) => expression("high, low, an integer "),
             },
-            (Self::Delay | Self::Ttl, _) => match parse_span(text) {
+            (JobOption::Due | JobOption::Expires, _) => match parse_span(text) {
                 Ok(span) if span.as_millis() > limits::JOB_DELAY_MS_MAX.into() => {
                     Err(format!("{text} is over the limit of {} days", limits::JOB_DELAY_MS_MAX / 86_400_000))
                 }
@@ -85,47 +62,69 @@ impl Field {
                 Err(_) if text.parse::<f64>().is_ok() => Err(format!("{text} has no unit; write it as in 90s or 2h")),
                 Err(_) => expression("a duration such as 90s "),
             },
-            (Self::Id, _) => {
+            (JobOption::Needs | JobOption::FairnessKey, _) => expression("a label such as gpu ").or_else(|problem| {
+                let labels = labels_in(text).map(str::trim).collect::<Vec<_>>().join(",");
+                let is_valid = job_stamp_of(&[], [(NEEDS_HEADER, &*labels)].into_iter(), 0).is_ok()
+                    && !labels.starts_with("event.");
+                if is_valid { Ok(Setting::Fixed(labels)) } else { Err(problem) }
+            }),
+            _ => {
                 Expression::compile(text, ResultType::Key).map(Setting::Computed).map_err(|refusal| refusal.to_string())
             }
         }
     }
 
     /// Converts an expression's value to a header value. Null sets no header.
-    fn header_value(self, value: &Value, time_ms: u64) -> Result<Option<String>, String> {
+    fn header_value(&self, value: &Value, time_ms: u64) -> Result<Option<String>, String> {
         let at = |ms: i128| Ok(Some(ms.max(1).to_string()));
-        match (self, value) {
+        match (self.spec.option, value) {
             (_, Value::Null) => Ok(None),
-            (Self::Id, _) => {
+            (JobOption::Needs, Value::List(labels)) => {
+                let labels = labels.iter().filter_map(|label| self.header_value(label, time_ms).transpose());
+                Ok(Some(labels.collect::<Result<Vec<_>, _>>()?.join(",")))
+            }
+            (JobOption::Id | JobOption::Needs | JobOption::FairnessKey, _) => {
                 let id = value.to_key().map_err(|failure| failure.to_string())?;
                 String::from_utf8(id.into()).map(Some).map_err(|_| "it is not UTF-8".to_owned())
             }
-            (Self::Priority, Value::Int(number)) => priority(*number).map(Some),
-            (Self::Priority, Value::String(text)) if matches!(&**text, "high" | "low") => {
+            (JobOption::Priority, Value::Int(number)) => priority(*number).map(Some),
+            (JobOption::Priority, Value::String(text)) if matches!(&**text, "high" | "low") => {
                 Ok(Some(if &**text == "high" { HIGH } else { -HIGH }.to_string()))
             }
-            (Self::Delay | Self::Ttl, Value::Duration(span)) => {
+            (JobOption::Due | JobOption::Expires, Value::Duration(span)) => {
                 at(i128::from(time_ms) + i128::from(span.0 / 1_000_000))
             }
-            (Self::Delay | Self::Ttl, Value::Timestamp(time)) => at(time.unix_timestamp_nanos() / 1_000_000),
-            (Self::Delay | Self::Ttl, Value::String(text)) => match parse_span(text) {
+            (JobOption::Due | JobOption::Expires, Value::Timestamp(time)) => {
+                at(time.unix_timestamp_nanos() / 1_000_000)
+            }
+            (JobOption::Due | JobOption::Expires, Value::String(text)) => match parse_span(text) {
                 Ok(span) => at(i128::from(time_ms) + span.as_millis() as i128),
                 Err(_) => Err("it gives a string that is not a duration such as 90s or 2h".to_owned()),
             },
-            (Self::Priority, _) => Err(format!("it gives the type {}, expected {}", value.type_of(), Type::Int)),
+            (JobOption::Priority, _) => Err(format!("it gives the type {}, expected {}", value.type_of(), Type::Int)),
             _ => Err(format!("it gives the type {}, expected duration or timestamp", value.type_of())),
         }
     }
 
     /// The header value that keeps the option of the source event, if it has one.
-    fn kept(self, event: &SourceEvent<'_>, stamp: &JobStamp) -> Option<String> {
+    fn kept(&self, event: &SourceEvent<'_>, stamp: &JobStamp) -> Option<String> {
         let time = |ms: u64| (ms > 0).then(|| ms.to_string());
-        match self {
-            Self::Delay => time(stamp.due_ms),
-            Self::Ttl => time(stamp.expires_ms),
-            _ => {
-                event.record.headers().filter(|(name, _)| *name == self.header()).last().map(|(_, value)| value.into())
+        match self.spec.option {
+            JobOption::Due => time(stamp.due_ms),
+            JobOption::Expires => time(stamp.expires_ms),
+            // Such an id is unique only in its own queue.
+            JobOption::Id
+                if event.record.header(JOB_ID_HEADER).and_then(parse_retry_id).is_some()
+                    && event.record.header(RETRY_OF_HEADER).is_some() =>
+            {
+                None
             }
+            _ => event
+                .record
+                .headers()
+                .filter(|(name, _)| *name == self.spec.header)
+                .last()
+                .map(|(_, value)| value.into()),
         }
     }
 }
@@ -139,12 +138,6 @@ fn priority(number: i64) -> Result<String, String> {
     }
 }
 
-/// Each option with its own text in the manifest.
-fn fields(options: &EdgeJobOptions) -> [(Field, &str); 5] {
-    let EdgeJobOptions { others: _, order, priority, delay, ttl, id } = options;
-    [(Field::Order, order), (Field::Priority, priority), (Field::Delay, delay), (Field::Ttl, ttl), (Field::Id, id)]
-}
-
 impl JobOptions {
     /// # Errors
     /// The name of the manifest field that is invalid, and why.
@@ -153,11 +146,14 @@ impl JobOptions {
             return Err(("job_options", format!("{:?} is not keep or drop", options.others)));
         }
         let mut settings = Vec::new();
-        for (field, text) in fields(options) {
+        for (name, spec, text) in options.fields() {
+            let field = Field { name, spec };
             match if text.is_empty() { &options.others } else { text } {
                 "" | "drop" => {}
                 "keep" => settings.push((field, Setting::Keep)),
-                text => settings.push((field, field.parse(text).map_err(|problem| (field.name(), problem))?)),
+                text => {
+                    settings.push(field.parse(text).map(|setting| (field, setting)).map_err(|problem| (name, problem))?)
+                }
             }
         }
         Ok(Self(settings))
@@ -165,7 +161,7 @@ impl JobOptions {
 
     /// The manifest fields that have exactly this text; with an empty one, those that are left out.
     pub(crate) fn fields_with(options: &EdgeJobOptions, text: &str) -> Vec<&'static str> {
-        let named = fields(options).into_iter().map(|(field, own)| (field.name(), own));
+        let named = options.fields().map(|(name, _, own)| (name, own));
         named.chain([("job_options", &*options.others)]).filter(|(_, own)| *own == text).map(|(name, _)| name).collect()
     }
 
@@ -184,16 +180,22 @@ impl JobOptions {
         let mut headers = Vec::new();
         for (field, setting) in &self.0 {
             let value = match setting {
+                // The delay of a follow-up is its wait for the joined jobs.
+                Setting::Keep if source.join && field.spec.option == JobOption::Due => {
+                    let joined = event.record.headers().filter(|(name, _)| name.starts_with(AFTER_HEADER));
+                    headers.extend(joined.map(|(name, value)| (name.to_owned(), value.to_owned())));
+                    None
+                }
                 Setting::Keep => field.kept(event, &source),
                 Setting::Fixed(value) => Some(value.clone()),
                 Setting::After(ms) => Some((time_ms + ms).to_string()),
                 Setting::Computed(expression) => {
                     let value = expression.run(&event.input).map_err(|failure| failure.to_string());
                     let value = value.and_then(|value| field.header_value(&value, time_ms));
-                    value.map_err(|problem| format!("{}: {problem}", field.name()))?
+                    value.map_err(|problem| format!("{}: {problem}", field.name))?
                 }
             };
-            headers.extend(value.map(|value| (field.header().to_owned(), value)));
+            headers.extend(value.map(|value| (field.spec.header.to_owned(), value)));
         }
         let borrowed = headers.iter().map(|(name, value)| (&**name, &**value));
         job_stamp_of(key, borrowed, time_ms).map_err(|bad| bad.to_string())?;

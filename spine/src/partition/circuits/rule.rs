@@ -1,7 +1,10 @@
 //! Applies one edge definition to one event. Deterministic on every node: it uses no clocks or randomness.
 
 use arqon_expressions::{CompileError, Expression, ResultType};
-use arqon_proto::{EventType, Outcome, Record, TopicClass, is_job_header, partition_of, wire::EdgeDefinition};
+use arqon_proto::{
+    ARTIFACTS_HEADER, EventType, LARGE_PAYLOAD_HEADER, Outcome, Record, TopicClass, is_job_header, partition_of,
+    wire::EdgeDefinition,
+};
 use bytes::Bytes;
 use ring::digest::{Context, SHA256};
 
@@ -127,10 +130,20 @@ impl Rule {
             "" if self.map.is_none() => event.record.schema,
             schema => schema,
         };
-        let is_replaced = self.map.is_some() && self.definition.language >= 2 && payload != event.payload;
+        let replaced_artifact = self.map.as_ref().and_then(|_| event.record.header(LARGE_PAYLOAD_HEADER));
+        let is_replaced = replaced_artifact.is_some()
+            || (self.map.is_some() && self.definition.language >= 2 && payload != event.payload);
         let is_dropped = |name: &str| is_job_header(name) || (is_replaced && ARRAY_HEADERS.contains(&name));
         let headers = event.record.headers().filter(|(name, _)| !is_dropped(name));
         let mut headers: Vec<_> = headers.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        if let Some(artifact) = replaced_artifact {
+            for (_, listed) in headers.iter_mut().filter(|(name, _)| name == ARTIFACTS_HEADER) {
+                *listed = listed.replacen(artifact, "", 1).trim().to_owned();
+            }
+            headers.retain(|(name, value)| {
+                name != LARGE_PAYLOAD_HEADER && (name != ARTIFACTS_HEADER || !value.is_empty())
+            });
+        }
         if let Some(job) = &self.job {
             headers.extend(job.headers(event, &key)?);
         }

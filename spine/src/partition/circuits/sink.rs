@@ -52,8 +52,7 @@ impl EdgeSink {
         let started = Instant::now();
         replica.require_leader()?;
         let mut stamps = self.check_outputs(&batch)?;
-        job_stamps::stamp_artifacts(replica, &mut batch, &mut stamps)?;
-        job_stamps::stamp_job_options(replica, &mut batch, &mut stamps)?;
+        job_stamps::stamp_outputs(replica, &mut batch, &mut stamps)?;
         let stamps = Arc::new(stamps);
         if !replica.services.is_edge_open(stamps.sources[0].edge_id)? {
             return Ok(Derived::Rejected(OutOfSequence::Closed));

@@ -1,7 +1,7 @@
 //! Artifact retention: tracks the artifacts that jobs and results reference, and how long they must be kept.
 //!
 //! ```text
-//!   jobs, results, dead letters: each state tracks its oldest referenced artifact
+//!   jobs, results, dead letters, events: each state tracks its oldest referenced artifact
 //!              '--- polled by the leaders of artifact partitions --------.
 //!   artifacts  | unused | needed, or uploaded in the last 25 hours       v
 //! ```
@@ -22,7 +22,7 @@ use tokio::time::sleep;
 
 use crate::partition::Replica;
 
-/// Interval between polls. Each poll queries every partition of the jobs topic and its results.
+/// Interval between polls. Each poll queries every partition of the tenant.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// Poll interval until the floor is first known.
 const FIRST_INTERVAL: Duration = Duration::from_secs(5);
@@ -48,7 +48,7 @@ impl ArtifactRetention {
         loop {
             let mut pause = FIRST_INTERVAL;
             if let Some(needed_ms) = self.needed_from_ms().await {
-                // One poll can miss a job that is being dead-lettered in both topics, but two polls cannot.
+                // One poll can miss a record that moves between two topics, but two polls cannot.
                 if let Some(previous_ms) = previous_ms.replace(needed_ms) {
                     self.keep_from(needed_ms.min(previous_ms)).await;
                     pause = POLL_INTERVAL;
@@ -60,8 +60,7 @@ impl ArtifactRetention {
 
     /// Artifacts uploaded before this time are no longer needed. `None` while that is unknown.
     pub(crate) async fn needed_from_ms(&self) -> Option<u64> {
-        let (tenant, jobs) = (self.replica.topic.tenant.clone(), self.replica.topic.artifacts_of.clone());
-        let referenced_ms = match self.replica.services.artifacts_needed_ms(tenant, jobs).await {
+        let referenced_ms = match self.replica.services.artifacts_needed_ms(self.replica.topic.clone()).await {
             Ok(referenced_ms) => referenced_ms.unwrap_or(u64::MAX),
             Err(cause) => {
                 tracing::debug!(

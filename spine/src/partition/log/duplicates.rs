@@ -84,10 +84,7 @@ impl DuplicateCheck {
     async fn find(&self, header: &Header, before: Offset) -> Result<Vec<Batch>, Inconclusive> {
         // One search at a time, to bound disk and memory use when many batches are retried.
         let _guard = self.searching.lock().await;
-        let (log_start, end) = (
-            self.replica.log_start().max(self.replica.group.log().log_start()),
-            self.replica.group.log().next_offset(),
-        );
+        let (log_start, end) = (self.replica.log_start(), self.replica.group.log().next_offset());
         let mut before = before.min(end);
         let mut found = Vec::new();
         let mut left = SEARCH_SIZE_MAX;
@@ -131,7 +128,9 @@ impl DuplicateCheck {
             if *left == 0 {
                 return Err(Inconclusive("the earlier write is too far back in the log to search for".to_owned()));
             }
-            let read = if log.is_recent(next) {
+            let read = if self.replica.is_remote(next) {
+                Ok(self.replica.read_remote(next, STEP_SIZE).await.map_err(|cause| Inconclusive(cause.message))?)
+            } else if log.is_recent(next) {
                 log.read_data(next, anywhere, STEP_SIZE)
             } else {
                 let reading = self.replica.services.read_ahead().read(log, next, anywhere, STEP_SIZE);

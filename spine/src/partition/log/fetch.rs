@@ -19,7 +19,7 @@ use crate::{
 /// Serves the reads of consumers.
 pub(crate) struct Reader {
     replica: Arc<Replica>,
-    results: ResultIndex,
+    pub results: ResultIndex,
 }
 
 impl Reader {

@@ -2,13 +2,13 @@
 
 use super::Author;
 use arqon_proto::{
-    AFTER_HEADER, FORMAT_SCHEDULES, JoinedJobs, LARGE_PAYLOAD_HEADER, NEEDS_HEADER, Need, Session, share_of,
-    wire::ScheduleFiring,
+    AFTER_HEADER, FORMAT_RETRIES, FORMAT_SCHEDULES, JoinedJobs, LARGE_PAYLOAD_HEADER, LARGE_PAYLOAD_LABEL,
+    NEEDS_HEADER, Need, RETRY_OF_HEADER, Session, labels_in, retried_run, share_of, wire::ScheduleFiring,
 };
 use arqon_proto::{
     ARTIFACTS_HEADER, ArtifactName, BadJobHeader, Batch, DecodeError, FORMAT_ARTIFACTS, FORMAT_JOBS, RecordRef,
     TopicClass, check_each_record, job_stamp, limits, named_artifacts, records,
-    wire::{JobStamp, Stamps},
+    wire::{ArtifactHold, JobStamp, Stamps},
 };
 use prost::Message;
 use std::collections::BTreeSet;
@@ -73,18 +73,25 @@ pub(super) fn check_batch(
     let session = if let Submitter::Client(session) = submitter { session } else { None };
     let mut jobs = Vec::new();
     let check_record = |index: u32, record: &RecordRef<'_>| {
+        if record.headers().next().is_none() {
+            return Ok(());
+        }
         let options = if is_jobs_topic { parse_options(record, times_ms).map_err(Invalid::Job)? } else { None };
-        let artifacts_ms = oldest_artifact_ms(replica, record, is_rewritten).map_err(Invalid::Job)?;
-        if options.as_ref().is_some_and(|options| options.join) && !is_rewritten {
+        if !is_rewritten && is_of_queue(replica) {
+            check_artifacts(replica, record, session).map_err(Invalid::Job)?;
+        }
+        let Some(mut stamp) = with_holds(replica, record, options) else { return Ok(()) };
+        if stamp.join && !is_rewritten {
             check_join(replica, record, session).map_err(Invalid::Job)?;
         }
-        if (options.is_some() || artifacts_ms > 0) && record.header(LARGE_PAYLOAD_HEADER).is_some() {
-            check_large_payload(replica, is_rewritten).map_err(Invalid::Job)?;
+        if record.header(LARGE_PAYLOAD_HEADER).is_some() {
+            check_large_payload(replica, record, is_rewritten).map_err(Invalid::Job)?;
         }
-        if options.is_some() || artifacts_ms > 0 {
-            jobs.resize_with(batch.header.record_count as usize, || None);
-            jobs[index as usize] = Some(JobStamp { artifacts_ms, ..options.unwrap_or_default() });
+        if !stamp.id.is_empty() {
+            stamp.retry_of = retry_link(replica, record).map_err(Invalid::Job)?;
         }
+        jobs.resize_with(batch.header.record_count as usize, || None);
+        jobs[index as usize] = Some(stamp);
         Ok(())
     };
     check_each_record::<Invalid>(batch, check_record)?;
@@ -101,58 +108,50 @@ pub(super) fn check_batch(
     if jobs.is_empty() {
         return Ok(None);
     }
-    let has_artifacts = jobs.iter().flatten().any(|job| job.artifacts_ms > 0);
-    replica.require_format(if has_artifacts { FORMAT_ARTIFACTS } else { FORMAT_JOBS })?;
-    check_scheduled_count(replica, jobs.iter().flatten())?;
-    check_routes_and_joins(replica, jobs.iter().flatten())?;
+    check_stamps(replica, jobs.iter().flatten())?;
     Ok(Some(jobs))
 }
 
-/// Stamps the job headers of an edge's outputs.
-pub(crate) fn stamp_job_options(replica: &Replica, batch: &mut Batch, stamps: &mut Stamps) -> Result<(), Error> {
-    if replica.class != TopicClass::Jobs {
-        return Ok(());
-    }
-    let (times_ms, mut has_options) = (replica.services.times_ms(), false);
-    let stamp = |index: u32, record: RecordRef<'_>| {
-        if let Some(options) = parse_options(&record, times_ms).map_err(Invalid::Job)? {
-            let job = stamps.stamps[index as usize].job.get_or_insert_default();
-            *job = JobStamp { artifacts_ms: job.artifacts_ms, ..options };
-            has_options = true;
-        }
-        Ok::<_, Invalid>(())
+/// Checks the formats and limits that a batch with these stamps needs.
+fn check_stamps<'a>(replica: &Replica, jobs: impl Iterator<Item = &'a JobStamp> + Clone) -> Result<(), Error> {
+    let format = |job: &JobStamp| match job {
+        _ if job.retry_of.is_some() || !job.holds.is_empty() => FORMAT_RETRIES,
+        _ if job.artifacts_ms > 0 => FORMAT_ARTIFACTS,
+        _ => FORMAT_JOBS,
     };
-    records(batch, stamp)?;
-    if has_options {
-        replica.require_format(FORMAT_JOBS)?;
-        check_scheduled_count(replica, stamps.stamps.iter().filter_map(|stamp| stamp.job.as_ref()))?;
-        check_routes_and_joins(replica, stamps.stamps.iter().filter_map(|stamp| stamp.job.as_ref()))?;
+    replica.require_format(jobs.clone().map(format).max().unwrap_or(FORMAT_JOBS))?;
+    check_scheduled_count(replica, jobs.clone())?;
+    check_routes_and_joins(replica, jobs)
+}
+
+/// Stamps the job options and artifact references of an edge's outputs.
+pub(crate) fn stamp_outputs(replica: &Replica, batch: &mut Batch, stamps: &mut Stamps) -> Result<(), Error> {
+    let times_ms = (replica.class == TopicClass::Jobs).then(|| replica.services.times_ms());
+    let has_artifacts = replica.settings().format >= FORMAT_ARTIFACTS;
+    records(batch, |index, record| {
+        let options = times_ms.map_or(Ok(None), |times_ms| parse_options(&record, times_ms)).map_err(Invalid::Job)?;
+        stamps.stamps[index as usize].job = if has_artifacts { with_holds(replica, &record, options) } else { options };
+        Ok::<_, Invalid>(())
+    })?;
+    let jobs = stamps.stamps.iter().filter_map(|stamp| stamp.job.as_ref());
+    if jobs.clone().next().is_some() {
+        check_stamps(replica, jobs)?;
         put_stamps(batch, stamps.encode_to_vec().into())?;
     }
     Ok(())
 }
 
-/// Stamps the artifact references of jobs that a circuit derived from events. The events may be older than the
-/// artifact retention period.
-pub(crate) fn stamp_artifacts(replica: &Replica, batch: &mut Batch, stamps: &mut Stamps) -> Result<(), Error> {
-    if replica.class != TopicClass::Jobs || replica.machine.lock().state.format() < FORMAT_ARTIFACTS {
-        return Ok(());
+/// The run that a job retries, if it is in this partition and the cluster can record that.
+fn retry_link(replica: &Replica, record: &RecordRef<'_>) -> Result<Option<u64>, BadJobHeader> {
+    let run = retried_run(&replica.topic.name, record.headers());
+    let run =
+        run.filter(|(partition, _)| *partition == replica.partition.0 && replica.settings().format >= FORMAT_RETRIES);
+    if run.is_some() && replica.machine.lock().state.jobs().retry_count() >= limits::RETRY_COUNT_MAX {
+        let (name, max) = (replica.name(), limits::RETRY_COUNT_MAX);
+        let problem = format!("is refused, because {name} retains {max} retries; trim it, or shorten its retention");
+        return Err(BadJobHeader { header: RETRY_OF_HEADER, problem });
     }
-    let mut has_artifacts = false;
-    let result = records::<DecodeError>(batch, |index, record| {
-        // An invalid artifact reference retains nothing, and the job is still created.
-        let artifacts_ms = oldest_artifact_ms(replica, &record, true).unwrap_or(0);
-        if artifacts_ms > 0 {
-            has_artifacts = true;
-            stamps.stamps[index as usize].job = Some(JobStamp { artifacts_ms, ..Default::default() });
-        }
-        Ok(())
-    });
-    result.map_err(|cause| bad_batch(&cause))?;
-    if has_artifacts {
-        put_stamps(batch, stamps.encode_to_vec().into())?;
-    }
-    Ok(())
+    Ok(run.map(|(_, offset)| offset))
 }
 
 /// Parses a job's options, given bounds on the current time, so that it neither becomes due nor expires early.
@@ -226,39 +225,72 @@ fn check_join(replica: &Replica, record: &RecordRef<'_>, session: Option<&Sessio
 }
 
 /// A policy would see only the reference to a large payload, so it could be bypassed.
-fn check_large_payload(replica: &Replica, is_rewritten: bool) -> Result<(), BadJobHeader> {
+fn check_large_payload(replica: &Replica, record: &RecordRef<'_>, is_rewritten: bool) -> Result<(), BadJobHeader> {
     let name = &replica.topic.name;
     let bad = |problem: String| Err(BadJobHeader { header: LARGE_PAYLOAD_HEADER, problem });
     let policies = replica.services.policies(&replica.topic.tenant, name);
     if replica.class != TopicClass::Dead && policies.is_some_and(|policies| policies.enforcing.is_some()) {
         return bad(format!("is refused, because a policy is bound to {name} and cannot read an artifact"));
     }
-    if replica.class == TopicClass::Jobs && !is_rewritten && !replica.settings().queue.large_payloads {
+    // An edge may have brought the first run here, or the setting may have changed since.
+    let is_retry = is_rewritten || retried_run(name, record.headers()).is_some();
+    if replica.class == TopicClass::Jobs && !is_retry && !replica.settings().queue.large_payloads {
         return bad(format!("is refused; allow it with `arqon queue set {name} --large-payloads`"));
     }
     Ok(())
 }
 
-/// Upload time of the oldest artifact that a record references, or 0 if it has none. `is_rewritten`: the broker is
-/// rewriting the record and has retained its artifacts in the meantime.
-fn oldest_artifact_ms(replica: &Replica, record: &RecordRef<'_>, is_rewritten: bool) -> Result<u64, BadJobHeader> {
-    if !matches!(replica.class, TopicClass::Jobs | TopicClass::Results | TopicClass::Dead) {
-        return Ok(0);
-    }
-    let names = named_artifacts(record.headers())?;
-    if !is_rewritten {
-        names.iter().try_for_each(|name| check_artifact(replica, name))?;
-    }
-    Ok(names.iter().map(|name| name.time_ms.max(1)).min().unwrap_or(0))
+/// Whether the partition has jobs, results or dead letters, whose references are always valid and retained.
+fn is_of_queue(replica: &Replica) -> bool {
+    matches!(replica.class, TopicClass::Jobs | TopicClass::Results | TopicClass::Dead)
 }
 
-fn check_artifact(replica: &Replica, name: &ArtifactName) -> Result<(), BadJobHeader> {
+/// Adds the artifacts that a record references to its stamp. An invalid reference holds nothing.
+fn with_holds(replica: &Replica, record: &RecordRef<'_>, stamp: Option<JobStamp>) -> Option<JobStamp> {
+    let names = named_artifacts(record.headers()).unwrap_or_default();
+    let Some(artifacts_ms) = names.iter().map(|name| name.time_ms.max(1)).min() else { return stamp };
+    let mut stamp = JobStamp { artifacts_ms, ..stamp.unwrap_or_default() };
+    if replica.settings().format < FORMAT_RETRIES {
+        return is_of_queue(replica).then_some(stamp);
+    }
+    let payload = record.header(LARGE_PAYLOAD_HEADER).and_then(|name| name.parse::<ArtifactName>().ok());
+    for name in names {
+        let Some(is_own) = replica.services.owns_artifacts(&replica.topic, &name.topic) else { continue };
+        let is_payload = payload.as_ref() == Some(&name);
+        if is_payload && !is_own {
+            let label = format!("{LARGE_PAYLOAD_LABEL}:{}", name.topic);
+            let needs = labels_in(&stamp.needs).map(|need| if need == LARGE_PAYLOAD_LABEL { &label } else { need });
+            stamp.needs = needs.collect::<Vec<_>>().join(",");
+        }
+        let until_derived = !is_payload && !is_of_queue(replica);
+        match stamp.holds.iter_mut().find(|hold| hold.topic == name.topic && hold.until_derived == until_derived) {
+            Some(hold) => hold.time_ms = hold.time_ms.min(name.time_ms),
+            None => stamp.holds.push(ArtifactHold { topic: name.topic, time_ms: name.time_ms, until_derived }),
+        }
+    }
+    (is_of_queue(replica) || !stamp.holds.is_empty()).then_some(stamp)
+}
+
+fn check_artifacts(replica: &Replica, record: &RecordRef<'_>, session: Option<&Session>) -> Result<(), BadJobHeader> {
+    named_artifacts(record.headers())?.iter().try_for_each(|name| check_artifact(replica, name, session))
+}
+
+fn check_artifact(replica: &Replica, name: &ArtifactName, session: Option<&Session>) -> Result<(), BadJobHeader> {
     let bad = |problem: String| Err(BadJobHeader { header: ARTIFACTS_HEADER, problem });
-    if !replica.services.keeps_artifacts(&replica.topic.tenant, &name.topic, &replica.topic.name) {
-        return bad(format!(
-            "references {name}, but {:?} is not the artifact topic of {:?}",
-            name.topic, replica.topic.name
-        ));
+    let ArtifactName { topic, .. } = name;
+    match replica.services.owns_artifacts(&replica.topic, topic) {
+        Some(true) => {}
+        // A worker would read it on behalf of the submitter.
+        Some(false) if session.is_some_and(|session| !Need::Read(topic).is_met_by(session)) => {
+            return bad(format!("references {name} of another queue, which needs the permission read:{topic}"));
+        }
+        Some(false) if replica.settings().format >= FORMAT_RETRIES => {}
+        _ => {
+            return bad(format!(
+                "references {name}, but {topic:?} is not the artifact topic of {:?}",
+                replica.topic.name
+            ));
+        }
     }
     let age_ms = replica.services.now_ms().saturating_sub(name.time_ms);
     if age_ms > limits::ARTIFACT_REFERENCE_MS_MAX {

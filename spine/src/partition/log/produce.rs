@@ -53,7 +53,7 @@ impl Writer {
         let jobs = job_stamps::check_batch(replica, &batch, has_leases, submitter)?;
         let outcomes = lease_stamps::outcomes_to_stamp(replica, author, &request)?;
         let stamps = match jobs {
-            Some(jobs) if !has_leases && replica.class == TopicClass::Jobs => {
+            Some(jobs) if !has_leases && !matches!(replica.class, TopicClass::Results | TopicClass::Dead) => {
                 // These stamps have no sources, and nothing else in a client's stamps affects admission.
                 add_stamps(&mut batch, encode_job_stamps(jobs))?;
                 None

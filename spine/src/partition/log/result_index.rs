@@ -21,7 +21,7 @@ const ZONE_COUNT_MAX: usize = 4_096;
 
 /// The zones of one partition, by first offset. They do not overlap.
 #[derive(Default)]
-pub(super) struct ResultIndex(Mutex<BTreeMap<u64, Zone>>);
+pub(crate) struct ResultIndex(Mutex<BTreeMap<u64, Zone>>);
 
 struct Zone {
     end: u64,

@@ -1,4 +1,4 @@
-//! Finds the results of one jobs topic's live jobs, for listings. The search is bounded by time, not by the log.
+//! Finds the results of one jobs topic's live jobs. The search is bounded by time, not by the log.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -8,7 +8,7 @@ use arqon_proto::{
 };
 use tokio::time::Instant;
 
-use super::scan::Scanner;
+use super::{result_index::ResultIndex, scan::Scanner};
 use crate::{
     error::{Error, ErrorKind, error},
     partition::Replica,
@@ -24,12 +24,21 @@ const WIDENING_COUNT_MAX: usize = 16;
 const ERROR_SIZE_MAX: usize = 256;
 
 /// See [`FindResultsRequest`].
-pub(crate) async fn find(replica: &Replica, request: &FindResultsRequest) -> Result<FoundResults, Error> {
+pub(crate) async fn find(
+    replica: &Replica,
+    index: &ResultIndex,
+    request: &FindResultsRequest,
+) -> Result<FoundResults, Error> {
     replica.require_leader()?;
     let deadline = Instant::now() + Duration::from_millis(request.timeout_ms.min(TIMEOUT_MS_MAX).into());
     let (start, end) = (replica.log_start().0, replica.group.readable().borrow().next_offset.0);
     let search = Search { replica, request, deadline, start, end };
-    if request.jobs.is_empty() { search.newest().await } else { search.of_jobs().await }
+    if !request.jobs.is_empty() {
+        return search.of_jobs(index).await;
+    }
+    let found = search.newest().await?;
+    let (_, contested) = search.by_possible_results(&found.results.iter().map(|result| result.job).collect::<Vec<_>>());
+    Ok(FoundResults { contested: contested.into_iter().collect(), ..found })
 }
 
 struct Search<'a> {
@@ -56,7 +65,7 @@ impl Search<'_> {
             let (from, batches) = scanner.read_before(self.start, end).await?;
             for batch in batches.iter().rev() {
                 if batch.header.time_ms < request.since_ms {
-                    return Ok(FoundResults { results, before: None });
+                    return Ok(FoundResults { results, ..Default::default() });
                 }
                 let may_match = |offset, stamp: &StampView<'_>| {
                     (from..end).contains(&offset)
@@ -68,7 +77,7 @@ impl Search<'_> {
                     let before = Some(result.offset);
                     results.push(result);
                     if results.len() == limit {
-                        return Ok(FoundResults { results, before });
+                        return Ok(FoundResults { results, before, ..Default::default() });
                     }
                 }
             }
@@ -77,41 +86,86 @@ impl Search<'_> {
                 break;
             }
         }
-        Ok(FoundResults { results, before: (end > self.start).then_some(end) })
+        Ok(FoundResults { results, before: (end > self.start).then_some(end), ..Default::default() })
     }
 
-    /// Results are written nearly in job order, so each is searched around the position that bisection gives.
-    async fn of_jobs(&self) -> Result<FoundResults, Error> {
-        let (mut missing, mut results) = (self.request.jobs.iter().copied().collect::<BTreeSet<_>>(), Vec::new());
+    /// The jobs for which one group may have a result, and those for which several may.
+    fn by_possible_results(&self, jobs: &[u64]) -> (BTreeSet<u64>, BTreeSet<u64>) {
+        let counts = self.replica.machine.lock().state.possible_result_counts(&self.request.jobs_topic, jobs);
+        let with = |wanted| {
+            jobs.iter().zip(&counts).filter(|(_, count)| 2.min(**count) == wanted).map(|(job, _)| *job).collect()
+        };
+        (with(1), with(2))
+    }
+
+    /// The first result of each job. Bisection finds most; the others need a scan from the time of the oldest job.
+    async fn of_jobs(&self, index: &ResultIndex) -> Result<FoundResults, Error> {
+        let ((mut missing, contested), mut found) =
+            (self.by_possible_results(&self.request.jobs), FoundResults::default());
         while let Some(job) = missing.last().copied().filter(|_| !self.is_late()) {
-            let mut scanner = Scanner::new(self.replica, STEP_COUNT_MAX);
-            let middle = self.bisect(&scanner, job).await?;
-            let (mut low, mut high) = (middle, middle);
-            for _ in 0..WIDENING_COUNT_MAX {
-                let mut batches = Vec::new();
-                if high < self.end {
-                    batches = scanner.read_from(high, STEP_SIZE).await?;
-                    high = batches.last().map_or(self.end, |last| last.header.next_offset().0);
-                }
-                if low > self.start {
-                    let (from, earlier) = scanner.read_before(self.start, low).await?;
-                    batches.extend(earlier);
-                    low = from;
-                }
-                for batch in &batches {
-                    let found = self.results_in(batch, |_, stamp| missing.contains(&stamp.offset))?;
-                    results.extend(found.into_iter().filter(|result| missing.remove(&result.job)));
-                }
-                if low <= self.start && high >= self.end {
-                    return Ok(FoundResults { results, before: None });
-                }
-                if !missing.contains(&job) || self.is_late() {
-                    break;
-                }
+            self.search_near(job, &mut missing, &mut found.results).await?;
+            if missing.contains(&job) {
+                break;
             }
-            missing.remove(&job);
         }
-        Ok(FoundResults { results, before: None })
+        missing.extend(contested);
+        if missing.is_empty() {
+            return Ok(found);
+        }
+        let mut next = self.replica.offset_at_time(self.request.since_ms).await?.0.max(self.request.from);
+        let jobs: Vec<u64> = missing.iter().copied().collect();
+        while !missing.is_empty() && found.next.is_none() {
+            next = index.skip(next, self.end, &jobs);
+            if next >= self.end {
+                break;
+            }
+            let batches = Scanner::new(self.replica, 1).read_from(next, STEP_SIZE).await?;
+            next = batches.last().map_or(self.end, |last| last.header.next_offset().0);
+            self.collect(&index.filter(batches, &jobs), &mut missing, &mut found.results)?;
+            found.next = self.is_late().then_some(next);
+        }
+        Ok(found)
+    }
+
+    /// Results are written nearly in job order, so a job's is probably around the position that bisection gives.
+    async fn search_near(
+        &self,
+        job: u64,
+        missing: &mut BTreeSet<u64>,
+        results: &mut Vec<ResultSummary>,
+    ) -> Result<(), Error> {
+        let mut scanner = Scanner::new(self.replica, STEP_COUNT_MAX);
+        let middle = self.bisect(&scanner, job).await?;
+        let (mut low, mut high) = (middle, middle);
+        for _ in 0..WIDENING_COUNT_MAX {
+            if high < self.end {
+                let later = scanner.read_from(high, STEP_SIZE).await?;
+                high = later.last().map_or(self.end, |last| last.header.next_offset().0);
+                self.collect(&later, missing, results)?;
+            }
+            if low > self.start {
+                let earlier;
+                (low, earlier) = scanner.read_before(self.start, low).await?;
+                self.collect(&earlier, missing, results)?;
+            }
+            if !missing.contains(&job) || self.is_late() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn collect(
+        &self,
+        batches: &[Batch],
+        missing: &mut BTreeSet<u64>,
+        results: &mut Vec<ResultSummary>,
+    ) -> Result<(), Error> {
+        for batch in batches {
+            let found = self.results_in(batch, |_, stamp| missing.contains(&stamp.offset))?;
+            results.extend(found.into_iter().filter(|result| missing.remove(&result.job)));
+        }
+        Ok(())
     }
 
     /// The offset of a batch at which the results pass `job`.
@@ -168,6 +222,7 @@ impl Search<'_> {
                 operator_id: stamp.source.operator_id.clone(),
                 operator_version: stamp.source.operator_version.clone(),
                 error: abridged(error),
+                run_us: stamps.stamps[(offset - batch.header.base_offset.0) as usize].run_us,
             });
         }
         Ok(results)

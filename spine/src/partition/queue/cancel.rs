@@ -68,9 +68,23 @@ impl<'a> Cancellations<'a> {
     /// Adds commands for the queued requests, or responds to those that need none.
     pub(super) fn add_to(&mut self, entry: &mut Entry, timers: &Timers<'_>, finalizer: &Finalizer, now: Instant) {
         for cancel in std::mem::take(&mut self.queued) {
-            let end = wire::JobEnd { kind: wire::JobEndKind::Cancelled.into(), reason: cancel.reason.clone() };
+            let end = cancel.end.clone();
             let (offset, plan) = self.plan(cancel.first, finalizer);
+            let is_active = |(group, _): &(String, u32)| {
+                let is_leased = self
+                    .replica
+                    .machine
+                    .lock()
+                    .state
+                    .queue(group)
+                    .is_some_and(|queue| queue.leases().get(offset).is_some());
+                is_leased || timers.by_group.get(group).is_some_and(|timers| timers.dead.contains_key(&offset))
+            };
             let group = match plan {
+                Plan::End(groups) if end.kind() == wire::JobEndKind::Expired && groups.iter().any(is_active) => {
+                    let _ = cancel.reply.send(Err(overloaded("the job is running, or is being dead-lettered")));
+                    continue;
+                }
                 Plan::Reject(cause) => {
                     let _ = cancel.reply.send(Err(cause));
                     continue;

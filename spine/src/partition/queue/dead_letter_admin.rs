@@ -6,8 +6,9 @@
 use std::sync::Arc;
 
 use arqon_proto::{
-    DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, FORMAT_JOBS, JOB_ID_HEADER, Record, TopicClass, decode_stamps,
+    FORMAT_JOBS, Record, TopicClass, decode_stamps, is_kept_by_retries,
     limits::DEAD_LETTER_COUNT_MAX,
+    retry_headers,
     wire::{self, DeadLetters, HandleDeadLettersResponse, LeaseClaims, OffsetRange},
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -32,8 +33,6 @@ use crate::{
 
 /// Maximum number of concurrent job writes.
 const CONCURRENT_COUNT: usize = 16;
-/// Headers that applied only to the original job. Priority, ordering and TTL carry over.
-const ORIGINAL_ONLY_HEADERS: [&str; 5] = [DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, JOB_ID_HEADER, REASON_HEADER];
 
 /// The operations on a partition of a dead-letter topic.
 pub(crate) struct DeadLetterAdmin {
@@ -128,12 +127,19 @@ impl DeadLetterAdmin {
         let stamp = stamps.as_ref().and_then(|stamps| stamps.at(offset - batch.header.base_offset.0));
         let (partition, hops) = stamp.map_or((0, 0), |stamp| (stamp.source.partition, stamp.source.hops));
         let dead_letter = read_record(&self.replica, offset).await?;
-        let headers =
-            dead_letter.headers.into_iter().filter(|(name, _)| !ORIGINAL_ONLY_HEADERS.contains(&&**name)).collect();
-        let record = Record { id: self.retry_id(offset), headers, ..dead_letter };
+        let mut record = Record { id: self.retry_id(offset), ..dead_letter };
+        record.headers.retain(|(name, _)| name != REASON_HEADER && is_kept_by_retries(name));
+        let (tenant, services) = (&self.replica.topic.tenant, &self.replica.services);
+        if let Some(stamp) = stamp.filter(|stamp| !services.is_topic_deleted(tenant, topic, &stamp.source.topic_id)) {
+            let count = record.headers.len();
+            record.headers.extend(retry_headers(topic, partition, stamp.first.unwrap_or(stamp.offset)));
+            if record.check().is_err() {
+                record.headers.truncate(count);
+            }
+        }
         let claims = LeaseClaims { hops, ..claims(&self.replica, "", 0, offset, 0, topic.to_owned()) };
         match write_leased(&self.replica, &claims, partition, &record, wire::Outcome::Unspecified).await {
-            Ok(produced) => Ok(Some(produced.base_offset)),
+            Ok(produced) => Ok(produced.known.is_empty().then_some(produced.base_offset)),
             Err(Error { kind: ErrorKind::Duplicate(_), .. }) => Ok(None),
             Err(cause) => Err(cause),
         }

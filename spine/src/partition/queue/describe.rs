@@ -2,7 +2,7 @@
 
 use arqon_proto::{
     JOB_ID_HEADER,
-    wire::{JobDescription, JobProgress, JobState},
+    wire::{JobDescription, JobProgress, JobStamp, JobState},
 };
 
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
         Replica,
         log::records::{read_job_stamp, read_record},
     },
-    state::{PartitionState, Queue},
+    state::{Jobs, PartitionState, Queue},
 };
 
 /// Describes the job that was published at `first`.
@@ -36,9 +36,12 @@ pub(super) async fn describe(replica: &Replica, first: u64) -> Result<JobDescrip
     }
     let stamp = read_job_stamp(replica, current).await?;
     if !stamp.id.is_empty() {
-        let other = replica.machine.lock().state.jobs().offset_of_id(&stamp.id).filter(|other| *other != first);
+        let other = {
+            let state = &replica.machine.lock().state;
+            duplicate_of(state.jobs(), first, &stamp).map(|other| state.jobs().latest_run(other))
+        };
         // Only the first submission of a job id counts as a job.
-        if let Some(other) = other.filter(|_| stamp.origin.is_none()) {
+        if let Some(other) = other {
             return Box::pin(describe(replica, other)).await;
         }
         let record = read_record(replica, current).await?;
@@ -49,8 +52,20 @@ pub(super) async fn describe(replica: &Replica, first: u64) -> Result<JobDescrip
     out.groups = progress_in(&shared.state, current);
     out.state = state_of(&shared.state, current, &out.groups).into();
     (out.due_ms, out.expires_ms, out.priority) = (stamp.due_ms, stamp.expires_ms, stamp.priority);
+    if stamp.join && out.state() != JobState::Scheduled {
+        // This was its timeout.
+        out.due_ms = 0;
+    }
+    (out.latest_run, out.retry_of) =
+        (Some(shared.state.jobs().latest_run(first)).filter(|run| *run != first), stamp.retry_of);
     out.needs = arqon_proto::labels_in(&stamp.needs).map(str::to_owned).collect();
     Ok(out)
+}
+
+/// The earlier job that has the same id as the record at `offset`, or retries the same run.
+pub(super) fn duplicate_of(jobs: &Jobs, offset: u64, stamp: &JobStamp) -> Option<u64> {
+    let first = stamp.retry_of.and_then(|run| jobs.retry_of(run)).or_else(|| jobs.offset_of_id(&stamp.id));
+    first.filter(|first| *first < offset && stamp.origin.is_none())
 }
 
 /// Each group's progress on the job at `offset`.

@@ -56,7 +56,7 @@ pub(super) struct Dispatcher {
 struct Cursor {
     /// The lane's jobs before this offset are delivered, held or throttled.
     next: u64,
-    /// The value of `turn_count` when the lane was last served.
+    /// The value of `turn_count` when the lane was last served, or first seen.
     turn: u64,
 }
 
@@ -240,7 +240,8 @@ impl<'a> Round<'a> {
         let listed = view.jobs.lanes().iter().filter(|(_, offsets)| is_open(offsets)).map(|(lane, _)| lane.clone());
         let known = std::mem::take(&mut self.dispatcher.cursors);
         for lane in priorities.map(|(priority, _)| plain(*priority)).chain([plain(0)]).chain(listed) {
-            let cursor = known.get(&lane).copied().unwrap_or_default();
+            // A new lane queues behind those that are waiting. Otherwise a stream of new keys would starve them.
+            let cursor = known.get(&lane).copied().unwrap_or(Cursor { next: 0, turn: self.dispatcher.turn_count });
             self.advance(view, lane, Cursor { next: cursor.next.max(floor), ..cursor });
         }
     }

@@ -12,9 +12,11 @@ use super::{
     dispatch::Dispatcher,
     limits::Limits,
     requests::{Labels, WorkRequest},
+    rig::RigKeeper,
     timers::GroupTimers,
 };
 use crate::{
+    partition::Replays,
     partition::Replica,
     state::{PartitionState, Queue},
 };
@@ -32,7 +34,7 @@ pub(crate) struct WaitingJob {
     pub(super) key: Option<u64>,
 }
 
-/// The workers that have asked this leader for live jobs, by group and name.
+/// The workers that have asked this leader for jobs, by group and name.
 #[derive(Default)]
 pub(super) struct KnownWorkers {
     by_group: BTreeMap<String, BTreeMap<String, KnownWorker>>,
@@ -43,11 +45,22 @@ struct KnownWorker {
     labels: Labels,
     /// It counts as gone after this time, unless it has a lease.
     asks_until: Instant,
+    /// Why it gets no live jobs.
+    obstacle: Option<String>,
 }
 
 impl KnownWorkers {
-    pub(super) fn record(&mut self, group: &str, request: &WorkRequest) {
-        let worker = KnownWorker { labels: request.labels.clone(), asks_until: request.deadline + REPOLL_TIME };
+    pub(super) fn record(&mut self, group: &str, request: &WorkRequest, replays: &Replays) {
+        let obstacle = (!request.accepts_live_jobs(replays)).then(|| {
+let (kind, version) = request.operator.clone().unwrap_or_default();
+match request.is_approved {
+false if kind.is_empty() => "the cluster requires approval, and the worker is not a registered operator".to_owned(),
+false => format!("the worker awaits approval: {kind}@{version} must be approved for production, and named in its token"),
+true if replays.stopped.contains(&kind) => format!("the operator is stopped; run `arqon operator resume {kind}`"),
+true => format!("{kind}@{version} is not promoted, so it takes only replays"),
+} });
+        let worker =
+            KnownWorker { labels: request.labels.clone(), asks_until: request.deadline + REPOLL_TIME, obstacle };
         let name = &request.owner.worker;
         if let Some(known) = self.by_group.get_mut(group).and_then(|workers| workers.get_mut(name)) {
             return *known = worker;
@@ -70,10 +83,20 @@ impl KnownWorkers {
         self.by_group.iter().filter(move |(_, workers)| is_asking(workers)).map(|(group, _)| &**group)
     }
 
+    /// Why a worker that has the labels in `needs` gets no live jobs.
+    fn obstacle(&self, group: &str, needs: &str, now: Instant) -> Option<String> {
+        let asking = self.by_group.get(group)?.values().filter(|known| known.asks_until > now);
+        asking.filter(|known| known.labels.meet(needs)).find_map(|known| known.obstacle.clone())
+    }
+
     /// The labels of a group's workers. `None` stands for one that has been busy since before this term.
     fn labels<'a>(&'a self, group: &str, queue: Option<&Queue>, now: Instant) -> Vec<Option<&'a Labels>> {
         let workers = self.by_group.get(group);
-        let asking = workers.into_iter().flat_map(BTreeMap::values).filter(|known| known.asks_until > now).map(Some);
+        let asking = workers
+            .into_iter()
+            .flat_map(BTreeMap::values)
+            .filter(|known| known.asks_until > now && known.obstacle.is_none())
+            .map(Some);
         let leases = queue.into_iter().flat_map(|queue| queue.leases().iter());
         let busy = leases.map(|(.., lease)| workers?.get(&lease.owner.worker));
         asking.chain(busy).map(|known| Some(&known?.labels)).collect()
@@ -88,6 +111,7 @@ pub(super) struct GroupFacts<'a> {
     pub dispatcher: Option<&'a Dispatcher>,
     /// Whether the tenant's quota kept a job from a worker in the last entry.
     pub lacks_slots: bool,
+    pub rig: Option<&'a RigKeeper<'a>>,
 }
 
 /// Why a group is not running a job that it has yet to finish.
@@ -100,18 +124,23 @@ pub(super) fn explain(replica: &Replica, state: &PartitionState, group: &GroupFa
         dispatcher.keys.throttled().contains_key(&key) || dispatcher.keys.allowance(&limits.key, key, now) == 0
     });
     let last_due = group.dispatcher.and_then(|dispatcher| dispatcher.last_due);
+    let has_match = workers.iter().any(|labels| labels.is_none_or(|labels| labels.meet(&job.needs)));
     let (reason, message) = if state.jobs().is_paused(group.name) {
         (WaitReason::Paused, format!("the queue is paused; run `arqon queue resume {}`", replica.topic.name))
+    } else if let Some(refusal) = group.rig.and_then(|rig| rig.refusal(group.name)) {
+        (WaitReason::Paused, format!("the budget is spent: {refusal}"))
     } else if let Some(due) = group.timers.and_then(|timers| timers.delays.get(job.offset)) {
         let seconds = due.saturating_duration_since(now).as_secs_f64();
         (WaitReason::RetryDelay, format!("its next attempt is due in {seconds:.1} s"))
     } else if queue.is_some_and(|queue| queue.order().is_held(job.offset) && !queue.order().is_free(job.offset)) {
         (WaitReason::KeyOrder, "an earlier job with the same key has not ended".to_owned())
+    } else if let Some(obstacle) = group.workers.obstacle(group.name, &job.needs, now).filter(|_| !has_match) {
+        (WaitReason::NoWorkers, obstacle)
     } else if workers.is_empty() {
         let needs = if job.needs.is_empty() { String::new() } else { format!("; it needs {}", job.needs) };
         (WaitReason::NoWorkers, format!("no worker is taking jobs from this queue{needs}"))
-    } else if !workers.iter().any(|labels| labels.is_none_or(|labels| labels.meet(&job.needs))) {
-        let is_large = labels_in(&job.needs).any(|label| label == LARGE_PAYLOAD_LABEL);
+    } else if !has_match {
+        let is_large = labels_in(&job.needs).any(|label| label.starts_with(LARGE_PAYLOAD_LABEL));
         let hint = if is_large { "; a large payload needs a current SDK and permission to read artifacts" } else { "" };
         (WaitReason::NoMatchingWorker, format!("no worker has the labels that it needs: {}{hint}", job.needs))
     } else if is_key_limited {
@@ -120,6 +149,8 @@ pub(super) fn explain(replica: &Replica, state: &PartitionState, group: &GroupFa
         (WaitReason::QueueLimit, format!("the queue is at its concurrency limit, with {leased_count} running here"))
     } else if limits.queue.allowance(leased_count, last_due, now) == 0 {
         (WaitReason::QueueLimit, "the queue is at its rate limit".to_owned())
+    } else if let Some(holder) = state.rig().holder().filter(|_| leased_count == 0) {
+        (WaitReason::WorkersBusy, format!("the rig is held by {}, for job {}", holder.worker, holder.offset))
     } else if group.lacks_slots {
         (WaitReason::Quota, "the tenant is at its quota of running jobs".to_owned())
     } else {

@@ -421,6 +421,12 @@ impl<'a> Grants<'a> {
         })
     }
 
+    /// The command that creates the queue of a group that has none.
+    pub(super) fn create_queue(&mut self, group: &str) -> Option<wire::QueuePass> {
+        let Target { queue_id, start, .. } = self.target(group)?;
+        start.map(|start| wire::QueuePass { end: start, start, queue_id })
+    }
+
     /// The group's limits, if its jobs cannot simply be granted in log order.
     fn dispatch_limits(&self, group: &str, target: Target) -> Option<Limits> {
         let limits = Limits::of(self.replica);

@@ -1,6 +1,6 @@
 //! The entry point for queue requests: validates them and passes them to the queue task.
 
-use super::{JobQuery, explain::WaitingJob, job_log, joins::Joins, requests::Labels};
+use super::{JobQuery, ends, explain::WaitingJob, job_log, joins::Joins, requests::Labels};
 use crate::partition::log::records::read_record;
 use arqon_proto::{
     FORMAT_SCHEDULES, key_hash,
@@ -56,6 +56,7 @@ pub struct Operator {
 }
 
 /// Sends requests to the partition's queue task and awaits the responses.
+#[derive(Clone)]
 pub(crate) struct QueueHandle {
     replica: Arc<Replica>,
     requests: mpsc::Sender<Request>,
@@ -244,8 +245,22 @@ impl QueueHandle {
                 iter_from(shared.state.jobs().cancelled(), request.offset).take(CANCELLED_PAGE_COUNT).collect();
             return Ok(JobDescription { cancelled_jobs: Some(wire::CancelledJobs { offsets }), ..Default::default() });
         }
+        if !request.latest_runs_of.is_empty() {
+            self.replica.confirm_leader().await?;
+            let state = &self.replica.machine.lock().state;
+            let asked = request.latest_runs_of.iter().take(limits::JOB_LIST_COUNT_MAX as usize);
+            return Ok(JobDescription {
+                latest_runs: asked.map(|job| state.jobs().latest_run(*job)).collect(),
+                ..Default::default()
+            });
+        }
         let mut job = describe(&self.replica, request.offset).await?;
         self.explain(&mut job).await;
+        let offset = self.replica.machine.lock().state.jobs().current_offset(job.offset);
+        let is_open = matches!(job.state(), JobState::Waiting | JobState::Running | JobState::Retrying);
+        if is_open && !ends::known_results(&self.replica, vec![offset]).await.is_empty() {
+            (job.state, job.wait) = (JobState::Done.into(), None);
+        }
         Ok(job)
     }
 
@@ -332,8 +347,13 @@ impl QueueHandle {
             self.replica.confirm_leader().await?;
         }
         offsets.remove_range(if self.replica.class == TopicClass::Jobs { end() } else { 0 }..);
-        let state = &self.replica.machine.lock().state;
-        Ok(offsets.iter().filter(|offset| !state.has_ended(*offset)).collect())
+        Ok(ends::open_jobs(&self.replica, offsets).await)
+    }
+
+    /// Creates the queue of a worker group soon, unless it exists.
+    pub(crate) fn add_group(&self, group: &str) -> Result<(), Error> {
+        self.require_queue()?;
+        self.send(Request::AddGroup(group.to_owned()))
     }
 
     /// Cancels a job. See [`wire::CancelJob`].
@@ -344,24 +364,24 @@ impl QueueHandle {
         // A duplicate submission of a job id refers to the original job.
         self.require_queue()?;
         let first = describe(&self.replica, request.offset).await?.offset;
-        let cancelled = self.end_job(first, &request.reason).await?;
+        let reason = truncated(&request.reason, REASON_SIZE_MAX).to_owned();
+        let cancelled = self.end_job(first, wire::JobEnd { kind: wire::JobEndKind::Cancelled.into(), reason }).await?;
         let known = describe(&self.replica, first).await?;
         // The entry that settles the job may still be in flight.
         Ok(JobDescription { cancelled, state: JobState::Done.into(), ..known })
     }
 
-    /// Cancels a job: stops its delivery, revokes its lease and writes a cancelled result. Returns `true` if this or an
+    /// Ends a job: stops its delivery, revokes its lease and writes its result. Returns `true` if this or an
     /// earlier request cancelled it, and `false` if it has another result or finished without one.
     ///
     /// # Errors
     /// NOT_LEADER; VALIDATION_ERROR if this is not a jobs topic; OFFSET_OUT_OF_RANGE if the job was trimmed or does not
     /// exist yet; OVERLOADED; UNKNOWN_OUTCOME.
-    async fn end_job(&self, first: u64, reason: &str) -> Result<bool, Error> {
+    pub(super) async fn end_job(&self, first: u64, end: wire::JobEnd) -> Result<bool, Error> {
         self.require_queue()?;
         self.replica.require_format(FORMAT_JOBS)?;
         let (reply, response) = oneshot::channel();
-        let reason = truncated(reason, REASON_SIZE_MAX).to_owned();
-        self.send(Request::Cancel(Cancel { first, reason, reply }))?;
+        self.send(Request::Cancel(Cancel { first, end, reply }))?;
         response.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down")))
     }
 

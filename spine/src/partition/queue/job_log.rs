@@ -54,7 +54,10 @@ fn has_ended(state: &PartitionState, job: u64, replay_group: Option<&str>) -> bo
     let current = state.jobs().current_offset(job);
     match replay_group {
         Some(group) => state.queue(group).is_none_or(|queue| queue.is_settled(current)),
-        None => state.has_ended(job) && state.live_queues().all(|(_, queue)| !queue.is_outstanding(current)),
+        None => {
+            (state.is_settled(job) || state.live_queues().any(|(_, queue)| queue.is_settled(current)))
+                && state.live_queues().all(|(_, queue)| !queue.is_outstanding(current))
+        }
     }
 }
 

@@ -44,6 +44,9 @@ pub(crate) struct Joins(Mutex<BTreeMap<u64, Join>>);
 #[derive(Default)]
 struct Join {
     job_count: usize,
+    members: BTreeMap<Source, RoaringTreemap>,
+    /// Jobs that ended early may have been retried since, so all are asked about once more.
+    is_rechecked: bool,
     /// Holds no empty set.
     open: BTreeMap<Source, RoaringTreemap>,
 }
@@ -53,7 +56,8 @@ impl Join {
         let mut open = BTreeMap::<u32, RoaringTreemap>::new();
         jobs.iter().for_each(|(partition, offset)| _ = open.entry(*partition).or_default().insert(*offset));
         let open = open.into_iter().map(|(partition, jobs)| ((topic.clone(), topic_id.clone(), partition), jobs));
-        Self { job_count: jobs.len(), open: open.collect() }
+        let members: BTreeMap<_, _> = open.collect();
+        Self { job_count: jobs.len(), open: members.clone(), members, is_rechecked: false }
     }
 
     fn open_count(&self) -> u64 {
@@ -143,10 +147,14 @@ async fn ask(replica: &Replica, joins: &Joins) -> bool {
     let mut ended: BTreeMap<_, _> = stream::iter(questions).buffer_unordered(CONCURRENT_COUNT).collect().await;
     ended.retain(|_, jobs| !jobs.is_empty());
     for join in joins.lock().values_mut() {
+        let is_partial = join.open != join.members;
         join.open.retain(|source, jobs| {
             ended.get(source).into_iter().for_each(|ended| *jobs -= ended);
             !jobs.is_empty()
         });
+        if join.open.is_empty() && is_partial && !std::mem::replace(&mut join.is_rechecked, true) {
+            join.open = join.members.clone();
+        }
     }
     !ended.is_empty()
 }

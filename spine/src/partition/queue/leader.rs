@@ -50,6 +50,7 @@ use crate::{
     },
     quotas::QueueSlots,
     state::QueueOutcome,
+    state::REPLAY_GROUP,
 };
 
 /// Workers that may wait for jobs at once.
@@ -79,6 +80,8 @@ pub(super) struct QueueLeader<'a> {
     workers: WaitingWorkers,
     polling_groups: PollingGroups,
     known_workers: KnownWorkers,
+    /// Groups that got their first job in another partition.
+    new_groups: BTreeSet<String>,
     /// For the groups that have routing, fairness or limits.
     dispatchers: BTreeMap<String, Dispatcher>,
     /// When a limit will allow the waiting workers more jobs.
@@ -123,6 +126,7 @@ impl<'a> QueueLeader<'a> {
             workers: WaitingWorkers::default(),
             polling_groups: PollingGroups::default(),
             known_workers: KnownWorkers::default(),
+            new_groups: BTreeSet::new(),
             dispatchers: BTreeMap::new(),
             dispatch_at: None,
             lacks_slots: false,
@@ -135,7 +139,7 @@ impl<'a> QueueLeader<'a> {
             parked: ParkedSkipper::new(replica),
             finalizer: Finalizer::default(),
             rig: RigKeeper::new(replica),
-            slots: replica.services.job_slots(&replica.topic.tenant),
+            slots: QueueSlots::new(replica.services.quotas(&replica.topic.tenant)),
             last_served: String::new(),
             resent: ResentRequests::default(),
             undelivered: Undelivered::default(),
@@ -254,9 +258,7 @@ impl<'a> QueueLeader<'a> {
                     waiting.respond_empty(self.replica);
                 } else {
                     waiting.other_groups = self.polling_groups.record(self.replica, &group, &waiting);
-                    if waiting.accepts_live_jobs(&self.replica.replays.borrow()) {
-                        self.known_workers.record(&group, &waiting);
-                    }
+                    self.known_workers.record(&group, &waiting, &self.replica.replays.borrow());
                     self.workers.join(group, waiting);
                 }
             }
@@ -267,6 +269,7 @@ impl<'a> QueueLeader<'a> {
             }
             Request::DeleteGroup(delete) => self.admin.push_delete(delete),
             Request::Pause(pause) => self.admin.push_pause(pause),
+            Request::AddGroup(group) => _ = self.new_groups.insert(group),
             Request::Cancel(cancel) => self.cancellations.push(cancel),
             Request::Report(request, reply) => self.reports.push(request, reply),
             Request::Explain(job, reply) => drop(reply.send(self.explain(&job))),
@@ -302,6 +305,7 @@ impl<'a> QueueLeader<'a> {
                 timers: self.timers.by_group.get(name),
                 dispatcher: self.dispatchers.get(name),
                 lacks_slots: self.lacks_slots,
+                rig: self.rig.as_ref(),
             };
             (name.to_owned(), explain::explain(self.replica, state, &facts, job))
         };
@@ -357,9 +361,13 @@ impl QueueLeader<'_> {
     async fn build(&mut self, now: Instant) {
         let mut entry = Entry::default();
         self.dispatch_at = None;
+        for group in std::mem::take(&mut self.new_groups) {
+            let pass = Grants::new(self.replica, Vec::new(), BTreeSet::new(), &[]).create_queue(&group);
+            pass.into_iter().for_each(|pass| entry.add_internal(&group, Command::Pass(pass)));
+        }
         self.admin.add_deletes(&mut entry, &self.workers);
         if !entry.waiters.is_empty() {
-            // Other pending requests may concern the deleted groups, so they wait for the next entry.
+            // Other pending requests may concern these groups, so they wait for the next entry.
             return self.propose(entry);
         }
         self.resent.revoke_abandoned(self.replica, &mut self.workers, &mut self.timers, now);
@@ -519,6 +527,10 @@ impl QueueLeader<'_> {
                 match inner {
                     Command::End(_) if !lost.is_empty() => self.cancellations.retry_lost(&command.group, &lost),
                     Command::Grant(_) if !lost.is_empty() => self.rig.iter_mut().for_each(RigKeeper::on_grant_lost),
+                    Command::Grant(grant) if grant.start.is_some() && !command.group.starts_with(REPLAY_GROUP) => {
+                        // Otherwise the jobs there would end, and be deleted, without waiting for this group.
+                        self.replica.services.spread_group(&self.replica.topic, &command.group);
+                    }
                     Command::Bury(bury) => {
                         self.finalizer
                             .forget(&command.group, &leases_in(&bury.ranges).map(|(offset, _)| offset).collect());

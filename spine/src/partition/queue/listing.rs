@@ -5,13 +5,16 @@ use std::{collections::BTreeMap, ops::Range, sync::OnceLock, time::Duration};
 
 use arqon_expressions::{Expression, ResultType};
 use arqon_proto::{
-    Batch, DecodeError, JOB_ID_HEADER, RecordCursor, StampIndex, job_id_stamp, limits,
+    Batch, DecodeError, JOB_ID_HEADER, RecordCursor, StampIndex, job_id_stamp, limits, parse_retry_id,
     wire::{self, JobStamp, JobState, JobSummary},
 };
 use roaring::RoaringTreemap;
 use tokio::time::Instant;
 
-use super::describe::{progress_in, state_of};
+use super::{
+    describe::{duplicate_of, progress_in, state_of},
+    ends,
+};
 use crate::{
     error::{Error, ErrorKind, error, invalid},
     partition::{Replica, circuits::Source, depths::undelivered, log::scan::Scanner},
@@ -19,8 +22,10 @@ use crate::{
 };
 
 /// How long a page scans. The rest of the second that clients are promised is for looking up results.
-pub(crate) const SCAN_TIME_MAX: Duration = Duration::from_millis(700);
+pub(super) const SCAN_TIME_MAX: Duration = Duration::from_millis(700);
 const LIMIT_DEFAULT: u32 = 100;
+/// Results that are fetched at a time at least, since filters on their jobs may drop most.
+const RESULT_COUNT_MIN: usize = 256;
 /// Jobs that are examined between two looks at the clock, without and with a filter expression.
 const STEP_COUNT_MAX: u64 = 16_384;
 const FILTERED_STEP_COUNT_MAX: u64 = 512;
@@ -52,17 +57,69 @@ impl<'a> JobQuery<'a> {
     }
 
     /// The most jobs that the page may have.
-    pub(crate) fn limit(&self) -> usize {
+    fn limit(&self) -> usize {
         (if self.request.limit == 0 { LIMIT_DEFAULT } else { self.request.limit }) as usize
     }
 
-    /// The first job on which the filter failed, and why. Empty if there was none.
-    pub(crate) fn into_filter_error(self) -> String {
-        self.filter_error.into_inner().unwrap_or_default()
+    /// Finds the jobs of the page, with their results.
+    pub(crate) async fn page(self) -> Result<wire::JobList, Error> {
+        let page = match self.request.outcomes.is_empty() {
+            true => self.with_results(self.by_offset().await?).await,
+            false => self.by_outcome().await?,
+        };
+        Ok(wire::JobList { filter_error: self.filter_error.into_inner().unwrap_or_default(), ..page })
+    }
+
+    /// A job with a result has ended, whatever other groups are doing with it.
+    async fn with_results(&self, mut page: wire::JobList) -> wire::JobList {
+        let mut results =
+            ends::known_results(self.replica, page.jobs.iter().map(|job| job.current_offset).collect()).await;
+        for job in page.jobs.iter_mut().filter(|_| self.request.worker.is_empty()) {
+            if let Some(result) = results.remove(&job.current_offset) {
+                (job.state, job.attempt, job.result) = (JobState::Done.into(), result.attempt, Some(result));
+            }
+        }
+        page.jobs.retain(|job| self.wants(job.state()));
+        page
+    }
+
+    fn wants(&self, state: JobState) -> bool {
+        self.request.states.is_empty() || self.request.states().any(|wanted| wanted == state)
+    }
+
+    /// The cursor is an offset of the results partition.
+    async fn by_outcome(&self) -> Result<wire::JobList, Error> {
+        let request = self.request;
+        let deadline = Instant::now() + SCAN_TIME_MAX;
+        let mut page = wire::JobList { cursor: Some(request.cursor.unwrap_or(u64::MAX)), ..Default::default() };
+        while let Some(before) = page.cursor
+            && let Some(left) = deadline.checked_duration_since(Instant::now())
+        {
+            let search = wire::FindResultsRequest {
+                outcomes: request.outcomes.clone(),
+                operator_id: request.worker.clone(),
+                before,
+                since_ms: request.since_ms,
+                limit: self.limit().max(RESULT_COUNT_MIN) as u32,
+                timeout_ms: left.as_millis() as u32,
+                ..Default::default()
+            };
+            let found = ends::newest_results(self.replica, search).await?;
+            page.cursor = found.before;
+            page.jobs.extend(self.of_results(found.results).await?);
+            if let Some(surplus) = page.jobs.get(self.limit()) {
+                page.cursor = surplus.result.as_ref().map(|result| result.offset + 1);
+            }
+            if page.jobs.len() >= self.limit() {
+                page.jobs.truncate(self.limit());
+                break;
+            }
+        }
+        Ok(page)
     }
 
     /// The page by offset, without results.
-    pub(crate) async fn by_offset(&self) -> Result<wire::JobList, Error> {
+    async fn by_offset(&self) -> Result<wire::JobList, Error> {
         let deadline = Instant::now() + SCAN_TIME_MAX;
         let Range { start, mut end } = self.offsets().await?;
         let open = self.open_offsets(&(start..end));
@@ -96,7 +153,7 @@ impl<'a> JobQuery<'a> {
     }
 
     /// The jobs of `results` that match, in the same order and with their results.
-    pub(crate) async fn of_results(&self, results: Vec<wire::ResultSummary>) -> Result<Vec<JobSummary>, Error> {
+    async fn of_results(&self, results: Vec<wire::ResultSummary>) -> Result<Vec<JobSummary>, Error> {
         let log_start = self.replica.log_start().0;
         let mut wanted: RoaringTreemap =
             results.iter().map(|result| result.job).filter(|job| *job >= log_start).collect();
@@ -171,7 +228,7 @@ impl<'a> JobQuery<'a> {
         let (request, header) = (self.request, &batch.header);
         let is_in_time =
             header.time_ms >= request.since_ms && (request.until_ms == 0 || header.time_ms < request.until_ms);
-        if !is_in_time || (!request.job_id.is_empty() && batch.stamps.is_empty()) {
+        if !is_in_time || ((request.unlinked_retries || !request.job_id.is_empty()) && batch.stamps.is_empty()) {
             return Ok(Vec::new());
         }
         let stamps = StampIndex::new(&batch.stamps, header.record_count)?;
@@ -185,6 +242,7 @@ impl<'a> JobQuery<'a> {
             let job_id = record.header(JOB_ID_HEADER).unwrap_or_default();
             let key = record.key;
             if (!request.job_id.is_empty() && request.job_id != job_id)
+                || (request.unlinked_retries && parse_retry_id(job_id).is_none())
                 || request.key.as_ref().is_some_and(|wanted| wanted != key)
             {
                 continue;
@@ -201,8 +259,14 @@ impl<'a> JobQuery<'a> {
             if !self.filter.as_ref().is_none_or(passes) {
                 continue;
             }
-            let stamp = stamps.as_ref().map(|stamps| stamps.read(index as u64, |stamp| stamp.job.cloned()));
-            let stamp = stamp.transpose()?.flatten().unwrap_or_default();
+            let stamp = stamps
+                .as_ref()
+                .map(|stamps| stamps.read(index as u64, |stamp| (stamp.job.cloned(), stamp.source.edge_id)));
+            let (stamp, edge_id) = stamp.transpose()?.unwrap_or_default();
+            let stamp = stamp.unwrap_or_default();
+            if request.unlinked_retries && (stamp.retry_of.is_some() || edge_id != 0) {
+                continue;
+            }
             if let Some(job) = self.summary(&self.replica.machine.lock().state, offset, &stamp) {
                 let (job_id, key) = (job_id.to_owned(), key.to_vec().into());
                 jobs.push(JobSummary { job_id, key, time_ms: header.time_ms, ..job });
@@ -223,12 +287,17 @@ impl<'a> JobQuery<'a> {
             let owner = queue.leases().get(offset).map(|lease| &lease.owner);
             owner.is_some_and(|owner| owner.worker == request.worker || owner.operator_id == request.worker)
         };
-        let is_match = (request.states.is_empty() || request.states().any(|wanted| wanted == job_state))
+        let may_have_result = groups.iter().any(|group| group.state() == JobState::Done);
+        let first = stamp.origin.map_or(offset, |origin| origin.first);
+        let is_match = (self.wants(job_state) || (may_have_result && self.wants(JobState::Done)))
             && (request.worker.is_empty() || by_result || state.live_queues().any(is_workers));
         let group = groups.into_iter().find(|group| group.state() == job_state).unwrap_or_default();
         is_match.then(|| JobSummary {
             partition: self.replica.partition.0,
-            offset: stamp.origin.map_or(offset, |origin| origin.first),
+            offset: first,
+            latest_run: Some(state.jobs().latest_run(first)).filter(|run| *run != first),
+            retry_of: stamp.retry_of,
+            follow_up: stamp.join,
             current_offset: offset,
             state: job_state.into(),
             attempt: group.attempt,
@@ -242,7 +311,7 @@ impl<'a> JobQuery<'a> {
 /// Whether the record at `offset` represents a job, rather than a duplicate or the earlier copy of a delayed job.
 fn is_job(state: &PartitionState, offset: u64, stamp: &JobStamp) -> bool {
     let jobs = state.jobs();
-    let is_duplicate = || stamp.origin.is_none() && jobs.offset_of_id(&stamp.id).is_some_and(|first| first != offset);
+    let is_duplicate = || duplicate_of(jobs, offset, stamp).is_some();
     !jobs.is_parked(offset)
         || jobs.is_scheduled(offset)
         || jobs.is_cancelled(offset)

@@ -135,6 +135,8 @@ pub(crate) enum Request {
     DeleteGroup(DeleteGroup),
     Pause(Pause),
     Cancel(Cancel),
+    /// Creates the queue of a group, unless it exists.
+    AddGroup(String),
     Report(Box<wire::ReportJob>, ReportReply),
     /// Answered with why each group is not running the job. Dropped when this replica does not lead.
     Explain(WaitingJob, oneshot::Sender<Vec<(String, wire::JobWait)>>),
@@ -158,7 +160,8 @@ pub(crate) struct Pause {
 pub(crate) struct Cancel {
     /// The offset at which the job was published.
     pub(super) first: u64,
-    pub(super) reason: String,
+    /// An expiry is refused while the job runs.
+    pub(super) end: wire::JobEnd,
     /// Whether the job ended by cancellation rather than for another reason.
     pub(super) reply: oneshot::Sender<Result<bool, Error>>,
 }
@@ -216,6 +219,7 @@ impl Request {
             Self::Report(_, reply) => drop(reply.send(Err(cause))),
             Self::PollNotices(..)
             | Self::Explain(..)
+            | Self::AddGroup(_)
             | Self::ExpireOperator(_)
             | Self::Disconnected(_)
             | Self::Drain(_) => {}

@@ -62,6 +62,8 @@ pub(super) struct RigKeeper<'a> {
     is_returned: bool,
     /// Groups that get no jobs until then.
     paused: BTreeMap<String, Instant>,
+    /// By group: why the budget refused its last pulse.
+    refusals: BTreeMap<String, String>,
 }
 
 fn is_lease(holder: &RigHolder, group: &str, queue_id: u64, lease: wire::LeaseRef) -> bool {
@@ -89,6 +91,7 @@ impl<'a> RigKeeper<'a> {
             heard_at: Instant::now(),
             is_returned: false,
             paused: BTreeMap::new(),
+            refusals: BTreeMap::new(),
         })
     }
 
@@ -148,6 +151,7 @@ impl<'a> RigKeeper<'a> {
             }
             RigRequest::Budget(change) => {
                 self.paused.clear();
+                self.refusals.clear();
                 Ok(Some(Command::Budget(change)))
             }
         }
@@ -181,9 +185,11 @@ impl<'a> RigKeeper<'a> {
             return Err(stopped);
         }
         let worst_case = pulse.worst_case.unwrap_or_default();
+        self.refusals.remove(&fire.group);
         budget::check(&self.replica.topic.name, rig.status(), clearance.limits, worst_case).inspect_err(|cause| {
             if cause.retry_after_ms > 0 {
                 self.paused.insert(fire.group.clone(), now + BUDGET_PAUSE);
+                self.refusals.insert(fire.group.clone(), cause.message.clone());
             }
         })?;
         self.heard_at = now;
@@ -200,6 +206,11 @@ impl<'a> RigKeeper<'a> {
     pub(super) fn is_free(&self) -> bool {
         let shared = self.replica.machine.lock();
         shared.state.rig().holder().is_none() && shared.state.queues().all(|(_, queue)| queue.leases().is_empty())
+    }
+
+    /// Why the budget refused the group's last pulse, if it did.
+    pub(super) fn refusal(&self, group: &str) -> Option<&String> {
+        self.refusals.get(group)
     }
 
     /// The groups that get no jobs at the moment.

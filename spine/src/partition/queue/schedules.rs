@@ -5,13 +5,15 @@
 use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{
-    BatchBuilder, Compression, EventType, FORMAT_SCHEDULES, Record, SCHEDULE_HEADER, SCHEDULE_TIME_HEADER, limits,
+    BatchBuilder, Compression, EventType, FORMAT_SCHEDULES, NEEDS_HEADER, Record, SCHEDULE_HEADER,
+    SCHEDULE_TIME_HEADER, labels_in, limits,
     wire::{self, Schedule, ScheduleCatchUp, ScheduleFiring, ScheduleOverlap},
 };
 use futures_util::{StreamExt, stream};
 use ring::digest::{SHA256, digest};
 use tokio::time::{sleep, timeout};
 
+use super::{ends, handle::QueueHandle};
 use crate::{
     cron::Cron,
     error::{Error, ErrorKind, bad_batch},
@@ -47,6 +49,7 @@ pub(crate) struct ScheduleRunner {
     pub replica: Arc<Replica>,
     pub leading: Leading,
     pub writer: Writer,
+    pub queue: QueueHandle,
 }
 
 impl ScheduleRunner {
@@ -80,7 +83,7 @@ impl ScheduleRunner {
     /// Returns when to look at the schedule again.
     async fn step(&self, schedule: &Schedule, cron: &Cron, now_ms: u64) -> u64 {
         let firing = |time_ms| ScheduleFiring { schedule: schedule.name.clone(), time_ms };
-        let outcome = match self.plan(schedule, cron, now_ms) {
+        let outcome = match self.plan(schedule, cron, now_ms).await {
             Plan::Wait(until_ms) => return until_ms,
             Plan::Skip(time_ms) => self.skip(firing(time_ms), "the previous job had not ended").await,
             Plan::Fire(time_ms) => match self.submit(schedule, firing(time_ms)).await {
@@ -96,16 +99,14 @@ impl ScheduleRunner {
         while cause.kind == ErrorKind::UnknownOutcome && self.leading.barrier().await.is_err() {
             sleep(Duration::from_millis(RETRY_DELAY_MS)).await;
         }
-        now_ms + RETRY_DELAY_MS
+        now_ms + RETRY_DELAY_MS.max(cause.retry_after_ms.into())
     }
 
-    fn plan(&self, schedule: &Schedule, cron: &Cron, now_ms: u64) -> Plan {
-        let (last_ms, is_running) = {
-            let state = &self.replica.machine.lock().state;
-            let last = state.jobs().firings().get(&schedule.name);
-            let is_running = last.and_then(|last| last.job).is_some_and(|job| !state.has_ended(job));
-            (last.map_or(0, |last| last.time_ms).max(schedule.since_ms), is_running)
-        };
+    async fn plan(&self, schedule: &Schedule, cron: &Cron, now_ms: u64) -> Plan {
+        let last =
+            self.replica.machine.lock().state.jobs().firings().get(&schedule.name).map(|last| (last.time_ms, last.job));
+        let (last_ms, last_job) = last.unwrap_or_default();
+        let last_ms = last_ms.max(schedule.since_ms);
         let (after_ms, count) = match schedule.catch_up() {
             ScheduleCatchUp::Latest => (last_ms, 1),
             ScheduleCatchUp::All => (last_ms, limits::CATCH_UP_COUNT_MAX),
@@ -116,6 +117,10 @@ impl ScheduleRunner {
             return Plan::Wait(next_ms);
         }
         let time_ms = || cron.oldest_of_last(count, after_ms, now_ms).unwrap_or(next_ms);
+        let is_running = match last_job.filter(|_| schedule.overlap() != ScheduleOverlap::Allow) {
+            Some(job) => self.is_blocked_by(schedule, job).await,
+            None => false,
+        };
         match schedule.overlap() {
             ScheduleOverlap::Wait if is_running => Plan::Wait(now_ms + RETRY_DELAY_MS),
             ScheduleOverlap::Skip if is_running => Plan::Skip(time_ms()),
@@ -123,12 +128,31 @@ impl ScheduleRunner {
         }
     }
 
+    /// Whether the schedule's last job is open. One that waits for labels which the schedule no longer needs is expired.
+    async fn is_blocked_by(&self, schedule: &Schedule, job: u64) -> bool {
+        if ends::open_jobs(&self.replica, [job].into()).await.is_empty() {
+            return false;
+        }
+        let (run, needs) = {
+            let state = &self.replica.machine.lock().state;
+            let run = state.jobs().latest_run(job);
+            (run, state.jobs().lanes().needs_of(run))
+        };
+        let headers = schedule.headers.iter().filter(|header| header.name == NEEDS_HEADER);
+        let current: Vec<_> = headers.flat_map(|header| labels_in(&header.value)).collect();
+        let reason = format!("its schedule no longer needs {needs}");
+        let end = wire::JobEnd { kind: wire::JobEndKind::Expired.into(), reason };
+        labels_in(&needs).all(|need| current.contains(&need)) || self.queue.end_job(run, end).await.is_err()
+    }
+
     async fn submit(&self, schedule: &Schedule, firing: ScheduleFiring) -> Result<(), Error> {
         let mut builder = BatchBuilder::new();
         let record = Record { id: self.event_id(&firing), ..job_of(schedule, firing.time_ms) };
         builder.push(&record).map_err(|cause| bad_batch(&cause))?;
         let (request, batch) = (wire::Produce::default(), builder.build(Compression::None, None));
-        self.writer.submit(Submitter::Schedule(firing), request, batch)?.outcome().await.map(drop)
+        let (quotas, header) = (self.replica.services.quotas(&self.replica.topic.tenant), batch.header.clone());
+        let write = async { self.writer.submit(Submitter::Schedule(firing), request, batch)?.outcome().await };
+        quotas.write_outputs(header, write, |_| true).await.map(drop)
     }
 
     /// A UUIDv8 derived from the firing, so that a retry produces the same event.

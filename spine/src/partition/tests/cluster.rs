@@ -132,8 +132,21 @@ impl Services for Shared {
         })
     }
 
-    fn job_slots(&self, _tenant: &str) -> crate::quotas::QueueSlots {
-        crate::quotas::QueueSlots::new(Arc::default())
+    fn find_results(
+        &self,
+        _jobs: Arc<wire::TopicConfig>,
+        _partition: u32,
+        request: wire::FindResultsRequest,
+    ) -> BoxFuture<'static, Result<wire::FoundResults, Error>> {
+        let replicas = self.partitions.lock().unwrap().get(RESULTS).cloned().unwrap_or_default();
+        Box::pin(async move {
+            let leader = replicas.iter().find(|(_, partition)| partition.replica().leading_term().is_some());
+            leader.ok_or_else(|| error(ErrorKind::NotLeader(None), ""))?.1.find_results(&request).await
+        })
+    }
+
+    fn quotas(&self, _tenant: &str) -> Arc<crate::quotas::Tenant> {
+        Arc::default()
     }
 
     fn has_storage_quota(&self, _tenant: &str) -> bool {
@@ -192,12 +205,12 @@ impl Services for Shared {
         Box::pin(async { Ok(()) })
     }
 
-    fn keeps_artifacts(&self, _tenant: &str, topic: &str, _named_in: &str) -> bool {
-        topic == ARTIFACTS
+    fn owns_artifacts(&self, _topic: &wire::TopicConfig, artifacts: &str) -> Option<bool> {
+        (artifacts == ARTIFACTS).then_some(true)
     }
 
-    fn artifacts_needed_ms(&self, _tenant: String, jobs: String) -> BoxFuture<'static, Result<Option<u64>, Error>> {
-        assert_eq!(jobs, JOBS);
+    fn artifacts_needed_ms(&self, artifacts: Arc<wire::TopicConfig>) -> BoxFuture<'static, Result<Option<u64>, Error>> {
+        assert_eq!(artifacts.artifacts_of, JOBS);
         let first_ms = |topic: &str| {
             // There are none while the cluster restarts.
             let replicas = self.partitions.lock().unwrap().get(topic)?.clone();

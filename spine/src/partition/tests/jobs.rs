@@ -94,11 +94,13 @@ async fn a_scheduled_job_is_delivered_when_due_even_after_a_restart() {
     let (payload, lease) = take_one(&jobs).await;
     assert_eq!(payload, "early");
     // The result refers to the job by the offset at which it was published.
+    assert_eq!(describe(&jobs, 1).await.state(), JobState::Running);
     result_of(&answers, &lease).await.unwrap();
     let answer = &drain(&answers).await[0];
     let stamps = decode_stamps(&answer.stamps, 1).unwrap().unwrap();
     assert_eq!(stamps.at(0).unwrap().cause().first_offset, Some(1));
-    assert_eq!(describe(&jobs, 1).await.state(), JobState::Running);
+    let ended = describe(&jobs, 1).await;
+    assert_eq!((ended.state(), ended.groups[0].state()), (JobState::Done, JobState::Running));
     assert_eq!(describe(&jobs, lease.offset).await.offset, 1, "the rewritten offset refers to the same job");
     assert!(jobs.ack(ack(&[lease])).await.unwrap().lost.is_empty());
     assert_eq!(describe(&jobs, 1).await.state(), JobState::Done);
@@ -414,7 +416,7 @@ async fn a_dead_letter_is_retried_once_or_dropped() {
     let stamps = decode_stamps(&batches[0].stamps, 1).unwrap().unwrap();
     let stamp = stamps.at(0).unwrap();
     assert_eq!((stamp.cause().topic.as_str(), stamp.cause().offset), (DEAD, poison));
-    assert_eq!(stamp.job.map(|job| (job.priority, job.id.is_empty())), Some((3, true)));
+    assert_eq!(stamp.job.map(|job| (job.priority, job.retry_of)), Some((3, Some(0))));
     assert!(is_idle(&jobs).await);
 }
 

@@ -9,6 +9,7 @@ use arqon_proto::{
     planted::{self, Bug},
     wire::{self, ArchiveIndex, Extent, LogStart, archive_command::Command},
 };
+use arqon_storage::LogPosition;
 
 use super::Retention;
 use crate::{error::Error, partition::term::Leading};
@@ -25,12 +26,12 @@ impl Retention {
         let (replica, log) = (&self.replica, self.replica.group.log());
         let (settings, defaults) = (replica.settings(), &replica.services.archive().ok()??.config);
         let limit = |own: u64, default: u64| [own, default].into_iter().find(|limit| *limit > 0);
+        let age_ms = limit(settings.local_retention_ms, defaults.local_retention_ms);
+        let size = limit(settings.local_retention_bytes, defaults.local_retention_bytes);
         let point = if replica.services.storage_rejection(&replica.status.borrow().voters).is_some() {
             // Reading open jobs from the archive is better than rejecting new ones.
             self.segment_boundary_at_or_before(Offset(u64::MAX))
         } else {
-            let age_ms = limit(settings.local_retention_ms, defaults.local_retention_ms);
-            let size = limit(settings.local_retention_bytes, defaults.local_retention_bytes);
             let old = log.retention_point(replica.services.now_ms(), age_ms, size, self.holds.local_floor());
             old.max(self.segment_boundary_at_or_before(replica.log_start()).filter(|_| replica.log_start().0 > 0))
         };
@@ -43,10 +44,21 @@ impl Retention {
             Some((position, log.header(position.index).ok()?.next_offset()))
         });
         let point = point.map(|(at, offset)| LogStart { term: at.term.0, index: at.index.0, offset: offset.0 });
-        // As without an archive, a quota also frees the expired part of the active segment.
+        // As without an archive, a quota also frees the part of the active segment that is past either retention.
         let has_quota = replica.services.has_storage_quota(&replica.topic.tenant);
         let expired = (*replica.machine.log_start().borrow()).filter(|start| has_quota && start.index <= uploaded.0);
-        point.into_iter().chain(expired).max_by_key(|start| start.index)
+        let header = has_quota.then(|| log.header(uploaded).ok()).flatten();
+        let archived = header
+            .map(|header| (LogPosition { term: header.term, index: uploaded }, header.next_offset()))
+            .filter(|&(at, end)| {
+                let is_over = || {
+                    age_ms.is_some_and(|age_ms| self.has_expired((at, end), age_ms))
+                        || size.is_some_and(|size| self.retained_size() > size)
+                };
+                log.log_start() < end && end <= self.holds.local_floor() && is_over()
+            });
+        let archived = archived.map(|(at, end)| LogStart { term: at.term.0, index: at.index.0, offset: end.0 });
+        point.into_iter().chain(expired).chain(archived).max_by_key(|start| start.index)
     }
 
     /// Applies the topic's retention to the archive.

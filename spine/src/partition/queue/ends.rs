@@ -1,0 +1,70 @@
+//! What "the job has ended" means, for waiters, joins, schedules and listings (ADR 42).
+//!
+//! A job has ended at its first result, or once all groups, of which there is at least one, have settled it without one.
+//! The second is in this partition's state. For the first, the results partition is asked.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use arqon_proto::{
+    limits,
+    wire::{FindResultsRequest, FoundResults, ResultSummary},
+};
+use roaring::RoaringTreemap;
+use tokio::time::timeout;
+
+use crate::{
+    error::Error,
+    partition::{log::records::read_batch_containing, replica::Replica},
+};
+
+/// How long one request searches, and how long a caller that can do without its answer waits.
+const SEARCH_MS_MAX: u32 = 200;
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(700);
+
+/// Those of these jobs, by original offset, whose latest run is not known to have ended.
+pub(super) async fn open_jobs(replica: &Replica, jobs: RoaringTreemap) -> RoaringTreemap {
+    let unsettled: Vec<(u64, u64)> = {
+        let state = &replica.machine.lock().state;
+        let runs = jobs.iter().map(|job| (job, state.jobs().latest_run(job)));
+        runs.filter(|(_, run)| !state.is_settled(*run))
+            .map(|(job, run)| (job, state.jobs().current_offset(run)))
+            .collect()
+    };
+    let results = known_results(replica, unsettled.iter().map(|(_, offset)| *offset).collect()).await;
+    unsettled.into_iter().filter(|(_, offset)| !results.contains_key(offset)).map(|(job, _)| job).collect()
+}
+
+/// The first results of the jobs at these current offsets, as far as they are found quickly.
+pub(super) async fn known_results(replica: &Replica, jobs: Vec<u64>) -> BTreeMap<u64, ResultSummary> {
+    let found = timeout(ANSWER_TIMEOUT, search(replica, jobs, 0)).await.ok().and_then(Result::ok).unwrap_or_default();
+    found.results.into_iter().map(|result| (result.job, result)).collect()
+}
+
+/// The newest results that `request` selects, without those whose job had ended with another group's result.
+pub(super) async fn newest_results(replica: &Replica, request: FindResultsRequest) -> Result<FoundResults, Error> {
+    let mut found = ask(replica, request).await?;
+    let (log_start, mut next) = (replica.log_start().0, Some(0));
+    found.contested.retain(|job| *job >= log_start);
+    while let Some(from) = next {
+        let earliest = search(replica, found.contested.clone(), from).await?;
+        for first in earliest.results {
+            found.contested.retain(|job| *job != first.job);
+            found.results.retain(|result| result.job != first.job || result.offset == first.offset);
+        }
+        next = earliest.next;
+    }
+    Ok(found)
+}
+
+async fn search(replica: &Replica, jobs: Vec<u64>, from: u64) -> Result<FoundResults, Error> {
+    let Some(oldest) = jobs.iter().min() else { return Ok(FoundResults::default()) };
+    let written_ms = read_batch_containing(replica, *oldest).await?.header.time_ms;
+    let since_ms = written_ms.saturating_sub(limits::CLOCK_SKEW_MAX.as_millis() as u64);
+    ask(replica, FindResultsRequest { jobs, from, since_ms, timeout_ms: SEARCH_MS_MAX, ..Default::default() }).await
+}
+
+async fn ask(replica: &Replica, request: FindResultsRequest) -> Result<FoundResults, Error> {
+    let (jobs_topic, topic_id) = (replica.topic.name.clone(), replica.topic_id.clone());
+    let request = FindResultsRequest { jobs_topic, topic_id, recoveries: replica.settings().recoveries, ..request };
+    replica.services.find_results(replica.topic.clone(), replica.partition.0, request).await
+}
