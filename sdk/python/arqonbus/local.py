@@ -20,10 +20,11 @@ import signal
 import subprocess
 import sys
 import tempfile
+from collections.abc import Sequence
 from contextlib import suppress
 from importlib import metadata
 from types import TracebackType
-from typing import Self
+from typing import Any, Self
 
 from .client import BusClient
 from .connection import close_all
@@ -73,10 +74,16 @@ class LocalBus:
     url: str
     token: str
     """An administrator's token."""
+    info: dict[str, Any]
+    """What `arqon up --json` printed, such as the addresses of the Shield and the console."""
 
-    def __init__(self, data: str | os.PathLike[str] | None = None) -> None:
+    def __init__(
+        self, data: str | os.PathLike[str] | None = None, *, options: Sequence[str | os.PathLike[str]] = ()
+    ) -> None:
+        """`options` are further arguments for `arqon up`."""
         self.program = find_program()
         self._options = [] if data is None else ["--data", os.path.abspath(os.path.expanduser(data))]
+        self._options += map(os.fspath, options)
         self._pidfds: list[int] = []
         self.start()
 
@@ -102,7 +109,7 @@ class LocalBus:
             if not line:
                 code = self._process.wait(EXIT_TIMEOUT)
                 raise RuntimeError(f"{self.program} up failed to start: exit code {code}: {self._release()}")
-            info = json.loads(line)
+            self.info = info = json.loads(line)
             self.url, self.token = info["server"], info["token"]
             self._pidfds = [os.pidfd_open(process) for process in info["pids"]]
         except BaseException:
