@@ -86,16 +86,20 @@ def run_blocking(steps: Coroutine[Any, Any, T]) -> T:
 
 
 def read(event: _core.Event, schema: str) -> dict[str, Any]:
-    """Decodes a job's payload. Raises `ValueError` if it is not a JSON object or the schema does not match."""
+    """Decodes a job's payload. Raises `ValueError` for another schema, or if it is no JSON object or array."""
     if schema and event.schema and event.schema != schema:
         raise ValueError(f"the job has schema {event.schema}, but this operator expects {schema}")
     try:
         payload = DECODER.decode(event.payload.decode(json.detect_encoding(event.payload), "surrogatepass"))
     except (ValueError, RecursionError) as problem:
-        raise ValueError(f"the job's payload is not JSON: {problem}") from None
-    if isinstance(payload, dict):
-        return payload
-    raise ValueError("the job's payload is not a JSON object")
+        reason = f"JSON: {problem}"
+    else:
+        if isinstance(payload, dict):
+            return payload
+        reason = "a JSON object"
+    if "arqonbus-dtype" in event.headers:
+        return {"array": event.array()}
+    raise ValueError(f"the job's payload is not {reason}")
 
 
 def _reject_constant(name: str) -> None:
