@@ -18,6 +18,7 @@ mod expression;
 pub mod lifecycle;
 mod progress;
 pub mod replay;
+pub mod settings;
 mod time;
 pub mod trace;
 
