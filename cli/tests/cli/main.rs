@@ -16,6 +16,7 @@ mod composing;
 mod consumer_groups;
 mod credentials;
 mod frozen;
+mod job_ends;
 mod job_listing;
 mod languages;
 mod lifecycle;

@@ -5,9 +5,9 @@
 
 use arqon_expressions::{Expression, ResultType, Type, Value};
 use arqon_proto::{
-    AFTER_HEADER, JOB_ID_HEADER, JobOption, JobOptionSpec, NEEDS_HEADER, RETRY_OF_HEADER, job_stamp_of, labels_in,
-    limits, parse_retry_id,
+    AFTER_HEADER, JobOption, JobOptionSpec, NEEDS_HEADER, job_stamp_of, key_hash, labels_in, limits,
     quantity::parse_span,
+    retried_run,
     wire::{EdgeJobOptions, JobStamp},
 };
 
@@ -112,12 +112,9 @@ impl Field {
         match self.spec.option {
             JobOption::Due => time(stamp.due_ms),
             JobOption::Expires => time(stamp.expires_ms),
-            // Such an id is unique only in its own queue.
-            JobOption::Id
-                if event.record.header(JOB_ID_HEADER).and_then(parse_retry_id).is_some()
-                    && event.record.header(RETRY_OF_HEADER).is_some() =>
-            {
-                None
+            // The id of a retry is unique only in its own queue.
+            JobOption::Id if let Some((partition, offset)) = retried_run(event.input.topic, event.record.headers()) => {
+                Some(format!("retry-{partition}-{offset}-{:x}", key_hash(event.input.topic.as_bytes())?))
             }
             _ => event
                 .record

@@ -238,3 +238,16 @@ async fn a_log_is_stored_once_up_to_its_limit_and_only_under_a_lease() {
     }
     assert_eq!((log.len(), log.trim_end_matches('é')), (limits::JOB_LOG_SIZE_MAX, "one two "));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_fairness_keys_do_not_starve_an_old_one() {
+    let cluster = Cluster::start(1).await;
+    let jobs = cluster.leader(JOBS).await;
+    put(&jobs, (0..20).map(|_| job("", "", &[(FAIRNESS_KEY_HEADER, "old")]))).await;
+    let mut turn_count = 0;
+    for number in 0..20 {
+        put(&jobs, [job("", "", &[(FAIRNESS_KEY_HEADER, &number.to_string())])]).await;
+        turn_count += usize::from(poll(&jobs, 1, &[]).await[0].offset < 20);
+    }
+    assert!(turn_count >= 4, "{turn_count}");
+}

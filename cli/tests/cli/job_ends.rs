@@ -1,0 +1,110 @@
+//! When a job has ended, with several groups, with retries, and without a worker.
+
+use std::time::Duration;
+
+use arqon_sdk::{NewEvent, ProducerOptions};
+use serde_json::{Value, json};
+
+use crate::composing::{connect, json_of, queues, worker};
+use crate::outcomes::text;
+use crate::running::{Cluster, documents, eventually, succeed};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const FAIL: &str = r#"echo '{"error":"no"}'"#;
+
+fn work(cluster: &Cluster, topic: &str, group: &str, count: u32, script: &str) {
+    succeed(
+        &mut cluster.arqon(&["work", topic, "--group", group, "--limit", &count.to_string(), "--exec", script]),
+        b"",
+    );
+}
+
+fn listed(cluster: &Cluster, filter: &str) -> Vec<Value> {
+    json_of(cluster, &format!("job list {filter}"), "")["jobs"].as_array().unwrap().clone()
+}
+
+fn retry(cluster: &Cluster, filter: &str) -> Value {
+    json_of(cluster, &format!("job retry {filter} --yes"), "")["matched"].clone()
+}
+
+fn joined(cluster: &Cluster) -> Vec<Value> {
+    let ended = documents(&mut cluster.arqon(&["job", "results", "b.jobs/0/0", "--json"]), b"");
+    ended.iter().map(|job| job["outcome"].clone()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_ends_at_its_first_result_and_not_at_the_first_acknowledgement() {
+    let (cluster, _folder) = queues();
+    // These groups get their first job in one partition, and count in all three.
+    text(&cluster, "publish a.jobs", "first\n");
+    ["main", "idle"].into_iter().for_each(|group| work(&cluster, "a.jobs", group, 1, "cat"));
+    text(&cluster, "publish a.jobs --then b.jobs --join-id run", &"job\n".repeat(9));
+    let client = connect(&cluster).await;
+    let mut audit = worker(&client, "a.jobs", 10).await;
+    for _ in 0..10 {
+        audit.next().await.unwrap().unwrap().ack().await.unwrap();
+    }
+    assert_eq!(joined(&cluster), vec![Value::Null; 9]);
+    assert_eq!(listed(&cluster, "a.jobs --state open").len(), 9);
+    assert_eq!(json_of(&cluster, "job show b.jobs/0/0", "")["state"], "scheduled");
+
+    work(&cluster, "a.jobs", "main", 9, "cat");
+    work(&cluster, "b.jobs", "main", 1, "cat");
+    work(&cluster, "a.jobs", "idle", 4, FAIL);
+    let counts =
+        ["open", "done", "succeeded", "failed"].map(|state| listed(&cluster, &format!("a.jobs --state {state}")).len());
+    assert_eq!((counts, retry(&cluster, "a.jobs")), ([0, 10, 10, 0], json!(0)));
+    cluster.stop();
+}
+
+#[test]
+fn the_latest_run_decides_for_retries_joins_and_job_ids() {
+    let (cluster, _folder) = queues();
+    text(&cluster, "publish a.jobs --then b.jobs --join-id run", &"job\n".repeat(4));
+    work(&cluster, "a.jobs", "g", 2, FAIL);
+    work(&cluster, "a.jobs", "g", 2, "exit 1");
+    work(&cluster, "b.jobs", "g", 1, FAIL);
+    assert_eq!([retry(&cluster, "a.jobs"), retry(&cluster, "a.jobs")], [4, 0]);
+    work(&cluster, "a.jobs", "g", 4, FAIL);
+    assert_eq!([retry(&cluster, "a.jobs --id run/0"), retry(&cluster, "a.jobs"), retry(&cluster, "b.jobs")], [1, 3, 1]);
+    assert_eq!(listed(&cluster, "b.jobs --state scheduled").len(), 1, "the follow-up waits for the retries");
+    work(&cluster, "a.jobs", "g", 4, "cat");
+    work(&cluster, "b.jobs", "g", 1, "cat");
+    assert_eq!(joined(&cluster), ["succeeded"; 4]);
+    assert_eq!([retry(&cluster, "a.jobs"), retry(&cluster, "b.jobs")], [0, 0]);
+    assert_eq!(text(&cluster, "publish a.jobs --job-id run/0 --wait", "again\n").trim(), "job");
+    cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retry_by_an_older_client_counts() {
+    let (cluster, _folder) = queues();
+    text(&cluster, "publish a.jobs", "job\n");
+    work(&cluster, "a.jobs", "g", 1, FAIL);
+    let partition = listed(&cluster, "a.jobs")[0]["partition"].as_u64().unwrap() as u32;
+    let elsewhere = ProducerOptions { partition: Some((partition + 1) % 3), ..Default::default() };
+    let producer = connect(&cluster).await.producer("a.jobs", elsewhere).await.unwrap();
+    producer.publish(NewEvent::new("job").job_id(format!("retry-{partition}-0"))).await.unwrap();
+    assert_eq!(retry(&cluster, "a.jobs"), 0);
+    work(&cluster, "a.jobs", "g", 1, FAIL);
+    assert_eq!(retry(&cluster, "a.jobs"), 1);
+    cluster.stop();
+}
+
+#[test]
+fn a_job_that_no_worker_can_take_expires_and_does_not_block_its_schedule() {
+    let (cluster, _folder) = queues();
+    for options in ["--needs gpu", "--priority 1", "--delay 1s"] {
+        text(&cluster, &format!("publish a.jobs --ttl 1s {options}"), "job\n");
+    }
+    let schedule = |more: &[&str]| {
+        succeed(cluster.arqon(&["schedule", "set", "s", "--topic", "b.jobs", "--cron", "* * * * * *"]).args(more), b"")
+    };
+    schedule(&["--needs", "gpo"]);
+    eventually("a firing", TIMEOUT, || listed(&cluster, "b.jobs").len() == 1);
+    schedule(&[]);
+    work(&cluster, "b.jobs", "g", 1, "cat");
+    assert_eq!(json_of(&cluster, "job show b.jobs/0/0", "")["outcome"], "expired");
+    eventually("the jobs expire", TIMEOUT, || listed(&cluster, "a.jobs --state expired").len() == 3);
+    cluster.stop();
+}
