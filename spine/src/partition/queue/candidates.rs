@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use arqon_proto::wire::{QueueCommand, queue_command::Command};
 use roaring::RoaringTreemap;
 
+use super::requests::Labels;
 use crate::state::{Jobs, Queue, iter_from};
 
 /// A job to be handed out.
@@ -55,6 +56,10 @@ pub(super) enum Admission {
 
 /// Offers jobs to a grant, in delivery order.
 pub(super) trait Selector {
+    /// Whether the jobs depend on the worker, and may overtake undelivered ones.
+    const ANY_ORDER: bool = false;
+    /// Chooses for a worker with these labels from now on.
+    fn set_worker(&mut self, _labels: &Labels) {}
     /// The next job. It stays the same until it is taken or skipped.
     fn first(&mut self) -> Option<Candidate>;
     /// Checks the first job, for which `key` returns the hash of its key.

@@ -253,11 +253,6 @@ impl<'a> Round<'a> {
         self.dispatcher.cursors.insert(lane, Cursor { next: head.unwrap_or(self.end.max(cursor.next)), ..cursor });
     }
 
-    /// Chooses for a worker with these labels from now on.
-    pub(super) fn set_worker(&mut self, labels: &Labels) {
-        (self.labels, self.current) = (labels.clone(), None);
-    }
-
     /// When to choose again even if nothing else changes.
     pub(super) fn wake_at(&self) -> Option<Instant> {
         let due = self.limits.queue.next_due(self.dispatcher.last_due, self.now).filter(|due| *due > self.now);
@@ -296,6 +291,12 @@ impl<'a> Round<'a> {
 }
 
 impl Selector for Round<'_> {
+    const ANY_ORDER: bool = true;
+
+    fn set_worker(&mut self, labels: &Labels) {
+        (self.labels, self.current) = (labels.clone(), None);
+    }
+
     fn first(&mut self) -> Option<Candidate> {
         if self.current.is_none() && self.allowed_count > 0 && self.throttled_count < THROTTLED_PER_ROUND_MAX {
             (self.current, self.current_key) = (self.choose(), None);

@@ -202,7 +202,7 @@ impl<'a> Grants<'a> {
     ) -> Vec<Served> {
         let replays = self.replica.replays.borrow().clone();
         let accepts_live_jobs = |waiting: &WorkRequest| waiting.accepts_live_jobs(&replays);
-        let mut next = next_of(worker_queue, 0, accepts_live_jobs);
+        let next = next_of(worker_queue, 0, accepts_live_jobs);
         let (is_paused, is_known) = {
             let shared = self.replica.machine.lock();
             (shared.state.jobs().is_paused(group), shared.state.queue(group).is_some())
@@ -222,12 +222,11 @@ impl<'a> Grants<'a> {
                 .map(|(ticket, waiting)| (ticket, waiting, Err(full())))
                 .collect();
         };
-        let mut out = Vec::new();
         if is_paused {
             // Normally the first grant creates the queue. Create it now, or nothing would retain the group's jobs.
             let pass = wire::QueuePass { end: target.floor, start: target.floor, queue_id: target.queue_id };
             self.skipped.passes.push((group.to_owned(), pass));
-            return out;
+            return Vec::new();
         }
         if let Some(limits) = self.dispatch_limits(group, target) {
             let dispatcher = dispatchers.entry(group.to_owned()).or_default();
@@ -238,28 +237,7 @@ impl<'a> Grants<'a> {
         let wanted_count = worker_queue.values().map(|waiting| waiting.job_count_max).sum();
         let mut candidates = self.candidates((group, target), group_timers, wanted_count);
         let (size_before, beyond) = (self.size, candidates.fresh.back().map(|(_, end)| *end));
-        while candidates.first().is_some()
-            && self.size < GRANTED_SIZE_MAX
-            && let Some(ticket) = next
-            && let Some(waiting) = worker_queue.remove(&ticket)
-        {
-            next = next_of(worker_queue, ticket, accepts_live_jobs);
-            if !waiting.is_wanted() {
-                out.push((ticket, waiting, Err(self.replica.not_leader())));
-                continue;
-            }
-            let granted = self.serve((group, target), &mut candidates, waiting.job_count_max, &waiting, None);
-            if granted.as_ref().is_ok_and(|granted| granted.leases.is_empty()) {
-                // None of the remaining jobs can be granted now.
-                worker_queue.insert(ticket, waiting);
-                break;
-            }
-            let is_failed = granted.is_err();
-            out.push((ticket, waiting, granted));
-            if is_failed {
-                break;
-            }
-        }
+        let out = self.serve_workers((group, target), &mut candidates, worker_queue, accepts_live_jobs, None);
         if self.size > size_before
             && let Some(next) = candidates.fresh.front().map(|(next, _)| *next).or(beyond)
             && next < candidates.end
@@ -284,59 +262,70 @@ impl<'a> Grants<'a> {
         let replays = self.replica.replays.borrow().clone();
         let accepts_replay =
             |waiting: &WorkRequest| waiting.accepts_replay_jobs(replay.spec(), &replays) && waiting.is_wanted();
-        let mut next_ticket = next_of(worker_queue, 0, accepts_replay);
-        let (mut out, mut left) = (Vec::new(), job_count_max);
-        if next_ticket.is_none() || left == 0 || !self.may_serve(&replay.group) {
-            return out;
+        if next_of(worker_queue, 0, accepts_replay).is_none() || job_count_max == 0 || !self.may_serve(&replay.group) {
+            return Vec::new();
         }
         let mut candidates = self.replay_candidates(replay, group_timers, new_count_max);
-        let mut last = 0;
-        while candidates.first().is_some()
-            && self.size < GRANTED_SIZE_MAX
-            && left > 0
-            && let Some(ticket) = next_ticket
-            && let Some(waiting) = worker_queue.remove(&ticket)
-        {
-            next_ticket = next_of(worker_queue, ticket, accepts_replay);
-            let count = waiting.job_count_max.min(left);
-            let granted =
-                self.serve((&replay.group, candidates.target), &mut candidates, count, &waiting, Some(replay));
-            let granted = match granted {
-                Ok(granted) if granted.leases.is_empty() => {
-                    // The next job may need a label that only another worker has.
-                    let is_other = |other: &WorkRequest| accepts_replay(other) && other.labels != waiting.labels;
-                    next_ticket = next_of(worker_queue, ticket, is_other);
-                    worker_queue.insert(ticket, waiting);
-                    continue;
-                }
-                Ok(granted) => granted,
-                // The live queue reports the read error if it ever reaches this job.
-                Err(cause) => {
-                    tracing::debug!(
-                        replay = replay.id,
-                        error = cause.message,
-                        "cannot grant the next jobs of a replay"
-                    );
-                    worker_queue.insert(ticket, waiting);
-                    break;
-                }
-            };
-            left -= granted.leases.len();
-            last = granted.leases.iter().map(|lease| lease.offset + 1).max().unwrap_or(0).max(last);
-            let lease = wire::ReplayLease {
-                id: replay.id.clone(),
-                group: replay.group.clone(),
-                results_topic: replay.spec().results.clone(),
-                effects: replay.spec().effects,
-            };
-            out.push((ticket, waiting, Ok(Granted { replay: Some(lease), ..granted })));
+        let (queue, reserved_count) =
+            ((&*replay.group, candidates.target), self.allowed_count.saturating_sub(job_count_max));
+        self.allowed_count -= reserved_count;
+        let mut out = self.serve_workers(queue, &mut candidates, worker_queue, accepts_replay, Some(replay));
+        self.allowed_count += reserved_count;
+        // The live queue reports the read error if it ever reaches this job.
+        if let Some((ticket, waiting, Err(cause))) = out.pop_if(|(.., granted)| granted.is_err()) {
+            tracing::debug!(replay = replay.id, error = cause.message, "cannot grant the next jobs of a replay");
+            worker_queue.insert(ticket, waiting);
         }
+        let leases = out.iter().flat_map(|(.., granted)| granted).flat_map(|granted| &granted.leases);
+        let last = leases.map(|lease| lease.offset + 1).max().unwrap_or(0);
         let next = candidates.fresh.front().map_or(candidates.end, |(next, _)| *next);
         group_timers.scanned = next;
         let known = self.replica.machine.lock().state.queue(&replay.group).map_or(replay.first, |queue| queue.next());
         if next >= known.max(last) + SKIPPED_COUNT_MIN || (next >= replay.end && known < replay.end) {
             let pass = wire::QueuePass { end: next, start: replay.first, queue_id: candidates.target.queue_id };
             self.skipped.passes.push((replay.group.clone(), pass));
+        }
+        out
+    }
+
+    /// Serves the waiting workers that `accepts` selects, in order, until one fails or the jobs or the space run out.
+    fn serve_workers<S: Selector>(
+        &mut self,
+        queue: (&str, Target),
+        selector: &mut S,
+        worker_queue: &mut WorkerQueue,
+        accepts: impl Fn(&WorkRequest) -> bool,
+        replay: Option<&Replay>,
+    ) -> Vec<Served> {
+        let (mut out, mut next, mut idle_labels) = (Vec::new(), 0, Vec::new());
+        while self.size < GRANTED_SIZE_MAX
+            && self.allowed_count > 0
+            && (S::ANY_ORDER || selector.first().is_some())
+            && let Some(ticket) =
+                next_of(worker_queue, next, |waiting| !idle_labels.contains(&waiting.labels) && accepts(waiting))
+            && let Some(waiting) = worker_queue.remove(&ticket)
+        {
+            next = ticket + 1;
+            if !waiting.is_wanted() {
+                out.push((ticket, waiting, Err(self.replica.not_leader())));
+                continue;
+            }
+            selector.set_worker(&waiting.labels);
+            match self.serve(queue, selector, &waiting, replay) {
+                Ok(granted) if granted.leases.is_empty() => {
+                    idle_labels.push(waiting.labels.clone());
+                    worker_queue.insert(ticket, waiting);
+                    // Live jobs in log order are the same for all workers.
+                    if !S::ANY_ORDER && replay.is_none() {
+                        break;
+                    }
+                }
+                Ok(granted) => out.push((ticket, waiting, Ok(granted))),
+                Err(cause) => {
+                    out.push((ticket, waiting, Err(cause)));
+                    break;
+                }
+            }
         }
         out
     }
@@ -467,15 +456,14 @@ impl<'a> Grants<'a> {
         (self.replica.group.id().0 << INDEX_BITS) | (index & ((1 << INDEX_BITS) - 1))
     }
 
-    fn serve(
+    fn serve<S: Selector>(
         &mut self,
         (group, target): (&str, Target),
-        candidates: &mut impl Selector,
-        job_count_max: usize,
+        candidates: &mut S,
         waiting: &WorkRequest,
         replay: Option<&Replay>,
     ) -> Result<Granted, Error> {
-        let (owner, job_count_max) = (&waiting.owner, job_count_max.min(self.allowed_count));
+        let (owner, job_count_max) = (&waiting.owner, waiting.job_count_max.min(self.allowed_count));
         let key = self.key.clone().ok_or_else(|| overloaded("the cluster has no lease key yet"))?;
         let (mut jobs, mut ordered) = (Vec::<(Candidate, GrantStamp)>::new(), Vec::new());
         let mut batches: BTreeMap<u64, Arc<JobBatch>> = BTreeMap::new();
@@ -594,7 +582,13 @@ impl<'a> Grants<'a> {
         let offsets: Vec<_> = jobs.iter().map(|(job, _)| Offset(job.offset)).collect();
         let batches = batches.values().flat_map(|known| known.parts_with(&offsets)).collect();
         let Target { queue_id, start, .. } = target;
-        Ok(Granted { leases, batches, ranges, ordered, queue_id, start, any_order: false, replay: None })
+        let replay = replay.map(|replay| wire::ReplayLease {
+            id: replay.id.clone(),
+            group: replay.group.clone(),
+            results_topic: replay.spec().results.clone(),
+            effects: replay.spec().effects,
+        });
+        Ok(Granted { leases, batches, ranges, ordered, queue_id, start, any_order: S::ANY_ORDER, replay })
     }
 
     /// Whether the job with this ordering key can be granted now.

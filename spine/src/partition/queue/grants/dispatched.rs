@@ -2,7 +2,7 @@
 
 use arqon_proto::Offset;
 
-use super::{GRANTED_SIZE_MAX, Grants, Served, next_of};
+use super::{Grants, Served};
 use crate::partition::queue::{
     candidates::Target,
     dispatch::{Dispatcher, Round, RoundInput, earlier},
@@ -42,35 +42,7 @@ impl Grants<'_> {
             wanted_count: waiting().map(|waiting| waiting.job_count_max).sum(),
         };
         let mut round = Round::new(replica, group, dispatcher, &input);
-        let (mut out, mut next) = (Vec::new(), 0);
-        // `workers` keeps the label sets for which there may still be a job.
-        while self.size < GRANTED_SIZE_MAX
-            && !workers.is_empty()
-            && let Some(ticket) =
-                next_of(worker_queue, next, |waiting| accepts(waiting) && workers.contains(&waiting.labels))
-            && let Some(waiting) = worker_queue.remove(&ticket)
-        {
-            next = ticket + 1;
-            if !waiting.is_wanted() {
-                out.push((ticket, waiting, Err(replica.not_leader())));
-                continue;
-            }
-            round.set_worker(&waiting.labels);
-            match self.serve((group, target), &mut round, waiting.job_count_max, &waiting, None) {
-                Ok(granted) if granted.leases.is_empty() => {
-                    workers.retain(|labels| *labels != waiting.labels);
-                    worker_queue.insert(ticket, waiting);
-                }
-                Ok(mut granted) => {
-                    granted.any_order = true;
-                    out.push((ticket, waiting, Ok(granted)));
-                }
-                Err(cause) => {
-                    out.push((ticket, waiting, Err(cause)));
-                    break;
-                }
-            }
-        }
+        let out = self.serve_workers((group, target), &mut round, worker_queue, accepts, None);
         self.wake_at = earlier(self.wake_at, round.wake_at());
         // The queue's own cursor does not say where the next jobs are.
         group_timers.read_ahead = Some(Offset(round.position.unwrap_or(end)));
