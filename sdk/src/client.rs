@@ -142,7 +142,7 @@ impl Client {
     /// # Errors
     /// [`Error::Invalid`] for wrong options, or as [`Client::describe_topic`].
     pub async fn consumer(&self, topic: &str, options: ConsumerOptions) -> Result<Consumer, Error> {
-        Consumer::open(self.router().clone(), topic, options).await
+        Ok(Consumer::open(self.router().clone(), topic, options).await?.with_loader(self.session.payload_loader()))
     }
 
     /// Creates a consumer that resumes from a saved [`Consumer::position`], possibly from another process.
@@ -152,7 +152,7 @@ impl Client {
     /// Same as [`Client::consumer`], and `TOPIC_RECREATED` if the topic was deleted and re-created, which invalidates
     /// the position.
     pub async fn consumer_from(&self, position: &Position, options: ConsumerOptions) -> Result<Consumer, Error> {
-        Consumer::resume(self.router().clone(), position, options).await
+        Ok(Consumer::resume(self.router().clone(), position, options).await?.with_loader(self.session.payload_loader()))
     }
 
     /// Joins the consumer group `group`. Members share the partitions of `topic` and resume from the group's offsets.
@@ -167,7 +167,7 @@ impl Client {
     ) -> Result<GroupConsumer, Error> {
         arqon_proto::check_topic(topic).map_err(invalid_name)?;
         arqon_proto::check_tenant("group", group).map_err(invalid_name)?;
-        GroupConsumer::open(self.router().clone(), topic, group, options).await
+        GroupConsumer::open(self.router().clone(), topic, group, options, self.session.payload_loader()).await
     }
 
     /// A worker that takes jobs of `topic` for its group.

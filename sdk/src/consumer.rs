@@ -5,6 +5,7 @@ pub(crate) mod group;
 mod member;
 pub(crate) mod offsets;
 mod order;
+pub(crate) mod payloads;
 pub(crate) mod position;
 mod reader;
 
@@ -22,6 +23,7 @@ use self::{
     feed::Feed,
     offsets::{ExpectedTopic, From, list_offsets},
     order::ReadOrder,
+    payloads::{HeldEvent, PayloadLoader},
     position::{Cursor, Position},
     reader::{Chunk, ReaderMessage, Source},
 };
@@ -85,6 +87,8 @@ pub struct Consumer {
     failed: Option<Error>,
     stop_at_end: bool,
     feed: AbortHandle,
+    loader: Option<Arc<PayloadLoader>>,
+    held: Option<Box<HeldEvent>>,
 }
 
 impl Consumer {
@@ -206,7 +210,21 @@ impl Consumer {
             true => tokio::spawn(feed.run_and_grow()).abort_handle(),
             false => tokio::spawn(feed.run()).abort_handle(),
         };
-        Ok(Self { ready: VecDeque::new(), messages, position, failed: None, stop_at_end: options.stop_at_end, feed })
+        let (ready, stop_at_end) = (VecDeque::new(), options.stop_at_end);
+        Ok(Self { ready, messages, position, failed: None, stop_at_end, feed, loader: None, held: None })
+    }
+
+    pub(crate) fn with_loader(mut self, loader: Arc<PayloadLoader>) -> Self {
+        self.loader = Some(loader);
+        self
+    }
+
+    /// Stops loading large payloads. Such an event then has an empty payload and an [`Event::payload_reference`], and
+    /// [`crate::Client::resolve_payload`] loads it on demand.
+    #[must_use]
+    pub fn with_payload_references(self) -> Self {
+        self.loader.iter().for_each(|loader| loader.disable());
+        self
     }
 
     /// Returns the next event, or `None` at the end (only with `stop_at_end`). Cancel-safe: dropping the future loses
@@ -219,11 +237,24 @@ impl Consumer {
     /// records were deleted before they were read, `TOPIC_RECREATED` if the topic was deleted and re-created,
     /// [`Error::Gap`], `DAMAGED`, and a missing permission. With `stop_at_end`, a partition that stays unreadable for
     /// the request timeout also causes a transient error ([`Error::is_transient`]); call again to continue.
+    ///
+    /// If a large payload cannot be loaded, the position stays before its event and the next call tries again. To get
+    /// past it, use [`Consumer::with_payload_references`].
     pub async fn next(&mut self) -> Result<Option<Event>, Error> {
-        loop {
+        'next: loop {
+            if let Some(held) = &mut self.held {
+                let event = held.load(!self.stop_at_end).await?;
+                self.held = None;
+                self.position.pass(event.partition, event.offset + 1);
+                return Ok(Some(event));
+            }
             while let Some(chunk) = self.ready.front_mut() {
                 match chunk.next() {
                     Ok(Some(event)) => {
+                        if let (Some(_), Some(loader)) = (event.payload_reference(), &self.loader) {
+                            self.held = Some(HeldEvent::new(loader, event));
+                            continue 'next;
+                        }
                         self.position.pass(event.partition, event.offset + 1);
                         return Ok(Some(event));
                     }

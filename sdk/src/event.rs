@@ -3,8 +3,8 @@
 use std::{collections::HashMap, sync::Arc};
 
 use arqon_proto::{
-    Batch, DecodeError, EventType, JOB_ID_HEADER, RecordCursor, RecordParts, StampIndex, StampView, may_have_causes,
-    wire,
+    Batch, DecodeError, EventType, JOB_ID_HEADER, LARGE_PAYLOAD_HEADER, RecordCursor, RecordParts, StampIndex,
+    StampView, may_have_causes, wire,
 };
 use bytes::Bytes;
 use uuid::Builder;
@@ -70,6 +70,14 @@ impl Event {
             .get(JOB_ID_HEADER)
             .map(String::as_str)
             .filter(|id| !id.starts_with(arqon_proto::RESTORED_ID_PREFIX))
+    }
+
+    /// The name of the artifact that holds the payload, if the payload is large and was not loaded. See
+    /// [`crate::Consumer::with_payload_references`].
+    #[must_use]
+    #[inline]
+    pub fn payload_reference(&self) -> Option<&str> {
+        if self.payload.is_empty() { self.headers.get(LARGE_PAYLOAD_HEADER).map(String::as_str) } else { None }
     }
 
     /// The version of the operator that produced this result, if a registered operator did.

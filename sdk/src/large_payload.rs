@@ -1,7 +1,7 @@
 //! Payloads above the size limit, which travel as artifacts on queues that have opted in.
 //!
-//! Such an event has an empty payload. `arqonbus-large-payload` names the artifact, and `arqonbus-artifacts` lists it
-//! so that it is retained with the event.
+//! The stored event has an empty payload. `arqonbus-large-payload` names the artifact, and `arqonbus-artifacts` lists
+//! it so that it is retained with the event.
 
 #[cfg(feature = "artifacts")]
 pub(crate) use self::with_artifacts::{renew_artifacts, resolve, store};
@@ -50,9 +50,7 @@ mod with_artifacts {
         Ok(job.header(LARGE_PAYLOAD_HEADER, artifact.to_string()).artifact(&artifact))
     }
 
-    /// The inverse of [`store`]. Other events are returned unchanged.
-    pub(crate) async fn resolve(router: Arc<Router>, mut event: Event) -> Result<Event, Error> {
-        let Some(name) = event.headers.remove(LARGE_PAYLOAD_HEADER) else { return Ok(event) };
+    async fn download(router: Arc<Router>, name: &str) -> Result<Vec<u8>, Error> {
         let mut reader = ArtifactReader::open(router, &name.parse::<Artifact>()?).await?;
         check_size(reader.size())?;
         let mut payload = Vec::with_capacity(reader.size() as usize);
@@ -60,6 +58,18 @@ mod with_artifacts {
             check_size((payload.len() + chunk.len()) as u64)?;
             payload.extend_from_slice(&chunk);
         }
+        Ok(payload)
+    }
+
+    /// The inverse of [`store`]. Other events are returned unchanged.
+    pub(crate) async fn resolve(router: Arc<Router>, mut event: Event) -> Result<Event, Error> {
+        let Some(name) = event.headers.remove(LARGE_PAYLOAD_HEADER) else { return Ok(event) };
+        let payload = download(router, &name).await.map_err(|mut error| {
+            if let Error::Server { message: text, .. } | Error::Invalid { reason: text, .. } = &mut error {
+                *text += &format!(" (the large payload of {}/{}/{})", event.topic, event.partition, event.offset);
+            }
+            error
+        })?;
         let listed = event.headers.remove(ARTIFACTS_HEADER).unwrap_or_default();
         let mut attached: Vec<_> = listed.split_whitespace().collect();
         if let Some(index) = attached.iter().rposition(|other| *other == name) {

@@ -6,13 +6,10 @@ use arqon_proto::{JoinedJobs, wire};
 use bytes::Bytes;
 
 use crate::{
+    consumer::payloads::{PayloadLoader, ResolvePayload},
     error::{Error, invalid_name},
     interlock::Interlocks,
-    jobs::{
-        handle::JobHandle,
-        joined::JoinedOutcomes,
-        results::{ResolvePayload, Results},
-    },
+    jobs::{handle::JobHandle, joined::JoinedOutcomes, results::Results},
     producer::{
         Producer, ProducerOptions,
         lane::{Lanes, Submitted},
@@ -33,6 +30,10 @@ impl Session {
     pub(crate) fn new(router: Router, resolve_payload: ResolvePayload) -> Self {
         let results = Arc::new(Results::new(resolve_payload));
         Self { router: Arc::new(router), interlocks: Arc::default(), lanes: Arc::default(), results }
+    }
+
+    pub(crate) fn payload_loader(&self) -> Arc<PayloadLoader> {
+        PayloadLoader::new(self.router.clone(), self.results.resolve_payload)
     }
 
     /// Opens a producer. With `stops_on_failure`, nothing is written after the first failed event.

@@ -63,6 +63,9 @@ pub struct ConsumeArgs {
     /// Stop at the end offsets the topic had when the command started; not with --group
     #[arg(long)]
     stop_at_end: bool,
+    /// Do not load large payloads; print the names of their artifacts (with --json, as payload_artifact)
+    #[arg(long)]
+    payload_references: bool,
     /// Wait for the servers to become reachable and the topic to exist
     #[arg(long)]
     wait: bool,
@@ -112,6 +115,9 @@ enum Stopped {
 impl Stopped {
     fn failure(self) -> Failure {
         match self {
+            Self::Input(error) if error.to_string().contains("the large payload of") => {
+                Failure::failed(format!("{error}; to read on without it, use --payload-references"))
+            }
             Self::Input(error) => error.into(),
             Self::Output(failure) => failure,
         }
@@ -157,7 +163,8 @@ async fn open(
         Some(position) => client.consumer_from(position, options).await,
         None => client.consumer(&args.topic, options).await,
     };
-    opened.map_err(|error| with_advice(Stopped::Input(error), args))
+    let consumer = opened.map_err(|error| with_advice(Stopped::Input(error), args))?;
+    Ok(if args.payload_references { consumer.with_payload_references() } else { consumer })
 }
 
 /// Adds advice to an error, in particular when the position file would make every later run fail too.
@@ -212,7 +219,7 @@ async fn print_events(
 
 fn print(args: &ConsumeArgs, event: &Event) -> Result<(), Stopped> {
     let printed =
-        if args.json { output::json(&event_document(event)) } else { output::line(printable(&event.payload).1) };
+        if args.json { output::json(&event_document(event)) } else { output::line(printable_payload(event).1) };
     printed.map_err(Stopped::Output)
 }
 
@@ -236,6 +243,11 @@ pub(super) fn printable(payload: &[u8]) -> (&'static str, String) {
         Ok(text) => ("payload", text.to_owned()),
         Err(_) => ("payload_base64", BASE64_STANDARD.encode(payload)),
     }
+}
+
+/// Like [`printable`]. A large payload that was not loaded is shown as the name of its artifact.
+pub(super) fn printable_payload(event: &Event) -> (&'static str, String) {
+    event.payload_reference().map_or_else(|| printable(&event.payload), |name| ("payload_artifact", name.to_owned()))
 }
 
 /// Prints a job's result, or an empty line if it has none, so that the output lines up with the jobs.
@@ -288,7 +300,7 @@ pub(super) fn event_document(event: &Event) -> Value {
             }),
         );
     }
-    let (name, payload) = printable(&event.payload);
+    let (name, payload) = printable_payload(event);
     document.insert(name.to_owned(), json!(payload));
     Value::Object(document)
 }

@@ -6,7 +6,7 @@ mod list;
 mod show;
 
 use arqon_expressions::{Expression, ResultType};
-use arqon_sdk::DeadLetters;
+use arqon_sdk::{Client, DeadLetters, wire};
 
 use self::entry::DeadLetterEvent;
 use self::handle::HandleArgs;
@@ -74,22 +74,29 @@ impl Selection {
         if self.condition.is_some() { " that match --where" } else { "" }
     }
 
+    fn matches(&self, dead_letter: &DeadLetterEvent) -> Result<bool, arqon_expressions::EvalError> {
+        let Some(condition) = &self.condition else { return Ok(true) };
+        condition.run(&arqon_admin::expression_input(&dead_letter.0))?.to_bool()
+    }
+
     /// Calls `visit` for each selected dead letter. Reports on standard error how many the expression failed on.
     async fn read(
         &self,
-        mut letters: DeadLetters,
+        client: &Client,
+        listed: wire::ListDeadLettersResponse,
+        needs_payloads: bool,
         mut visit: impl FnMut(DeadLetterEvent) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
+        let mut letters = DeadLetters::new(client.clone(), listed).with_payload_references();
         let (mut remaining, mut failed_count, mut first) = (self.limit.unwrap_or(u64::MAX), 0, None);
         while remaining > 0
-            && let Some(dead_letter) = letters.next().await?.map(DeadLetterEvent)
+            && let Some(mut dead_letter) = letters.next().await?.map(DeadLetterEvent)
         {
-            let is_selected = match &self.condition {
-                Some(condition) => {
-                    condition.run(&arqon_admin::expression_input(&dead_letter.0)).and_then(|value| value.to_bool())
-                }
-                None => Ok(true),
-            };
+            let mut is_selected = self.matches(&dead_letter);
+            if is_selected.as_ref().map_or(true, |is_selected| *is_selected && needs_payloads) {
+                dead_letter.load_payload(client).await;
+                is_selected = is_selected.or_else(|_| self.matches(&dead_letter));
+            }
             match is_selected {
                 Ok(true) => {
                     visit(dead_letter)?;

@@ -151,5 +151,5 @@ fn large_payloads_and_results_travel_as_artifacts() {
     let _worker = Role::spawn(&mut queue.work("", r#"printf "$ARQON_JOB_ARTIFACTS"; tr a b"#));
     let result = queue.text("publish a.jobs --whole --wait", &"a".repeat(3 << 20));
     assert!(result.trim_end() == "b".repeat(3 << 20), "the result has {} bytes", result.len());
-    assert_eq!(queue.results(), [""]);
+    assert!(queue.results() == [result.trim_end()]);
 }

@@ -22,6 +22,7 @@ mod retire;
 
 pub use description::Replay;
 pub use diff::{Diff, DiffOptions, diff};
+pub use inputs::skipped_large_jobs;
 pub use manifest::{Manifest, Range};
 pub(crate) use operator::listed as listed_operators;
 pub use operator::{list_operators, live_versions, resolve_operator, split_operator, waiting_reason};

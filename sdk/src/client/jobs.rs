@@ -50,7 +50,7 @@ impl Client {
     }
 
     /// Downloads the payload of a job or result that was sent as an artifact because of its size. Other events are
-    /// returned unchanged. Only events from a [`crate::Consumer`] or from dead letters need this.
+    /// returned unchanged. Needed only after [`crate::Consumer::with_payload_references`].
     ///
     /// # Errors
     /// No permission to read the artifacts topic, `TARGET_NOT_FOUND` if the artifact was deleted, or a timeout.

@@ -218,7 +218,7 @@ async fn stored_jobs(client: &Client, follow_up: &JobHandle) -> Option<JoinedJob
     let (topic, partition, offset) = follow_up.location();
     let (from, partitions) = (Start::Offset(offset), Some(vec![partition]));
     let options = ConsumerOptions { from, partitions, stop_at_end: true, ..Default::default() };
-    let event = client.consumer(topic, options).await.ok()?.next().await.ok()?;
+    let event = client.consumer(topic, options).await.ok()?.with_payload_references().next().await.ok()?;
     event.filter(|event| event.offset == offset)?.joined_jobs().ok()?
 }
 

@@ -180,6 +180,7 @@ impl DeadLetters {
     /// Creates a reader for the dead letters listed in a control-plane response.
     #[must_use]
     pub fn new(client: Client, listed: wire::ListDeadLettersResponse) -> Self {
-        Self::open(client.session.router, listed)
+        let loader = client.session.payload_loader();
+        Self::open(client.session.router, loader, listed)
     }
 }

@@ -90,7 +90,8 @@ impl Client {
             }
         }
         if !dead.is_empty() {
-            let (jobs, mut letters) = (self.describe_topic(topic).await?, self.dead_letters(topic).await?);
+            let (jobs, mut letters) =
+                (self.describe_topic(topic).await?, self.dead_letters(topic).await?.with_payload_references());
             while let Some(letter) = letters.next().await? {
                 let cause = letter.cause.filter(|cause| jobs.is_named_by(&cause.topic, &cause.topic_id));
                 if let Some(phase) = cause.and_then(|cause| dead.get(&(cause.partition, cause.offset))) {

@@ -23,6 +23,7 @@ use super::{
     Consumer, ConsumerOptions,
     member::{Assignment, Command, Member, Progress, ProgressMap},
     offsets::{ExpectedTopic, From, list_offsets},
+    payloads::PayloadLoader,
     position::{Cursor, Position},
 };
 use crate::{error::Error, event::Event, transport::router::Router};
@@ -176,6 +177,7 @@ struct PartitionReader {
     topic_id: bytes::Bytes,
     from: From,
     options: ConsumerOptions,
+    loader: Arc<PayloadLoader>,
     progresses: ProgressMap,
 }
 
@@ -216,7 +218,7 @@ impl PartitionReader {
             }
         }
         let consumer = Consumer::at(&self.router, &description, (partition, cursor), &self.options).await?;
-        Ok(Opened { progress, consumer: Box::new(consumer) })
+        Ok(Opened { progress, consumer: Box::new(consumer.with_loader(self.loader.clone())) })
     }
 }
 
@@ -226,6 +228,7 @@ impl GroupConsumer {
         topic: &str,
         group: &str,
         options: GroupOptions,
+        loader: Arc<PayloadLoader>,
     ) -> Result<Self, Error> {
         let (min, max) = (limits::CONSUMER_SESSION_MS_MIN, limits::CONSUMER_SESSION_MS_MAX);
         if !(u128::from(min)..=u128::from(max)).contains(&options.session.as_millis()) {
@@ -261,6 +264,7 @@ impl GroupConsumer {
             router,
             topic,
             topic_id,
+            loader,
             from: options.from,
             options: ConsumerOptions { bytes_max: options.bytes_max, ..Default::default() },
             progresses: progresses.clone(),
@@ -284,6 +288,13 @@ impl GroupConsumer {
         })
     }
 
+    /// Like [`Consumer::with_payload_references`].
+    #[must_use]
+    pub fn with_payload_references(self) -> Self {
+        self.reader.loader.disable();
+        self
+    }
+
     /// Returns the next event or assignment change. Cancel-safe: dropping the future loses no event. With auto-commit,
     /// this call marks the previous event as processed; otherwise use [`Self::commit`].
     ///
@@ -292,6 +303,9 @@ impl GroupConsumer {
     /// # Errors
     /// These errors are fatal, and later calls repeat them: those of [`Consumer::next`], for example if events were
     /// deleted before the group read them, and `UPGRADE_UNFINISHED` if the cluster does not support groups yet.
+    ///
+    /// An event whose large payload cannot be loaded is not committed. Later calls try again, unless you
+    /// [`seek`](Self::seek) past it.
     pub async fn next(&mut self) -> Result<Next, Error> {
         if let Some(peeked) = self.peeked.take() {
             return Ok(peeked);
@@ -320,6 +334,7 @@ impl GroupConsumer {
                         self.last = Some((progress, event.offset + 1));
                         return Ok(Next::Event(event));
                     }
+                    Err(error) if self.is_loading(self.current) => return Err(error),
                     Err(error) => self.failed = Some(error),
                 },
                 changed = self.assignment_watch.changed() => match changed {
@@ -338,6 +353,10 @@ impl GroupConsumer {
     pub async fn ready(&mut self) -> Result<(), Error> {
         self.peeked = Some(self.next().await?);
         Ok(())
+    }
+
+    fn is_loading(&self, partition: u32) -> bool {
+        self.owned.get(&partition).and_then(Owned::opened).is_some_and(|opened| opened.consumer.held.is_some())
     }
 
     /// The offset after the last event that was returned to the application.

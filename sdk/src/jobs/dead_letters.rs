@@ -5,6 +5,7 @@ use std::sync::Arc;
 use arqon_proto::wire::{self, ErrorCode};
 
 use crate::{
+    consumer::payloads::{HeldEvent, PayloadLoader},
     error::Error,
     event::{Event, Events, Origin},
     transport::{fetch::fetch_raw, router::Router},
@@ -24,13 +25,22 @@ pub struct DeadLetters {
     /// The fetched batches of the current partition, in reverse order.
     fetched: Vec<Events>,
     count: u64,
+    loader: Arc<PayloadLoader>,
+    held: Option<Box<HeldEvent>>,
 }
 
 impl DeadLetters {
-    pub(crate) fn open(router: Arc<Router>, listed: wire::ListDeadLettersResponse) -> Self {
+    pub(crate) fn open(router: Arc<Router>, loader: Arc<PayloadLoader>, listed: wire::ListDeadLettersResponse) -> Self {
         let count = listed.partitions.iter().map(open_count).sum();
         let partitions = listed.partitions.into_iter().rev().collect();
-        Self { router, topic: listed.topic.into(), partitions, fetched: Vec::new(), count }
+        Self { router, topic: listed.topic.into(), partitions, fetched: Vec::new(), count, loader, held: None }
+    }
+
+    /// Like [`crate::Consumer::with_payload_references`]. Retrying or dropping a dead letter does not need its payload.
+    #[must_use]
+    pub fn with_payload_references(self) -> Self {
+        self.loader.disable();
+        self
     }
 
     /// The total number of open dead letters, including those already read.
@@ -50,8 +60,23 @@ impl DeadLetters {
     /// retention has deleted. Cancel-safe.
     ///
     /// # Errors
-    /// Missing read permission, or a timeout.
+    /// Missing read permission, a large payload that cannot be loaded, or a timeout. The next call tries again.
     pub async fn next(&mut self) -> Result<Option<Event>, Error> {
+        let held = match &mut self.held {
+            Some(held) => held,
+            None => match self.next_stored().await? {
+                Some(event) if event.payload_reference().is_some() => {
+                    self.held.insert(HeldEvent::new(&self.loader, event))
+                }
+                other => return Ok(other),
+            },
+        };
+        let dead_letter = held.load(false).await?;
+        self.held = None;
+        Ok(Some(dead_letter))
+    }
+
+    async fn next_stored(&mut self) -> Result<Option<Event>, Error> {
         let bad = |source| Error::BadData { server: self.topic.to_string(), source };
         while let Some(letters) = self.partitions.last_mut() {
             let Some(offset) = next_open(letters, letters.log_start) else {

@@ -17,7 +17,6 @@ use std::{
 
 use arqon_proto::{DecodeError, wire};
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use tokio::{
     sync::{AcquireError, Notify, Semaphore, SemaphorePermit, oneshot},
     time::{Instant, sleep},
@@ -26,7 +25,10 @@ use wire::ErrorCode;
 
 use super::waiters::{Key, Round, Waiters};
 use crate::{
-    consumer::offsets::{ExpectedTopic, From, list_offsets},
+    consumer::{
+        offsets::{ExpectedTopic, From, list_offsets},
+        payloads::ResolvePayload,
+    },
     error::Error,
     event::{Event, Events, Origin},
     transport::{
@@ -67,11 +69,8 @@ pub(crate) struct Results {
     partitions: Mutex<HashMap<ResultsPartition, Arc<PartitionWaiters>>>,
     /// Permits for job status requests.
     status_permits: Semaphore,
-    resolve_payload: ResolvePayload,
+    pub(crate) resolve_payload: ResolvePayload,
 }
-
-/// Downloads a payload that was sent as an artifact. The client supplies it, because artifacts are built on this module.
-pub(crate) type ResolvePayload = fn(Arc<Router>, Event) -> BoxFuture<'static, Result<Event, Error>>;
 
 /// The awaited jobs of one partition.
 #[derive(Default)]

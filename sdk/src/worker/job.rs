@@ -253,7 +253,7 @@ impl Job {
         let results_topic = self.replay().map_or(results_topic, |replay| &replay.results_topic);
         arqon_proto::check_topic(results_topic).map_err(invalid_name)?;
         let id = result.id.unwrap_or_else(|| Uuid::now_v7().into_bytes());
-        let (result, outcome) = result.take_outcome()?;
+        let (result, mut outcome) = result.take_outcome()?;
         if outcome == wire::Outcome::Failed
             && let Some(denied) = self.shared.denial.explains_failure()
         {
@@ -261,8 +261,14 @@ impl Job {
         }
         let result = inherit_trace(&self.event, NewEvent { id: Some(id), ..result });
         let result = match result.payload.len() > limits::PAYLOAD_SIZE_MAX {
-            // Boxed, to keep the future of an ordinary result small.
-            true => Box::pin(super::large_payloads::store(&self.shared, result)).await?,
+            true => {
+                // The Spine cannot infer the outcome from an artifact.
+                if !arqon_proto::Outcome::of(outcome, &result.schema, &result.payload).is_success() {
+                    outcome = wire::Outcome::Failed;
+                }
+                // Boxed, to keep the future of an ordinary result small.
+                Box::pin(super::large_payloads::store(&self.shared, result)).await?
+            }
             false => result,
         };
         let size = result.checked(|record| record.encoded_size())?;

@@ -20,7 +20,8 @@ pub(super) async fn consume(args: &ConsumeArgs, group: &str, signals: &mut StopS
     let open = async |from: Option<From>| {
         let options = GroupOptions { from: from.unwrap_or(From::Earliest), name: name.clone(), ..Default::default() };
         let client = args.connect.client().await?;
-        client.group_consumer(&args.topic, group, options).await.map_err(Failure::from)
+        let consumer = client.group_consumer(&args.topic, group, options).await?;
+        Ok(if args.payload_references { consumer.with_payload_references() } else { consumer })
     };
     let mut consumer = tokio::select! {
         consumer = open_with_retry(args, open) => consumer?,

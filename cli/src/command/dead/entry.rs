@@ -1,10 +1,10 @@
 //! Reads open dead letters from their topic.
 
 use arqon_proto::wire;
-use arqon_sdk::{DeadLetters, Event};
+use arqon_sdk::{Client, Event};
 
 use crate::Failure;
-use crate::connect::{ConnectControl, Control};
+use crate::connect::Control;
 
 /// The header that says why a job was dead-lettered.
 const REASON_HEADER: &str = "arqonbus-dead-reason";
@@ -29,6 +29,16 @@ impl DeadLetterEvent {
         reason.rfind(ATTEMPT).map_or(reason, |at| &reason[at + "; ".len()..])
     }
 
+    /// Loads a large payload. A failure is only reported, because it may be why the job was dead-lettered.
+    pub(super) async fn load_payload(&mut self, client: &Client) {
+        if self.0.payload_reference().is_some() {
+            match client.resolve_payload(self.0.clone()).await {
+                Ok(loaded) => self.0 = loaded,
+                Err(error) => eprintln!("arqon: {error}"),
+            }
+        }
+    }
+
     /// Where the job was published.
     pub(super) fn job(&self) -> String {
         let Some(cause) = &self.0.cause else { return String::new() };
@@ -40,10 +50,4 @@ impl DeadLetterEvent {
 pub(super) async fn listed(control: &mut Control, jobs: &str) -> Result<wire::ListDeadLettersResponse, Failure> {
     let request = control.request(wire::ListDeadLettersRequest { topic: jobs.to_owned() });
     Ok(control.client().list_dead_letters(request).await?.into_inner())
-}
-
-/// The open dead letters of a jobs topic.
-pub(super) async fn open(connect: &ConnectControl, control: &mut Control, jobs: &str) -> Result<DeadLetters, Failure> {
-    let listed = listed(control, jobs).await?;
-    Ok(DeadLetters::new(connect.client().await?, listed))
 }

@@ -33,9 +33,9 @@ pub struct HandleArgs {
 /// safe to run the command again.
 pub async fn handle(args: HandleArgs, retry: bool) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
-    let letters = entry::open(&args.connect, &mut control, &args.topic).await?;
+    let (letters, client) = (entry::listed(&mut control, &args.topic).await?, args.connect.client().await?);
     let (mut selected, mut count): (BTreeMap<u32, Vec<u64>>, u64) = (BTreeMap::new(), 0);
-    let chosen = args.selection.read(letters, |dead_letter| {
+    let chosen = args.selection.read(&client, letters, false, |dead_letter| {
         selected.entry(dead_letter.0.partition).or_default().push(dead_letter.0.offset);
         count += 1;
         Ok(())

@@ -31,9 +31,9 @@ pub struct ListArgs {
 /// The topic is not a jobs topic, or the cluster is unreachable or rejects the request.
 pub async fn list(args: ListArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
-    let letters = entry::open(&args.connect, &mut control, &args.topic).await?;
+    let (letters, client) = (entry::listed(&mut control, &args.topic).await?, args.connect.client().await?);
     let mut rows = Vec::new();
-    let listed = args.selection.read(letters, |dead_letter| {
+    let listed = args.selection.read(&client, letters, args.json, |dead_letter| {
         if args.json {
             let mut document = event_document(&dead_letter.0);
             document["job"] = json!(dead_letter.job());

@@ -8,7 +8,7 @@ use arqon_sdk::DeadLetters;
 use serde_json::json;
 
 use super::{DeadLetterEvent, entry};
-use crate::command::consume::{event_document, printable};
+use crate::command::consume::{event_document, printable, printable_payload};
 use crate::connect::ConnectControl;
 use crate::time::format_time;
 use crate::{Failure, output};
@@ -61,8 +61,9 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
     // Read only this offset. `handled` is empty so that a retried or dropped dead letter is shown too.
     let partitions = vec![wire::DeadLetters { partition, log_start: offset, end: offset + 1, handled: Vec::new() }];
     let client = args.connect.client().await?;
-    let mut one = DeadLetters::new(client.clone(), wire::ListDeadLettersResponse { topic, partitions });
-    let dead_letter = one.next().await?.map(DeadLetterEvent).ok_or_else(missing)?;
+    let one = DeadLetters::new(client.clone(), wire::ListDeadLettersResponse { topic, partitions });
+    let mut dead_letter = one.with_payload_references().next().await?.map(DeadLetterEvent).ok_or_else(missing)?;
+    dead_letter.load_payload(&client).await;
     let retry_job = match dead_letter.job().parse::<trace::EventPosition>() {
         Ok(job) if !is_open => {
             let position = trace::EventPosition { topic: dead_letter.0.topic.to_string(), partition, offset };
@@ -87,5 +88,5 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
         output::line(format_args!("key: {}", printable(&dead_letter.0.key).1))?;
     }
     dead_letter.reason().split("; ").try_for_each(|reason| output::line(format_args!("reason: {reason}")))?;
-    output::line(format_args!("payload: {}", printable(&dead_letter.0.payload).1))
+    output::line(format_args!("payload: {}", printable_payload(&dead_letter.0).1))
 }

@@ -29,7 +29,8 @@ pub async fn results(args: ResultsArgs) -> Result<(), Failure> {
     let (topic, partition, offset) = job.location();
     let (from, partitions) = (Start::Offset(offset), Some(vec![partition]));
     let options = ConsumerOptions { from, partitions, stop_at_end: true, ..Default::default() };
-    let follow_up = client.consumer(topic, options).await?.next().await?.filter(|event| event.offset == offset);
+    let mut jobs = client.consumer(topic, options).await?.with_payload_references();
+    let follow_up = jobs.next().await?.filter(|event| event.offset == offset);
     let follow_up = follow_up.ok_or_else(|| Failure::failed(format!("there is no job {}", position(&job))))?;
     let mut outcomes = client.joined_outcomes(&follow_up)?;
     while let Some(joined) = outcomes.next().await? {

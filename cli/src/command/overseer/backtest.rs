@@ -63,7 +63,8 @@ pub async fn backtest(args: BacktestArgs) -> Result<(), Failure> {
     let (name, policy) = policy(&args).await?;
     let client = args.connect.client().await?;
     let options = ConsumerOptions { from: args.from, stop_at_end: true, ..ConsumerOptions::default() };
-    let mut consumer = client.consumer(&args.topic, options).await?;
+    // A bound policy sees only the reference to a large payload, and blocks the event.
+    let mut consumer = client.consumer(&args.topic, options).await?.with_payload_references();
     let mut report = Report::default();
     let mut left = args.limit.unwrap_or(u64::MAX);
     while left > 0

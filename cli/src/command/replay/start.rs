@@ -147,6 +147,9 @@ pub async fn start(args: StartArgs) -> Result<(), Failure> {
     if let (Some(Point::Time(from_ms)), true) = (args.from, replays[0].trimmed.is_empty()) {
         warn_about_retention(&args.connect, &replays[0], from_ms).await;
     }
+    if !replays[0].spec.filter.is_empty() {
+        warn_about_large_jobs(&args.connect, &replays[0].spec).await;
+    }
     if !args.wait {
         return Ok(());
     }
@@ -199,6 +202,17 @@ pub(super) async fn start_all(
         |error: Failure| error.at(format_args!("replay {} started, but its baseline did not", replay.spec.name));
     let baseline = baseline.map_err(context)?;
     Ok(vec![replay, baseline])
+}
+
+/// This reads the whole range, so it is limited to queues that allow large payloads. A diff always checks.
+async fn warn_about_large_jobs(connect: &ConnectControl, spec: &wire::ReplaySpec) {
+    let Ok(client) = connect.client().await else { return };
+    if client.queue_settings(&spec.source).await.is_ok_and(|settings| settings.large_payloads) {
+        match arqon_admin::replay::skipped_large_jobs(&client, spec).await {
+            Ok(skipped) => skipped.iter().for_each(|skipped| eprintln!("arqon: {skipped}")),
+            Err(error) => eprintln!("arqon: cannot count the large jobs that the filter skips: {error}"),
+        }
+    }
 }
 
 /// Points out a `--from` that the topic will not be able to serve once retention removes its first jobs.

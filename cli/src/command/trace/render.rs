@@ -154,7 +154,7 @@ mod tests {
             time_ms,
             schema: String::new(),
             key: String::new(),
-            size: 0,
+            size: Some(0),
             cause,
             outcome: None,
             is_scheduled: false,

@@ -6,7 +6,7 @@ use arqon_compare::{About, Comparison, JobDifference, Jobs, Rules, Summary};
 use arqon_proto::wire::{OperatorStatus, ReplayPhase};
 use arqon_sdk::Client;
 
-use super::inputs::Inputs;
+use super::inputs::{Inputs, skipped_large_jobs};
 use super::original::{OriginalResults, OriginalsInfo};
 use super::results::{Replayed, Side, add_replayed};
 use super::{Replay, list_operators, publish_times};
@@ -55,6 +55,8 @@ pub struct Diff {
     pub(super) operators: Vec<OperatorStatus>,
     /// The version that ran the baseline.
     pub(super) baseline: Option<String>,
+    /// See [`skipped_large_jobs`].
+    pub(super) skipped: Option<String>,
     jobs: Jobs,
 }
 
@@ -145,6 +147,8 @@ pub(super) async fn compare(
         comparison.add_missing(replay.completion().0.saturating_sub(replayed.jobs.len() as u64));
     }
     warnings.extend(caveats(&replay, baseline, &originals_info, &replayed));
+    let skipped = skipped_large_jobs(client, &replay.spec).await?;
+    warnings.extend(skipped.clone());
     let (summary, jobs) = comparison.finish_with_jobs().map_err(Error::failed)?;
     if let Some(baseline) = baseline.filter(|_| 2 * summary.noise.failing_once > summary.noise.jobs) {
         let (operator, results) = (baseline.operator(), &baseline.spec.results);
@@ -164,7 +168,7 @@ pub(super) async fn compare(
         new_version: replay.operator(),
         from: time(first),
         until: time(last),
-        incomplete: incomplete(&replay),
+        incomplete: incomplete(&replay).or_else(|| skipped.clone()),
         warnings,
     };
     Ok(Diff {
@@ -177,6 +181,7 @@ pub(super) async fn compare(
         groups: producers.groups,
         operators,
         baseline: baseline_version,
+        skipped,
         jobs,
     })
 }

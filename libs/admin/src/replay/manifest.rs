@@ -148,7 +148,8 @@ async fn digests(client: &Client, replay: &Replay) -> Result<(String, String), E
     let (id, spec) = (replay.id(), &replay.spec);
     let mut outputs = BTreeMap::new();
     let options = ConsumerOptions { stop_at_end: true, ..Default::default() };
-    let mut results = client.consumer(&spec.results, options.clone()).await?;
+    // The reference to a large payload has its digest.
+    let mut results = client.consumer(&spec.results, options.clone()).await?.with_payload_references();
     while let Some(event) = results.next().await? {
         if let Some(cause) = event.cause.as_deref().filter(|cause| cause.replay_id == id) {
             let job = Job { partition: cause.partition, offset: cause.offset };
@@ -160,7 +161,7 @@ async fn digests(client: &Client, replay: &Replay) -> Result<(String, String), E
         let earliest = client.list_offsets(&spec.source, range.partition, From::Earliest).await?;
         let from = From::Offset(range.first.max(earliest));
         let options = ConsumerOptions { from, partitions: Some(vec![range.partition]), ..options.clone() };
-        let mut jobs = client.consumer(&spec.source, options).await?;
+        let mut jobs = client.consumer(&spec.source, options).await?.with_payload_references();
         while let Some(event) = jobs.next().await?.filter(|event| event.offset < range.end) {
             let job = Job { partition: event.partition, offset: event.offset };
             if outputs.contains_key(&job) {

@@ -70,7 +70,7 @@ impl<'a> OriginalResults<'a> {
         let by_id = spec.matches_id.then(|| spec.operator_type.clone());
         let operators: BTreeSet<_> = same_type.chain(by_id).filter(|_| named.is_none()).collect();
         let mut groups = BTreeSet::new();
-        self.for_each_result(|_, _, cause| {
+        self.for_each_result(&HashSet::new(), |_, _, cause| {
             let matches = named == Some(&cause.group) || operators.contains(&cause.operator_id);
             if matches {
                 groups.clear();
@@ -131,7 +131,7 @@ impl<'a> OriginalResults<'a> {
         let all_count = self.replay.spec.ranges.iter().map(|range| range.end - range.first).sum();
         let mut remaining: u64 = if selects_all_jobs { all_count } else { replayed.jobs.len() as u64 };
         let (mut skipped, mut missing) = (HashSet::new(), HashSet::new());
-        self.for_each_result(|job, event, cause| {
+        self.for_each_result(&replayed.jobs, |job, event, cause| {
             // Such a result says nothing about any version.
             let is_cancelled_or_expired = matches!(event.outcome(), Outcome::Cancelled | Outcome::Expired);
             if replayed.jobs.contains(&job) {
@@ -150,7 +150,7 @@ impl<'a> OriginalResults<'a> {
         // now.
         missing.retain(|job| !skipped.contains(job));
         if !missing.is_empty() {
-            self.for_each_result(|job, event, cause| {
+            self.for_each_result(&replayed.jobs, |job, event, cause| {
                 if counts(cause) && missing.remove(&job) {
                     add(job, event, cause)?;
                 }
@@ -166,20 +166,25 @@ impl<'a> OriginalResults<'a> {
         })
     }
 
-    /// Calls `visit` for each original result in the replay's range, until it returns `false`.
+    /// Calls `visit` for each original result in the replay's range, until it returns `false`. Large payloads are
+    /// loaded for the `compared` jobs.
     async fn for_each_result(
         &self,
+        compared: &HashSet<Job>,
         mut visit: impl FnMut(Job, &Event, &Cause) -> Result<bool, arqon_compare::Error>,
     ) -> Result<(), Error> {
-        for_each_result(self.client, &self.topic.results_topic, self.from, |event, cause| {
-            let job = Job { partition: cause.partition, offset: cause.offset };
+        let job_of = |cause: &Cause| Job { partition: cause.partition, offset: cause.offset };
+        let matches = |cause: &Cause| {
             let is_in = |range: &wire::ReplayRange| {
-                range.partition == job.partition && (range.first..range.end).contains(&job.offset)
+                range.partition == cause.partition && (range.first..range.end).contains(&cause.offset)
             };
-            let matches = cause.replay_id.is_empty()
+            cause.replay_id.is_empty()
                 && self.topic.is_named_by(&cause.topic, &cause.topic_id)
-                && self.replay.spec.ranges.iter().any(is_in);
-            if matches { visit(job, event, cause) } else { Ok(true) }
+                && self.replay.spec.ranges.iter().any(is_in)
+        };
+        let is_compared = |cause: &Cause| compared.contains(&job_of(cause)) && matches(cause);
+        for_each_result(self.client, &self.topic.results_topic, self.from, is_compared, |event, cause| {
+            if matches(cause) { visit(job_of(cause), event, cause) } else { Ok(true) }
         })
         .await
     }

@@ -120,7 +120,7 @@ async fn missing_approval(control: &mut Control, replay: &Replay) -> Option<Stri
 /// # Errors
 /// The condition is not a valid expression.
 pub fn promotion_blocker(
-    Diff { replay, summary, .. }: &Diff,
+    Diff { replay, summary, skipped, .. }: &Diff,
     options: &PromoteOptions,
 ) -> Result<Option<String>, Error> {
     if !replay.has_ended() {
@@ -128,6 +128,9 @@ pub fn promotion_blocker(
     }
     if replay.has_trimmed_jobs() {
         return Ok(Some("its replay is incomplete: retention removed some of its jobs".to_owned()));
+    }
+    if skipped.is_some() {
+        return Ok(skipped.clone());
     }
     let is_cancelled = replay.state.phase() == wire::ReplayPhase::Cancelled;
     Gate { condition: options.condition.as_deref(), min_jobs: options.min_jobs, is_cancelled }.block_reason(summary)

@@ -40,20 +40,26 @@ pub(super) async fn add_replayed(
 ) -> Result<Replayed, Error> {
     let from = From::Time(replay.state.created_ms.saturating_sub(CLOCK_SKEW_MS));
     let (id, mut replayed) = (replay.id(), Replayed::default());
-    for_each_result(client, &replay.spec.results, from, |event, cause| {
-        let job = Job { partition: cause.partition, offset: cause.offset };
-        if cause.replay_id != id || !replayed.jobs.insert(job) {
-            return Ok(true);
-        }
-        let outcome = outcome_of(event);
-        replayed.success_count += u64::from(outcome.failure.is_none());
-        insert_name(&mut replayed.operators, &cause.operator_id);
-        let put = match side {
-            Side::New => comparison.put_new(job, &outcome),
-            Side::Baseline => comparison.put_baseline(job, &outcome),
-        };
-        put.map(|()| true)
-    })
+    for_each_result(
+        client,
+        &replay.spec.results,
+        from,
+        |cause| cause.replay_id == id,
+        |event, cause| {
+            let job = Job { partition: cause.partition, offset: cause.offset };
+            if cause.replay_id != id || !replayed.jobs.insert(job) {
+                return Ok(true);
+            }
+            let outcome = outcome_of(event);
+            replayed.success_count += u64::from(outcome.failure.is_none());
+            insert_name(&mut replayed.operators, &cause.operator_id);
+            let put = match side {
+                Side::New => comparison.put_new(job, &outcome),
+                Side::Baseline => comparison.put_baseline(job, &outcome),
+            };
+            put.map(|()| true)
+        },
+    )
     .await?;
     Ok(replayed)
 }
@@ -90,15 +96,20 @@ pub async fn publish_times(client: &Client, spec: &wire::ReplaySpec) -> Result<[
 }
 
 /// Calls `visit` for each event of a topic that has a cause, up to the topic's current end or until it returns `false`.
+/// A large payload is loaded only if `is_compared` accepts the cause.
 pub(super) async fn for_each_result(
     client: &Client,
     topic: &str,
     from: From,
+    is_compared: impl Fn(&Cause) -> bool,
     mut visit: impl FnMut(&Event, &Cause) -> Result<bool, arqon_compare::Error>,
 ) -> Result<(), Error> {
     let options = ConsumerOptions { from, stop_at_end: true, ..Default::default() };
-    let mut consumer = client.consumer(topic, options).await?;
-    while let Some(event) = consumer.next().await? {
+    let mut consumer = client.consumer(topic, options).await?.with_payload_references();
+    while let Some(mut event) = consumer.next().await? {
+        if event.payload_reference().is_some() && event.cause.as_deref().is_some_and(&is_compared) {
+            event = client.resolve_payload(event).await?;
+        }
         let Some(cause) = event.cause.as_deref() else { continue };
         if !visit(&event, cause).map_err(Error::failed)? {
             return Ok(());

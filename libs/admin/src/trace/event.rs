@@ -4,7 +4,10 @@ use std::fmt;
 use std::str::FromStr;
 
 use arqon_proto::provenance::{CALIBRATION_HEADER, COMMIT_HEADER, INSTRUMENT_HEADER};
-use arqon_proto::{Batch, DecodeError, Outcome, RecordRef, StampView, TopicClass, decode_stamps, payload_error, wire};
+use arqon_proto::{
+    Batch, DecodeError, LARGE_PAYLOAD_HEADER, Outcome, RecordRef, StampView, TopicClass, decode_stamps, payload_error,
+    wire,
+};
 use arqon_sdk::{Client, ConsumerOptions, From, wire::ErrorCode};
 
 use crate::Error;
@@ -74,8 +77,8 @@ pub struct Event {
     pub time_ms: u64,
     pub schema: String,
     pub key: String,
-    /// The payload size, in bytes.
-    pub size: usize,
+    /// The payload size, in bytes. `None` for a large payload whose artifact was not read.
+    pub size: Option<u64>,
     pub cause: Option<wire::Cause>,
     /// Set only for a result.
     pub outcome: Option<Outcome>,
@@ -102,7 +105,7 @@ impl Event {
             time_ms,
             schema: record.schema.to_owned(),
             key: String::from_utf8_lossy(record.key).into_owned(),
-            size: record.payload.len(),
+            size: record.header(LARGE_PAYLOAD_HEADER).is_none().then_some(record.payload.len() as u64),
             cause: stamp.filter(StampView::has_cause).map(|stamp| stamp.cause()),
             outcome,
             is_scheduled: stamp.and_then(|stamp| stamp.job).is_some_and(|job| job.due_ms > 0),
@@ -124,20 +127,30 @@ impl Event {
 }
 
 /// The event at `offset` of a batch that holds it.
-pub(super) fn from_batch(topic: &str, partition: u32, batch: &Batch, offset: u64) -> Result<Option<Event>, Error> {
+pub(super) async fn from_batch(
+    client: &Client,
+    topic: &str,
+    partition: u32,
+    batch: &Batch,
+    offset: u64,
+) -> Result<Option<Event>, Error> {
     let bad = |cause: DecodeError| Error::failed(format!("{topic}/{partition}: {cause}"));
     let stamps = decode_stamps(&batch.stamps, batch.header.record_count).map_err(bad)?;
     let Some(wanted) = offset.checked_sub(batch.header.base_offset.0) else { return Ok(None) };
     let stamp = stamps.as_ref().and_then(|stamps| stamps.at(wanted));
-    let mut found = None;
+    let (mut found, mut artifact) = (None, None);
     arqon_proto::records::<DecodeError>(batch, |index, record| {
         if u64::from(index) == wanted {
             let position = EventPosition { topic: topic.to_owned(), partition, offset };
             found = Some(Event::new(position, batch.header.time_ms, stamp, &record));
+            artifact = record.header(LARGE_PAYLOAD_HEADER).and_then(|name| name.parse().ok());
         }
         Ok(())
     })
     .map_err(bad)?;
+    if let (Some(event), Some(artifact)) = (&mut found, artifact) {
+        event.size = client.artifact_reader(&artifact).await.ok().map(|reader| reader.size());
+    }
     Ok(found)
 }
 
@@ -153,7 +166,7 @@ pub(super) async fn read(client: &Client, position: &EventPosition) -> Result<Op
     };
     match client.fetch_raw(fetch).await {
         Ok(fetched) => match fetched.batches.first() {
-            Some(batch) => from_batch(topic, *partition, batch, *offset),
+            Some(batch) => from_batch(client, topic, *partition, batch, *offset).await,
             None => Ok(None),
         },
         Err(arqon_sdk::Error::Server { code: ErrorCode::OffsetOutOfRange, .. }) => Ok(None),

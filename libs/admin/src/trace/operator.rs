@@ -88,7 +88,7 @@ async fn scan(
             let matching =
                 (batch.header.base_offset.0..).zip(stamps).filter(|(at, stamp)| *at >= offset && matches(stamp.source));
             for (at, _) in matching {
-                let Some(event) = from_batch(topic, partition, batch, at)? else { continue };
+                let Some(event) = from_batch(client, topic, partition, batch, at).await? else { continue };
                 if visit(event).is_break() {
                     return Ok(ControlFlow::Break(()));
                 }

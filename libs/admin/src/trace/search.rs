@@ -152,7 +152,7 @@ impl Search<'_> {
         while begin < end {
             let (batches, committed) = self.read(begin).await?;
             let Some(next) = batches.last().map(|batch| batch.header.next_offset().0) else { return Ok(None) };
-            match self.inspect(&batches)? {
+            match self.inspect(&batches).await? {
                 Probe::Found(event) => return Ok(Some(*event)),
                 Probe::Earlier => return Ok(None),
                 Probe::Later | Probe::NoMatch => {}
@@ -167,7 +167,7 @@ impl Search<'_> {
             }
             let (batches, _) = self.read(begin + stride).await?;
             let Some(next) = batches.last().map(|batch| batch.header.next_offset().0) else { continue };
-            match self.inspect(&batches)? {
+            match self.inspect(&batches).await? {
                 Probe::Found(event) => return Ok(Some(*event)),
                 Probe::Later => (begin, stride) = (next, stride.saturating_mul(2)),
                 Probe::Earlier => (end, stride) = (next, stride / 2),
@@ -204,7 +204,7 @@ impl Search<'_> {
             && source.partition == self.cause.position.partition
     }
 
-    fn inspect(&self, batches: &[Batch]) -> Result<Probe, Error> {
+    async fn inspect(&self, batches: &[Batch]) -> Result<Probe, Error> {
         let wanted = self.cause.position.offset;
         let mut probe = Probe::NoMatch;
         for batch in batches {
@@ -216,7 +216,7 @@ impl Search<'_> {
                 (batch.header.base_offset.0..).zip(stamps).filter(|(_, stamp)| self.matches(stamp.source))
             {
                 if stamp.offset == wanted || stamp.first == Some(wanted) {
-                    let event = from_batch(self.topic, self.partition, batch, offset)?;
+                    let event = from_batch(self.client, self.topic, self.partition, batch, offset).await?;
                     return Ok(event.map_or(Probe::NoMatch, |event| Probe::Found(Box::new(event))));
                 }
                 let is_past = match self.route {
