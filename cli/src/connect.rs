@@ -3,28 +3,17 @@
 use std::ffi::OsString;
 use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
-use std::time::Duration;
 
-use arqon_proto::{tls_client, wire};
+pub(crate) use arqon_admin::root_cause;
+use arqon_admin::{Connector, control_addresses, endpoint};
+use arqon_proto::tls_client;
 use arqon_sdk::{Client, Credentials, Options, warn_if_public};
-use futures_util::stream::{FuturesUnordered, StreamExt};
-use tokio::time::{sleep, timeout};
-use tonic::metadata::{Ascii, MetadataValue};
-use tonic::transport::{Certificate, ClientTlsConfig, Endpoint};
+use futures_util::future::BoxFuture;
 
 use crate::Failure;
-use crate::local_cluster::CONTROL_STEP;
+use crate::progress::warn;
 
 const SERVER_DEFAULT: &str = "127.0.0.1:7700";
-const CONTROL_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The time for a node to connect and check the token. It may wait 3 s for a new key from an identity provider.
-const CONTROL_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// If a node has not responded within this time, the next one is tried in parallel.
-const CONTROL_NEXT_DELAY: Duration = Duration::from_secs(2);
-/// During a call the node is pinged, so that the call fails early when the node freezes.
-const CONTROL_PING_INTERVAL: Duration = Duration::from_secs(3);
-const CONTROL_PING_TIMEOUT: Duration = Duration::from_secs(9);
-const CONTROL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The servers to connect to. The token comes from the environment or a file, because every user of the machine can
 /// read a command line.
@@ -204,6 +193,16 @@ impl ConnectControl {
     }
 }
 
+impl Connector for ConnectControl {
+    fn client(&self) -> BoxFuture<'_, Result<Client, arqon_admin::Error>> {
+        Box::pin(async { Ok(self.connect.client().await?) })
+    }
+
+    fn control(&self) -> BoxFuture<'_, Result<arqon_admin::Control, arqon_admin::Error>> {
+        Box::pin(async { Ok(Self::control(self).await?.current) })
+    }
+}
+
 /// How a console reaches the nodes. `servers` and `ca_file` default as for other commands.
 pub(crate) fn console_cluster(
     servers: Option<String>,
@@ -217,27 +216,6 @@ pub(crate) fn console_cluster(
     Ok(arqon_console::Cluster { servers, control: control.collect::<Result<_, _>>()?, ca })
 }
 
-/// The control plane addresses: those that are `given`, or else derived from the client addresses `servers`.
-fn control_addresses(servers: &str, given: Option<&str>) -> Result<String, Failure> {
-    if let Some(given) = given {
-        return Ok(given.to_owned());
-    }
-    let mut out = Vec::new();
-    for server in servers.split(',').map(str::trim).filter(|server| !server.is_empty()) {
-        let server = server.strip_prefix("tls://").unwrap_or(server);
-        if server.contains("://") {
-            let reason = "a Shield has no control plane; pass a node's address to --server, or use --control";
-            return Err(Failure::usage(format!("{server}: {reason}")));
-        }
-        let address = server.rsplit_once(':').and_then(|(host, port)| {
-            let port = port.parse::<u16>().ok()?.checked_add(CONTROL_STEP)?;
-            Some(format!("{host}:{port}"))
-        });
-        out.push(address.ok_or_else(|| Failure::usage(format!("--server {server:?} must be host:port")))?);
-    }
-    Ok(out.join(","))
-}
-
 /// A connection to the control plane that can fail over to another node.
 #[derive(Clone, Debug)]
 pub struct Control {
@@ -245,7 +223,7 @@ pub struct Control {
     /// What [`Control::reconnect`] needs.
     addresses: String,
     ca: Option<Vec<u8>>,
-    authorization: MetadataValue<Ascii>,
+    token: String,
 }
 
 impl Deref for Control {
@@ -274,79 +252,16 @@ impl Control {
 
     // Uses TLS if there is a `ca`.
     async fn connect_with_ca(ca: Option<Vec<u8>>, addresses: &str, token: &str) -> Result<Self, Failure> {
-        let authorization = format!("Bearer {token}").parse::<MetadataValue<Ascii>>();
-        let authorization = authorization.map_err(|_| Failure::usage("the token must be one line of ASCII"))?;
-        Self::connect_first(ca, addresses, authorization).await
+        let current = arqon_admin::Control::connect(addresses, ca.as_deref(), token, &warn).await?;
+        Ok(Self { current, addresses: addresses.to_owned(), ca, token: token.to_owned() })
     }
 
     /// Switches to the first node that responds now. Keeps the current one if none does.
     pub(crate) async fn reconnect(&mut self) {
-        if let Ok(control) = Self::connect_first(self.ca.clone(), &self.addresses, self.authorization.clone()).await {
+        if let Ok(control) = Self::connect_with_ca(self.ca.clone(), &self.addresses, &self.token).await {
             *self = control;
         }
     }
-
-    async fn connect_first(
-        ca: Option<Vec<u8>>,
-        addresses: &str,
-        authorization: MetadataValue<Ascii>,
-    ) -> Result<Self, Failure> {
-        let mut untried = addresses.split(',').map(str::trim).filter(|address| !address.is_empty()).peekable();
-        let (mut probes, mut problems, mut rejections) = (FuturesUnordered::new(), Vec::new(), Vec::new());
-        loop {
-            if let Some(address) = untried.next() {
-                let probe = Self::probe(endpoint(address, ca.as_deref())?, authorization.clone());
-                probes.push(async move { (address, timeout(CONTROL_PROBE_TIMEOUT, probe).await) });
-            }
-            let probed = tokio::select! {
-                probed = probes.next() => probed,
-                () = sleep(CONTROL_NEXT_DELAY), if untried.peek().is_some() => continue,
-            };
-            match probed {
-                Some((_, Ok(Ok(current)))) => {
-                    for (address, error) in &rejections {
-                        eprintln!("arqon: skipping {address}, which rejects a token that other nodes accept: {error}");
-                    }
-                    return Ok(Self { current, addresses: addresses.to_owned(), ca, authorization });
-                }
-                Some((address, Ok(Err(ProbeError::Rejected(error))))) => rejections.push((address, error)),
-                Some((address, Ok(Err(ProbeError::Unreachable(reason))))) => {
-                    problems.push(format!("{address} ({reason})"))
-                }
-                Some((address, Err(_))) => problems.push(format!("{address} (no response)")),
-                None => break,
-            }
-        }
-        if let Some((_, error)) = rejections.into_iter().next() {
-            return Err(error);
-        }
-        Err(Failure::failed(format!("cannot reach the control plane at {}", problems.join(", "))))
-    }
-
-    /// Connects, and checks that the node accepts the token. The request names no topic and fails, but the node checks
-    /// the token first.
-    async fn probe(
-        endpoint: Endpoint,
-        authorization: MetadataValue<Ascii>,
-    ) -> Result<arqon_admin::Control, ProbeError> {
-        let channel = endpoint.connect().await.map_err(|error| ProbeError::Unreachable(root_cause(&error)))?;
-        let mut control = arqon_admin::Control::new(channel, authorization);
-        let request = control.request(wire::DescribeTopic::default());
-        match control.client().describe_topic(request).await {
-            Err(status) if status.code() == tonic::Code::Unauthenticated => Err(ProbeError::Rejected(status.into())),
-            // Only transport errors have a source.
-            Err(status) if std::error::Error::source(&status).is_some() => {
-                Err(ProbeError::Unreachable(root_cause(&status)))
-            }
-            _ => Ok(control),
-        }
-    }
-}
-
-/// Why a node is not used.
-enum ProbeError {
-    Rejected(Failure),
-    Unreachable(String),
 }
 
 /// Whether the node marked a listing as possibly out of date. Warns on standard error if so.
@@ -356,44 +271,4 @@ pub(crate) fn warn_if_stale<T>(response: &tonic::Response<T>) -> bool {
         eprintln!("arqon: warning: {}", arqon_admin::STALE_WARNING);
     }
     is_stale
-}
-
-/// The control plane at `address`, with TLS when there is a `ca` to trust.
-fn endpoint(address: &str, ca: Option<&[u8]>) -> Result<Endpoint, Failure> {
-    let endpoint = match ca {
-        // The connect timeout covers TCP only, and the kernel accepts connections for a frozen process.
-        Some(ca) => Endpoint::from_shared(format!("https://{address}")).and_then(|endpoint| {
-            let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca));
-            endpoint.tls_config(tls.timeout(CONTROL_PROBE_TIMEOUT))
-        }),
-        None => Endpoint::from_shared(format!("http://{address}")),
-    };
-    Ok(endpoint
-        .map_err(|error| Failure::usage(error).at(address))?
-        .connect_timeout(CONTROL_CONNECT_TIMEOUT)
-        .http2_keep_alive_interval(CONTROL_PING_INTERVAL)
-        .keep_alive_timeout(CONTROL_PING_TIMEOUT)
-        .timeout(CONTROL_TIMEOUT))
-}
-
-// The root cause of an error. tonic only says "transport error", and keeps the reason in the source chain.
-pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut cause = error;
-    while let Some(next) = cause.source() {
-        cause = next;
-    }
-    cause.to_string()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_control_plane_is_five_ports_above() {
-        assert_eq!(control_addresses("a:7700, tls://b:7730", None).unwrap(), "a:7705,b:7735");
-        for invalid in ["ws://a:7710", "a", "a:65535", "a:x"] {
-            assert!(control_addresses(invalid, None).unwrap_err().to_string().contains(invalid), "{invalid}");
-        }
-    }
 }

@@ -86,6 +86,12 @@ impl From<arqon_admin::Error> for Failure {
     }
 }
 
+impl From<Failure> for arqon_admin::Error {
+    fn from(failure: Failure) -> Self {
+        if failure.code == 2 { Self::invalid_argument(failure) } else { Self::failed(failure) }
+    }
+}
+
 impl From<arqon_archive::Error> for Failure {
     fn from(error: arqon_archive::Error) -> Self {
         Self::failed(error)

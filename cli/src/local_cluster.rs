@@ -22,7 +22,6 @@ use arqon_proto::{AUDIENCE_DEFAULT, Claims, TokenAlgorithm, TokenKeyPair, TokenS
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-pub use self::ports::CONTROL_STEP;
 use self::ports::Ports;
 pub use self::process::{Process, die_with_parent};
 use crate::Failure;

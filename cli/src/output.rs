@@ -6,16 +6,12 @@ use serde_json::Value;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
+pub use arqon_admin::counted;
+
 use crate::Failure;
 
 /// Printed in place of a value that could not be determined.
 pub const UNKNOWN: &str = "unknown";
-
-/// A count with its noun, such as "1 node" or "3 nodes".
-pub fn counted<N: std::fmt::Display>(count: N, noun: &str) -> String {
-    let count = count.to_string();
-    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
-}
 
 /// Prints one line and flushes it, so that the reader of a pipe sees it immediately.
 ///

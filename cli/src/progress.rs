@@ -6,10 +6,12 @@ use std::sync::{Mutex, PoisonError};
 use arqon_admin::Progress;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-/// Prints warnings, and ignores other progress.
+/// Prints warnings and notices, and ignores other progress.
 pub(crate) fn warn(progress: Progress) {
-    if let Progress::Warning(warning) = progress {
-        eprintln!("arqon: warning: {warning}");
+    match progress {
+        Progress::Warning(warning) => eprintln!("arqon: warning: {warning}"),
+        Progress::Notice(notice) => eprintln!("arqon: {notice}"),
+        _ => {}
     }
 }
 
@@ -28,7 +30,7 @@ impl Bars {
             Progress::Copying { events } => *current = bar(events, "events"),
             Progress::Advanced(count) => current.inc(count),
             Progress::PhaseFinished => current.finish_and_clear(),
-            Progress::Warning(_) | Progress::RewritingSegment(_) => warn(progress),
+            Progress::Warning(_) | Progress::Notice(_) | Progress::RewritingSegment(_) => warn(progress),
         }
     }
 }

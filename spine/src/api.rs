@@ -32,6 +32,7 @@ pub(crate) use circuits::job_options;
 pub(crate) use jobs::WorkerConnection;
 pub(crate) use lifecycle::ChangedVersion;
 pub(crate) use listing::Listing;
+pub(crate) use schedules::check as check_schedule;
 pub(crate) use tokens::Revoked;
 
 use std::sync::Arc;

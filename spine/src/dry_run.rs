@@ -5,9 +5,14 @@ use std::sync::Arc;
 
 use arqon_proto::{DecodeError, wire};
 use prost::Message;
-use wire::metadata_command::Command;
+use wire::{metadata_command::Command, schedule_command::Change};
 
-use crate::{api::job_options, error::Error, metadata::MetadataState};
+use crate::{
+    api::{check_schedule, job_options},
+    cron::Cron,
+    error::Error,
+    metadata::MetadataState,
+};
 
 /// A copy of the metadata that no node uses.
 #[derive(Clone, Debug)]
@@ -53,6 +58,14 @@ impl DryRun {
                 for edge in &circuit.edges {
                     job_options::check(&self.0, &circuit.tenant, edge)?;
                     warnings.extend(job_options::warning(&self.0, &circuit.tenant, edge));
+                }
+            }
+            Command::Schedule(wire::ScheduleCommand {
+                tenant, name, time_ms, change: Some(Change::Set(set)), ..
+            }) => {
+                check_schedule(set, *time_ms)?;
+                if self.0.schedule(tenant, name).is_none_or(|known| known.cron != set.cron) {
+                    Cron::check_steps(&set.cron)?;
                 }
             }
             _ => {}

@@ -1,34 +1,13 @@
 //! `arqon apply`: makes a tenant match files.
-//!
-//! ```text
-//!   directory.rs  finds the files, and splits them into documents
-//!   document.rs   the keys and values of one document, with their locations
-//!   read.rs       documents -> objects
-//!   write.rs      objects -> keys and values, for plans and for `arqon export`
-//!   objects.rs    what files declare and a tenant has
-//!   tenant.rs     reads the objects of a tenant from the cluster
-//!   plan.rs       the steps from one to the other, each checked in a dry run; plan/ has topics and deletions
-//!   step.rs       one change: how it is shown, checked and sent
-//! ```
 
-pub(super) mod directory;
-mod document;
-pub(super) mod objects;
-mod plan;
-mod read;
-mod step;
-pub(super) mod tenant;
-pub(super) mod write;
+mod dry_run;
 
-use std::collections::VecDeque;
 use std::path::PathBuf;
 
+use arqon_admin::apply::{Files, Plan, Request, Step, Verb};
 use serde_json::{Value, json};
 
-use self::plan::Plan;
-use self::read::Files;
-use self::step::{Step, Verb};
-use crate::connect::{ConnectControl, Control};
+use crate::connect::ConnectControl;
 use crate::output::counted;
 use crate::{Failure, confirm, output};
 
@@ -36,9 +15,9 @@ use crate::{Failure, confirm, output};
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "Examples:\n  arqon apply -f production/bus --dry-run\n  arqon apply -f production/bus\n  \
     arqon apply -f production/bus --prune --yes\n\n\
-    The files declare the topics, circuits, policies, bindings, quota and operator versions of the token's\n\
-    tenant. Every change is checked before the first is made. `arqon export` writes such files; see\n\
-    docs/operating/apply.md for their format.")]
+    The files declare the topics, schedules, circuits, policies, bindings, quota and operator versions of\n\
+    the token's tenant. Every change is checked before the first is made. `arqon export` writes such\n\
+    files; see docs/operating/apply.md for their format.")]
 pub struct ApplyArgs {
     /// Directory of YAML files, or one file, or - for standard input; repeatable
     #[arg(short = 'f', long = "file", value_name = "DIR", required = true)]
@@ -69,8 +48,8 @@ pub struct ApplyArgs {
 /// the control plane is unreachable or rejects a request.
 pub async fn apply(args: ApplyArgs) -> Result<(), Failure> {
     let files = Files::read(&args.paths)?;
-    let mut control = args.connect.control().await?;
-    let mut plan = Plan::new(&mut control, &files, args.prune).await?;
+    let request = Request { connector: &args.connect, files: &files, prune: args.prune, dry_run: dry_run::start };
+    let mut plan = Plan::new(request).await?;
     if !args.json {
         // A closed pipe would otherwise count as success.
         print(&plan).map_err(|failure| if args.dry_run { failure } else { failure.followed_by(UNCHANGED) })?;
@@ -88,8 +67,7 @@ pub async fn apply(args: ApplyArgs) -> Result<(), Failure> {
         confirm::confirm(&format!("This deletes {objects} of tenant {:?}; topics lose their events.", plan.tenant))?;
     }
     if !args.dry_run {
-        let warnings = execute(&args, &mut control, &files, &plan).await?;
-        for warning in warnings {
+        for warning in plan.execute(request).await? {
             if !plan.warnings.contains(&warning) {
                 if !args.json {
                     output::line(format_args!("warning: {warning}"))?;
@@ -107,34 +85,6 @@ pub async fn apply(args: ApplyArgs) -> Result<(), Failure> {
 }
 
 const UNCHANGED: &str = "; nothing was changed";
-
-/// Sends the steps in order, and returns the cluster's warnings.
-async fn execute(args: &ApplyArgs, control: &mut Control, files: &Files, plan: &Plan) -> Result<Vec<String>, Failure> {
-    let mut remaining = VecDeque::from(plan.steps.clone());
-    let mut warnings = Vec::new();
-    while let Some(step) = remaining.pop_front() {
-        let failure = match step.action.send(control, &args.connect).await {
-            Ok(more) => {
-                warnings.extend(more.iter().map(|warning| format!("{}: {warning}", step.id)));
-                continue;
-            }
-            Err(failure) => failure,
-        };
-        // Another run may have made this change, or only the response was lost. In that case all that is still to do
-        // is in the rest of the plan, which the user has seen.
-        control.reconnect().await;
-        let is_planned = |fresh: &Step| remaining.iter().any(|step| step.action == fresh.action);
-        match Plan::new(control, files, args.prune).await {
-            Ok(fresh) if fresh.steps.iter().all(is_planned) => remaining = fresh.steps.into(),
-            _ => {
-                let (total, done) = (plan.steps.len(), plan.steps.len() - remaining.len() - 1);
-                let advice = format!("; {done} of {} applied; run apply again to continue", counted(total, "change"));
-                return Err(failure.at(&step.id).followed_by(advice));
-            }
-        }
-    }
-    Ok(warnings)
-}
 
 fn count(plan: &Plan, verb: Verb) -> usize {
     plan.steps.iter().filter(|step| step.verb == verb).count()

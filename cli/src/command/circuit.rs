@@ -6,15 +6,9 @@ mod describe;
 mod graph;
 mod history;
 mod list;
-pub(super) mod manifest;
 mod pause;
-pub(super) mod plan;
 mod resume;
 mod rollback;
-pub(super) mod source;
-
-use arqon_proto::wire;
-use serde_json::{Map, Value, json};
 
 use self::apply::ApplyArgs;
 use self::delete::DeleteArgs;
@@ -26,7 +20,6 @@ use self::pause::PauseArgs;
 use self::resume::ResumeArgs;
 use self::rollback::RollbackArgs;
 use crate::Failure;
-use crate::connect::Control;
 use crate::time::format_time as time;
 
 /// Subcommands of `arqon circuit`.
@@ -86,53 +79,4 @@ pub async fn circuit(command: CircuitCommand) -> Result<(), Failure> {
         CircuitCommand::Rollback(args) => rollback::rollback(args).await,
         CircuitCommand::Graph(args) => graph::graph(args).await,
     }
-}
-
-/// The fields of an edge under their manifest names. Omitted fields are empty.
-pub(super) fn fields(edge: &wire::EdgeSpec) -> [(&'static str, &str); 17] {
-    let job = |field: fn(&wire::EdgeJobOptions) -> &str| edge.job.as_ref().map_or("", field);
-    [
-        ("from", &edge.from),
-        ("to", &edge.to),
-        ("operator", &edge.operator),
-        ("when", &edge.when),
-        ("map", &edge.map),
-        ("key", &edge.key),
-        ("schema", &edge.schema),
-        ("results", &edge.results),
-        ("start", if edge.earliest { "earliest" } else { "" }),
-        ("job_options", job(|job| &job.others)),
-        ("order", job(|job| &job.order)),
-        ("priority", job(|job| &job.priority)),
-        ("delay", job(|job| &job.delay)),
-        ("ttl", job(|job| &job.ttl)),
-        ("job_id", job(|job| &job.id)),
-        ("needs", job(|job| &job.needs)),
-        ("fairness_key", job(|job| &job.fairness_key)),
-    ]
-}
-
-fn edge_document(edge: &wire::EdgeSpec) -> Value {
-    let given = fields(edge).into_iter().filter(|(_, value)| !value.is_empty());
-    let name = std::iter::once(("name", &*edge.name));
-    Value::Object(name.chain(given).map(|(field, value)| (field.to_owned(), json!(value))).collect::<Map<_, _>>())
-}
-
-/// The status of the edges that `pause` or `resume` is about to change: the named one, or all that the Spine runs.
-async fn edges_before(control: &mut Control, circuit: &str, edge: &str) -> Result<Vec<wire::EdgeStatus>, Failure> {
-    let request = control.request(wire::DescribeCircuitRequest { name: circuit.to_owned() });
-    let status = control.client().describe_circuit(request).await?.into_inner();
-    let edges = status.circuit.unwrap_or_default().edges.into_iter().zip(status.edges);
-    let named = edges.filter(|(spec, _)| spec.operator.is_empty() && (edge.is_empty() || spec.name == edge));
-    Ok(named.map(|(_, status)| status).collect())
-}
-
-fn circuit_document(circuit: &wire::Circuit) -> Value {
-    json!({
-        "circuit": circuit.name,
-        "revision": circuit.revision,
-        "time_ms": circuit.time_ms,
-        "edges": circuit.edges.iter().map(edge_document).collect::<Vec<_>>(),
-        "paused": circuit.paused,
-    })
 }

@@ -1,22 +1,18 @@
 //! `arqon export`: writes the objects of a tenant as the files that `arqon apply` reads.
 
-mod contents;
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use arqon_admin::apply::{self, Contents, Id, Kind, MODULE_EXTENSIONS, documents, is_manifest, manifests};
+use arqon_admin::circuit::Source;
 use arqon_sdk::OutputFile;
 use serde_json::json;
 
-use self::contents::{Contents, MODULE_EXTENSIONS, contents};
-use super::apply::directory::{documents, is_manifest, manifests};
-use super::apply::objects::{Id, Kind};
-use super::apply::tenant::Tenant;
-use super::circuit::source::Source;
 use crate::connect::ConnectControl;
 use crate::files::file_failed;
 use crate::output::counted;
+use crate::progress::warn;
 use crate::{Failure, output};
 
 /// How many files an error names.
@@ -26,8 +22,8 @@ const NAMED_COUNT_MAX: usize = 10;
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "Examples:\n  arqon export staging/bus\n  \
     arqon export production/bus --only operator/genesis@2\n\n\
-    Writes one file per object, in the format that `arqon apply` reads. Events, offsets, pauses and\n\
-    promotions are not exported.")]
+    Writes one file per object, in the format that `arqon apply` reads. Schedules are in the file of their\n\
+    topic. Events, offsets, promotions and the pauses of queues and circuits are not exported.")]
 pub struct ExportArgs {
     /// Directory to write to; created if it is missing
     #[arg(value_name = "DIR")]
@@ -64,13 +60,8 @@ pub async fn export(args: ExportArgs) -> Result<(), Failure> {
     if directory.exists() && !directory.is_dir() {
         return Err(Failure::failed("expected a directory, found a file").at(directory.display()));
     }
-    let mut control = args.connect.control().await?;
-    let tenant = Tenant::read(&mut control).await?;
-    let contents = contents(&mut control, &tenant, &args.only).await?;
+    let (tenant, contents) = apply::export(&args.connect, &args.only, &warn).await?;
     let contents: Contents = contents.into_iter().map(|(path, bytes)| (directory.join(path), bytes)).collect();
-    if args.only.is_empty() && tenant.session.as_ref().is_some_and(|session| !session.admin) {
-        eprintln!("arqon: warning: only the topics and circuits that the token may read are exported");
-    }
 
     let written: Vec<_> = contents.keys().filter(|path| fs::read(path).ok().as_ref() != contents.get(*path)).collect();
     let stale = stale_files(&args, &contents)?;
@@ -107,13 +98,13 @@ pub async fn export(args: ExportArgs) -> Result<(), Failure> {
     let unchanged = contents.len() - written.len();
     if args.json {
         return output::json(
-            &json!({ "tenant": tenant.name, "written": written, "removed": removed, "unchanged": unchanged }),
+            &json!({ "tenant": tenant, "written": written, "removed": removed, "unchanged": unchanged }),
         );
     }
     written.iter().try_for_each(|path| output::line(format_args!("wrote {path}")))?;
     removed.iter().try_for_each(|path| output::line(format_args!("removed {path}")))?;
     let (written, removed) = (counted(written.len(), "file"), removed.len());
-    output::line(format_args!("tenant {}: {written} written, {removed} removed, {unchanged} unchanged", tenant.name))
+    output::line(format_args!("tenant {tenant}: {written} written, {removed} removed, {unchanged} unchanged"))
 }
 
 /// The manifests that `apply` would read besides the exported ones, and the modules of earlier exports.

@@ -17,7 +17,7 @@ use crate::Failure;
 /// The base port of the first node of `arqon up`, if those ports are free.
 pub const BASE_DEFAULT: u16 = 7700;
 /// From the client port to the control plane.
-pub const CONTROL_STEP: u16 = 5;
+pub const CONTROL_STEP: u16 = arqon_admin::CONTROL_STEP;
 /// From the client port to the Shield.
 pub const SHIELD_STEP: u16 = 10;
 /// From the client port to the console of `arqon up`, which takes any free port if that one is in use.

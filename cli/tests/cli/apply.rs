@@ -280,3 +280,109 @@ fn an_error_in_a_file_names_its_line_and_a_remedy() {
         assert!(error.contains(expected), "{error} should have {expected}");
     }
 }
+
+const SCHEDULED: &str = r#"
+  queue: {concurrency: 2, rate: 3/10s, key_concurrency: 1, key_rate: 5/m, fair: true, large_payloads: true}
+  schedules:
+    - {name: binary, cron: '* * * * * *', paused: true, payload_base64: AP8K, headers: {a.b: ' x', 'null': ''}}
+    - name: yearly
+      cron: '@yearly'
+      zone: Europe/Berlin
+      overlap: wait
+      catch_up: none
+      schema: a.job.v1
+      payload: "{\"a\": 1}\n"
+      ttl: 90s
+      priority: -3
+      needs: [gpu, eu]
+      fairness_key: 1.10"#;
+
+#[test]
+fn an_export_has_queue_settings_and_schedules() {
+    let (site, other) = (Site::start(), Site::start());
+    site.declare(&[("Topic", "a.jobs", SCHEDULED), ("Topic", "a.results", "{local_retention: 1h}")]);
+    site.apply("");
+    assert!(steps(&site.apply("--prune")).is_empty());
+    succeed(&mut site.arqon("export out"), b"");
+    let text = fs::read_to_string(site.path("out/topics/a.jobs.yaml")).unwrap();
+    for part in ["rate: 3/10s", "AP8K", "paused: true", " x\"", "ttl: 1m 30s", "gpu,eu", "1.10", "Berlin", "wait"] {
+        assert!(text.contains(part), "{part} in {text}");
+    }
+    assert!(site.path("out/topics/a.results.yaml").exists());
+
+    succeed(other.arqon("apply -f").arg(site.path("out")), b"");
+    for directory in ["out", "bus"] {
+        assert!(succeed(other.arqon("apply --prune -f").arg(site.path(directory)), b"").ends_with("no changes\n"));
+    }
+    let listed = documents(&mut other.arqon("schedule list --json"), b"").remove(0);
+    assert_eq!((&listed["schedules"][0]["paused"], &listed["schedules"][0]["jobs"]), (&json!(true), &json!(0)));
+
+    let token = site.token("--tenant local --permission publish:a.jobs");
+    let error = fail(site.arqon("export hidden --only topic").env("ARQON_TOKEN", token.trim()), b"", 1);
+    assert!(error.contains("schedule binary") && error.contains("payload") && !site.path("hidden").exists(), "{error}");
+}
+
+#[test]
+fn queue_settings_and_schedules_are_checked_first_and_pruned_only_if_declared() {
+    let site = Site::start();
+    for (spec, problem) in [
+        ("{partitions: 3, queue: {concurrency: 2}}", "divided among 3"),
+        ("{queue: {rate: fast}}", "10/s"),
+        ("{schedules: }", "[]"),
+        ("{schedules: [{name: s}]}", "cron"),
+        ("{schedules: [{name: s, cron: '*/90 * * * *'}]}", "90"),
+        ("{schedules: [{name: s, cron: '@daily', zone: Mars}]}", "Mars"),
+        ("{schedules: [{name: s, cron: '@daily', priority: 10}]}", "-9 to 9"),
+        ("{schedules: [{name: s, cron: '@daily', delay: 1s}]}", "unknown field"),
+        ("{schedules: [{name: s, cron: '@daily'}, {name: s, cron: '@daily'}]}", "also defined"),
+    ] {
+        site.declare(&[("Topic", "a.jobs", spec)]);
+        let error = fail(&mut site.arqon("apply -f bus"), b"", 1);
+        assert!(error.contains("all.yaml:5:") && error.contains(problem), "{spec}: {error}");
+    }
+    assert!(site.topics().is_empty());
+
+    let prune = |topic: &str, spec: &str| {
+        site.declare(&[("Topic", "other", "{}"), ("Topic", topic, spec)]);
+        steps(&site.apply("--prune --yes"))
+    };
+    prune("a.jobs", SCHEDULED);
+    assert!(prune("a.jobs", "{}").is_empty());
+    assert_eq!(prune("a.jobs", "{partitions: 3, queue: {concurrency: 3, rate: none}}"), ["change topic a.jobs"; 2]);
+    let one = "{schedules: [{name: binary, cron: '@yearly'}]}";
+    assert_eq!(prune("a.jobs", one), ["delete schedule yearly", "change schedule binary"]);
+    assert!(succeed(&mut site.arqon("schedule list"), b"").contains("paused"));
+    assert_eq!(prune("b.jobs", one)[..3], ["create topic b.jobs", "change schedule binary", "delete topic a.jobs"]);
+    assert_eq!(prune("c", "{}")[1..3], ["delete schedule binary", "delete topic b.jobs"]);
+}
+
+#[test]
+fn deleting_a_queue_keeps_the_artifacts_that_another_queue_references() {
+    let site = Site::start();
+    let queue = |name| ("Topic", name, "{queue: {large_payloads: true}}");
+    let edges = "{edges: [{name: a, from: a.results, to: z.jobs}, {name: b, from: b.results, to: z.jobs}]}";
+    site.declare(&[queue("a.jobs"), queue("b.jobs"), queue("z.jobs"), ("Circuit", "feed", edges)]);
+    site.apply("");
+    let work =
+        |args: &str, command: &str| succeed(site.arqon(&format!("work {args} --group g --exec")).arg(command), b"");
+    for topic in ["a.jobs", "b.jobs"] {
+        succeed(&mut site.arqon(&format!("publish {topic}")), b"x\n");
+        work(&format!("{topic} --limit 1"), "yes | head -c 1500000 | tr '\\n' y");
+    }
+    succeed(&mut site.arqon("consume z.jobs --from earliest --limit 2"), b"");
+    succeed(&mut site.arqon("circuit delete feed --yes"), b"");
+
+    succeed(&mut site.arqon("schedule set s --topic b.jobs --cron @yearly"), b"");
+    let text = succeed(&mut site.arqon("topic delete b.jobs --all --yes"), b"");
+    assert!(text.contains("deleted schedule s") && text.contains("kept: b.artifacts"), "{text}");
+    site.declare(&[queue("z.jobs")]);
+    let error = fail(&mut site.arqon("apply -f bus --prune --yes"), b"", 1);
+    assert!(error.contains("\"z.jobs\" references") && error.contains("artifacts are kept"), "{error}");
+    work("z.jobs --limit 2", "wc -c");
+    let sizes = succeed(&mut site.arqon("consume z.results --from earliest --limit 2"), b"");
+    assert_eq!(Vec::from_iter(sizes.split_whitespace()), ["1500000"; 2]);
+
+    site.declare(&[("Topic", "other", "{}")]);
+    site.apply("--prune --yes --force");
+    assert_eq!(site.topics(), ["other"]);
+}

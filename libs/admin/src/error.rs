@@ -7,6 +7,7 @@ use std::fmt::Display;
 #[error("{message}")]
 pub struct Error {
     kind: ErrorKind,
+    code: String,
     message: String,
 }
 
@@ -28,12 +29,28 @@ impl Error {
         self.kind
     }
 
-    pub(crate) fn failed(message: impl Display) -> Self {
-        Self { kind: ErrorKind::Failed, message: message.to_string() }
+    /// The cluster's or the client's error code. Otherwise `INVALID` for bad input, and `COMMAND_FAILED` for the rest.
+    #[must_use]
+    pub fn code(&self) -> &str {
+        &self.code
     }
 
-    pub(crate) fn invalid_argument(message: impl Display) -> Self {
-        Self { kind: ErrorKind::InvalidArgument, message: message.to_string() }
+    pub(crate) fn with_code(self, code: &str) -> Self {
+        Self { code: code.to_owned(), ..self }
+    }
+
+    fn cluster(message: impl Display) -> Self {
+        Self { kind: ErrorKind::Cluster, ..Self::failed(message) }
+    }
+
+    /// An error of the kind [`ErrorKind::Failed`].
+    pub fn failed(message: impl Display) -> Self {
+        Self { kind: ErrorKind::Failed, code: "COMMAND_FAILED".to_owned(), message: message.to_string() }
+    }
+
+    /// An error of the kind [`ErrorKind::InvalidArgument`].
+    pub fn invalid_argument(message: impl Display) -> Self {
+        Self { kind: ErrorKind::InvalidArgument, code: "INVALID".to_owned(), message: message.to_string() }
     }
 
     /// Prefixes the message with the file, topic or partition that it is about.
@@ -49,23 +66,23 @@ impl Error {
 
 impl From<arqon_sdk::Error> for Error {
     fn from(error: arqon_sdk::Error) -> Self {
-        Self { kind: ErrorKind::Cluster, message: error.to_string() }
+        Self::cluster(&error).with_code(error.code_name())
     }
 }
 
 impl From<tonic::Status> for Error {
     fn from(status: tonic::Status) -> Self {
         if status.code() == tonic::Code::Unimplemented {
-            let message = "the node does not support this request; upgrade the cluster to this version".to_owned();
-            return Self { kind: ErrorKind::Cluster, message };
+            return Self::cluster("the node does not support this request; upgrade the cluster to this version");
         }
         let message = status.message();
         // A message from the Spine starts with its error code. Any other comes from tonic, and needs the gRPC code.
-        let has_code = message.split_once(": ").is_some_and(|(code, _)| {
-            !code.is_empty() && code.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_')
-        });
-        let message = if has_code { message.to_owned() } else { format!("{}: {message}", status.code().description()) };
-        Self { kind: ErrorKind::Cluster, message }
+        let is_code =
+            |code: &str| !code.is_empty() && code.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_');
+        match message.split_once(": ") {
+            Some((code, _)) if is_code(code) => Self::cluster(message).with_code(code),
+            _ => Self::cluster(format_args!("{}: {message}", status.code().description())),
+        }
     }
 }
 

@@ -1,6 +1,9 @@
 //! Administrative operations that run on the client, for the `arqon` CLI and other front ends.
 //!
 //! ```text
+//!   apply    makes a tenant match manifests, and exports it as manifests
+//!   circuit  reads circuit manifests, and plans and makes changes to circuits
+//!   settings what is configured on a topic, for manifests and backups
 //!   trace    the lineage of an event: its causes and the events derived from it
 //!   replay   compares the results of a replay with the original ones, and promotes the new version
 //!   lifecycle  load-tests operator versions, changes their stage, and compares their figures with their SLO
@@ -11,19 +14,27 @@
 //! prints nothing: warnings and progress go to a [`ProgressFn`]. Messages refer to an option by its CLI flag, such as
 //! `--group`.
 
+pub mod apply;
+#[cfg(unix)]
 pub mod backup;
+pub mod circuit;
+mod connect;
 mod control;
 mod error;
 mod expression;
 pub mod lifecycle;
 mod progress;
+pub mod quantity;
 pub mod replay;
 pub mod settings;
+mod text;
 mod time;
 pub mod trace;
 
+pub use connect::{CONTROL_STEP, Connector, control_addresses, endpoint, root_cause};
 pub use control::{Control, STALE_WARNING, is_stale, warning_of};
 pub use error::{Error, ErrorKind};
 pub use expression::expression_input;
 pub use progress::{Progress, ProgressFn};
-pub use time::{CLOCK_SKEW_MS, Point, format_time, parse_past_time, parse_point, parse_time};
+pub use text::{counted, decode, read_text};
+pub use time::{CLOCK_SKEW_MS, Point, format_duration, format_time, millis, parse_past_time, parse_point, parse_time};

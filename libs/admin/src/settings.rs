@@ -185,6 +185,13 @@ impl From<wire::Schedule> for Schedule {
 }
 
 impl Schedule {
+    pub(crate) fn into_wire(self, name: String, topic: String) -> wire::Schedule {
+        let Self { cron, zone, overlap, catch_up, payload, schema, headers, paused } = self;
+        let (overlap, catch_up, paused) = (overlap.into(), catch_up.into(), paused == Some(true));
+        let headers = headers.into_iter().map(|(name, value)| wire::JobHeader { name, value }).collect();
+        wire::Schedule { name, topic, cron, zone, overlap, catch_up, payload, schema, headers, paused, since_ms: 0 }
+    }
+
     /// Creates or replaces the schedule `name`. Names are unique in a tenant, so this moves a schedule of that name
     /// from another topic. A schedule that is to be paused never fires meanwhile.
     ///

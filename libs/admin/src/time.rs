@@ -15,6 +15,26 @@ pub fn format_time(time_ms: u64) -> String {
     humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(time_ms).min(last)).to_string()
 }
 
+/// Formats a duration in the units that flags accept, from days to milliseconds: `7d`, `3650d`, `1h 30m`.
+#[must_use]
+pub fn format_duration(duration: Duration) -> String {
+    let mut remaining_ms = millis(duration);
+    let mut parts = Vec::new();
+    for (unit, unit_ms) in [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)] {
+        if remaining_ms >= unit_ms {
+            parts.push(format!("{}{unit}", remaining_ms / unit_ms));
+            remaining_ms %= unit_ms;
+        }
+    }
+    if parts.is_empty() { "0s".to_owned() } else { parts.join(" ") }
+}
+
+/// Whole milliseconds, for the wire.
+#[must_use]
+pub fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
 /// The accepted formats, for error messages.
 const FORMATS: &str = "a timestamp such as 2031-05-01T12:00:00Z, 2031-05-01 14:00+02:00 (UTC by default) or \
     @1935403200 (Unix seconds), or a duration ago such as 36h";

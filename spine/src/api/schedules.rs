@@ -134,7 +134,7 @@ impl ScheduleApi {
 }
 
 /// Checks what the metadata cannot, because it depends on this version's time zones and job options.
-fn check(schedule: &wire::Schedule, now_ms: u64) -> Result<(), Error> {
+pub(crate) fn check(schedule: &wire::Schedule, now_ms: u64) -> Result<(), Error> {
     if Cron::parse(&schedule.cron, &schedule.zone)?.after(now_ms).next().is_none() {
         return Err(invalid("cron", format_args!("cron {:?} never matches", schedule.cron)));
     }

@@ -1,9 +1,9 @@
 //! `arqon circuit describe`.
 
+use arqon_admin::circuit::{self, state};
 use arqon_proto::wire;
-use serde_json::{Value, json};
 
-use super::{circuit_document, edge_document, time};
+use super::time;
 use crate::connect::ConnectControl;
 use crate::{Failure, output};
 
@@ -25,15 +25,11 @@ pub struct DescribeArgs {
 /// There is no such circuit, or the control plane is unreachable or rejects the request.
 pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
-    let request = control.request(wire::DescribeCircuitRequest { name: args.circuit });
-    let status = control.client().describe_circuit(request).await?.into_inner();
-    let circuit = status.circuit.unwrap_or_default();
-    let edges: Vec<_> = circuit.edges.iter().zip(&status.edges).collect();
+    let (circuit, edges) = circuit::describe(&mut control, &args.circuit).await?;
     if args.json {
-        let mut document = circuit_document(&circuit);
-        document["edges"] = edges.iter().map(|(spec, edge)| document_of(spec, edge)).collect();
-        return output::json(&document);
+        return output::json(&circuit::status_document(&circuit, &edges));
     }
+    let edges: Vec<_> = circuit.edges.iter().zip(&edges).collect();
     output::line(format_args!("{}: revision {}, applied {}", circuit.name, circuit.revision, time(circuit.time_ms)))?;
     let rows: Vec<Vec<String>> = edges.iter().map(|(spec, edge)| row(spec, edge)).collect();
     output::table(&["EDGE", "FROM", "TO", "STATE", "LAG", "PER SECOND", "DERIVED", "FAILED"], &rows)?;
@@ -53,16 +49,6 @@ fn row(spec: &wire::EdgeSpec, edge: &wire::EdgeStatus) -> Vec<String> {
     // A sum over only some partitions would be mistaken for the total.
     let numbers = numbers.map(|number| if edge.silent.is_empty() { number } else { output::UNKNOWN.to_owned() });
     [spec.name.clone(), from, to, state(edge).to_owned()].into_iter().chain(numbers).collect()
-}
-
-fn state(edge: &wire::EdgeStatus) -> &'static str {
-    match edge.problems.is_empty() && edge.silent_targets.is_empty() {
-        _ if edge.stopped => "stopped",
-        _ if edge.paused => "paused",
-        _ if !edge.silent.is_empty() => output::UNKNOWN,
-        true => "running",
-        false => "blocked",
-    }
 }
 
 /// Problems and operators of an edge, printed below the table.
@@ -95,30 +81,6 @@ fn merged(problems: &[String]) -> Vec<String> {
     known.into_iter().map(|(what, locations)| format!("{locations}: {what}")).collect()
 }
 
-fn document_of(spec: &wire::EdgeSpec, edge: &wire::EdgeStatus) -> Value {
-    let mut document = edge_document(spec);
-    document["problems"] = json!(edge.problems);
-    if !spec.operator.is_empty() {
-        let operator = |operator: &wire::OperatorStatus| {
-            let known = operator.registration.clone().unwrap_or_default();
-            json!({ "operator_id": known.operator_id, "version": known.version, "live": operator.live })
-        };
-        document["operators"] = edge.operators.iter().map(operator).collect();
-        return document;
-    }
-    document["paused"] = json!(edge.paused);
-    document["stopped"] = json!(edge.stopped);
-    document["lag"] = json!(edge.lag);
-    document["per_second"] = json!(edge.per_second);
-    document["derived"] = json!(edge.derived);
-    document["passed"] = json!(edge.passed);
-    document["failed"] = json!(edge.failed);
-    document["partitions_without_answer"] = json!(edge.silent);
-    document["target_partitions_without_answer"] = json!(edge.silent_targets);
-    document["state"] = json!(state(edge));
-    document
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -133,7 +95,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(row(&spec, &edge), ["one", "a", "b", "unknown", "unknown", "unknown", "unknown", "unknown"]);
-        assert_eq!(document_of(&spec, &edge)["state"], "unknown");
+        assert_eq!(circuit::edge_status_document(&spec, &edge)["state"], "unknown");
         let responsive = wire::EdgeStatus { silent: Vec::new(), ..edge.clone() };
         assert_eq!(row(&spec, &responsive), ["one", "a", "b", "blocked", "4", "0.0", "0", "0"]);
         assert_eq!(notes(&spec, &edge), ["one: a/0, a/1: b/0 is full", "one: no leader responded for a/2"]);

@@ -5,9 +5,9 @@ mod svg;
 
 use std::collections::BTreeSet;
 
+use arqon_admin::circuit::fields;
 use arqon_proto::wire::{Circuit, EdgeSpec, ListCircuitsRequest};
 
-use super::fields;
 use crate::connect::ConnectControl;
 use crate::{Failure, output};
 

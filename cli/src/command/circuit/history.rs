@@ -1,10 +1,10 @@
 //! `arqon circuit history`.
 
+use arqon_admin::circuit::{Change, changes, edge_document};
 use arqon_proto::wire::{self, CircuitRevision};
 use serde_json::{Value, json};
 
-use super::plan::{Change, changes};
-use super::{edge_document, time};
+use super::time;
 use crate::connect::ConnectControl;
 use crate::{Failure, output};
 

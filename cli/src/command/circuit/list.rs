@@ -1,9 +1,9 @@
 //! `arqon circuit list`.
 
+use arqon_admin::circuit::list_document;
 use arqon_proto::wire;
-use serde_json::json;
 
-use super::{circuit_document, time};
+use super::time;
 use crate::connect::{ConnectControl, warn_if_stale};
 use crate::{Failure, output};
 
@@ -28,9 +28,7 @@ pub async fn list(args: ListArgs) -> Result<(), Failure> {
     let is_stale = warn_if_stale(&response);
     let circuits = response.into_inner().circuits;
     if args.json {
-        return output::json(
-            &json!({ "circuits": circuits.iter().map(circuit_document).collect::<Vec<_>>(), "stale": is_stale }),
-        );
+        return output::json(&list_document(&circuits, is_stale));
     }
     let row = |circuit: &wire::Circuit| {
         vec![

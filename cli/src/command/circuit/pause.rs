@@ -1,10 +1,9 @@
 //! `arqon circuit pause`.
 
-use arqon_proto::wire;
+use arqon_admin::circuit::{self, circuit_document};
 
-use super::{circuit_document, edges_before};
 use crate::connect::ConnectControl;
-use crate::{Failure, output};
+use crate::{Failure, change, output};
 
 /// Arguments of `arqon circuit pause`.
 #[derive(Clone, Debug, clap::Args)]
@@ -27,13 +26,9 @@ pub struct PauseArgs {
 pub async fn pause(args: PauseArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let edge = args.edge.unwrap_or_default();
-    let is_changed = edges_before(&mut control, &args.circuit, &edge).await?.iter().any(|edge| !edge.paused);
-    let request = control.request(wire::PauseCircuitRequest { name: args.circuit, edge });
-    let circuit = control.client().pause_circuit(request).await?.into_inner().circuit.unwrap_or_default();
+    let (circuit, is_changed) = circuit::pause(&mut control, args.circuit, edge).await?;
     if args.json {
-        let mut document = circuit_document(&circuit);
-        document["changed"] = is_changed.into();
-        return output::json(&document);
+        return change::json(circuit_document(&circuit), Some(is_changed));
     }
     if !is_changed {
         return output::line(format_args!(

@@ -1,10 +1,10 @@
 //! `arqon circuit resume`.
 
-use arqon_proto::wire::{self, EdgeStart};
+use arqon_admin::circuit::{self, Resumed, circuit_document};
+use arqon_proto::wire::EdgeStart;
 
-use super::{circuit_document, edges_before};
 use crate::connect::ConnectControl;
-use crate::{Failure, output};
+use crate::{Failure, change, output};
 
 /// Where a stopped edge restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -46,17 +46,10 @@ pub async fn resume(args: ResumeArgs) -> Result<(), Failure> {
         Start::Latest => EdgeStart::Latest,
     };
     let edge = args.edge.unwrap_or_default();
-    let before = edges_before(&mut control, &args.circuit, &edge).await?;
-    // An edge may have stopped in a partition whose leader does not respond.
-    let may_have_stopped = before.iter().any(|edge| edge.stopped || !edge.silent.is_empty());
-    let is_changed = may_have_stopped || before.iter().any(|edge| edge.paused);
-    let request =
-        control.request(wire::ResumeCircuitRequest { name: args.circuit, edge: edge.clone(), from: from.into() });
-    let circuit = control.client().resume_circuit(request).await?.into_inner().circuit.unwrap_or_default();
+    let Resumed { circuit, is_changed, may_have_stopped } =
+        circuit::resume(&mut control, args.circuit, edge.clone(), from).await?;
     if args.json {
-        let mut document = circuit_document(&circuit);
-        document["changed"] = is_changed.into();
-        return output::json(&document);
+        return change::json(circuit_document(&circuit), Some(is_changed));
     }
     let mut what = match (is_changed, edge.is_empty()) {
         (true, true) => "resumed all edges".to_owned(),

@@ -1,8 +1,8 @@
 //! `arqon circuit rollback`.
 
+use arqon_admin::circuit::Plan;
 use arqon_proto::wire::ApplyCircuitRequest;
 
-use super::plan::Plan;
 use crate::connect::ConnectControl;
 use crate::{Failure, output};
 
@@ -33,7 +33,7 @@ pub async fn rollback(args: RollbackArgs) -> Result<(), Failure> {
     let request = ApplyCircuitRequest { name: args.circuit, rollback_to: args.to, ..Default::default() };
     let plan = Plan::dry_run(&mut control, request, &[]).await?;
     if !args.json {
-        plan.print()?;
+        plan.lines().into_iter().try_for_each(output::line)?;
     }
     let revision = if args.dry_run { None } else { Some(plan.apply(&mut control).await?) };
     match revision {

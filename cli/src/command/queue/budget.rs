@@ -1,15 +1,11 @@
 //! `arqon queue budget`.
 
+use arqon_admin::quantity::{MICRO, parse_micros, parse_runs, parse_seconds};
 use arqon_proto::wire;
 use serde_json::{Value, json};
 
 use crate::connect::Connect;
-use crate::time::parse_duration;
 use crate::{Failure, output};
-
-pub(crate) const MICRO: f64 = 1e6;
-/// On the wire, this removes a limit.
-pub(crate) const UNLIMITED: u64 = u64::MAX;
 
 /// Arguments of `arqon queue budget`.
 #[derive(Clone, Debug, clap::Args)]
@@ -33,30 +29,6 @@ pub struct BudgetArgs {
     /// Print one JSON document
     #[arg(long)]
     json: bool,
-}
-
-pub(crate) fn parse_runs(text: &str) -> Result<u64, String> {
-    if text == "none" {
-        Ok(UNLIMITED)
-    } else {
-        text.parse().map_err(|_| "expected a whole number, or `none`".to_owned())
-    }
-}
-
-pub(crate) fn parse_micros(text: &str) -> Result<u64, String> {
-    if text == "none" {
-        return Ok(UNLIMITED);
-    }
-    let amount = text.parse::<f64>().ok().filter(|amount| (0.0..=1e13).contains(amount));
-    amount
-        .map(|amount| (amount * MICRO).round() as u64)
-        .ok_or_else(|| "expected a number from 0 to 1e13, or `none`".to_owned())
-}
-
-pub(crate) fn parse_seconds(text: &str) -> Result<u64, String> {
-    parse_micros(text).or_else(|problem| {
-        parse_duration(text).ok().and_then(|time| u64::try_from(time.as_micros()).ok()).ok_or(problem)
-    })
 }
 
 /// Applies the given changes, and prints the budget.

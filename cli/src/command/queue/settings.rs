@@ -1,13 +1,10 @@
 //! `arqon queue set`.
 
-use std::time::Duration;
-
-use arqon_proto::limits::RATE_PERIOD_MS_MAX;
+use arqon_admin::quantity::{format_rate, parse_concurrency, parse_rate};
 use arqon_proto::wire::{QueueSettings, QueueSettingsChange, Rate};
 use serde_json::{Value, json};
 
 use crate::connect::Connect;
-use crate::time::{format_duration, parse_duration};
 use crate::{Failure, change, output};
 
 /// Arguments of `arqon queue set`.
@@ -69,12 +66,7 @@ pub async fn set(args: SetArgs) -> Result<(), Failure> {
 /// The settings that differ from the default, if any.
 pub(in crate::command) fn text(settings: &QueueSettings) -> Option<String> {
     let concurrency = |name: &str, count: u32| (count > 0).then(|| format!("{name} {count}"));
-    let rate = |name: &str, rate: Option<Rate>| {
-        let Rate { count, period_ms } = rate?;
-        let period = format_duration(Duration::from_millis(period_ms.into()));
-        let unit = period.strip_prefix('1').filter(|unit| unit.chars().all(char::is_alphabetic));
-        Some(format!("{name} {count}/{}", unit.unwrap_or(&period)))
-    };
+    let rate = |name: &str, rate: Option<Rate>| Some(format!("{name} {}", format_rate(rate?)));
     let parts = [
         concurrency("concurrency", settings.concurrency),
         rate("rate", settings.rate),
@@ -98,27 +90,6 @@ pub(in crate::command) fn document(settings: &QueueSettings) -> Value {
         "fair": settings.fair,
         "large_payloads": settings.large_payloads,
     })
-}
-
-/// On the wire, 0 removes a limit. It is refused here, because a user may expect it to stop the queue.
-fn parse_concurrency(text: &str) -> Result<u32, String> {
-    match text {
-        "none" => Ok(0),
-        count => count.parse().ok().filter(|count| *count > 0).ok_or("expected a number from 1 on, or none".to_owned()),
-    }
-}
-
-fn parse_rate(text: &str) -> Result<Rate, String> {
-    if text == "none" {
-        return Ok(Rate::default());
-    }
-    let expected = || "expected a count from 1 on and a period, such as 10/s, 500/h or 3/10s, or none".to_owned();
-    let (count, period) = text.split_once('/').ok_or_else(expected)?;
-    let count = count.parse().ok().filter(|count| *count > 0).ok_or_else(expected)?;
-    let one = if period.starts_with(char::is_alphabetic) { "1" } else { "" };
-    let period_ms = parse_duration(&format!("{one}{period}")).map_err(|_| expected())?.as_millis();
-    let period_ms = u32::try_from(period_ms).ok().filter(|period_ms| (1..=RATE_PERIOD_MS_MAX).contains(period_ms));
-    Ok(Rate { count, period_ms: period_ms.ok_or("the period must be from 1ms to 1d")? })
 }
 
 #[cfg(test)]

@@ -1,12 +1,12 @@
 //! The comparison arguments shared by `arqon replay diff` and `promote`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
+pub(super) use arqon_admin::read_text;
 use arqon_admin::replay::{Diff, DiffOptions};
 
 use crate::Failure;
 use crate::connect::ConnectControl;
-use crate::files::{decode, file_failed};
 
 /// Which replay to compare, and how.
 #[derive(Clone, Debug, clap::Args)]
@@ -34,12 +34,6 @@ impl CompareArgs {
         options.parse_rules()?;
         Ok(options)
     }
-}
-
-/// Reads a text file in UTF-8 or UTF-16.
-pub(super) fn read_text(path: &Path) -> Result<String, Failure> {
-    let bytes = std::fs::read(path).map_err(|error| file_failed(path, &error))?;
-    decode(&bytes).map_err(|problem| Failure::failed(problem).at(path.display()))
 }
 
 /// Prints to standard error which rules had no effect.

@@ -4,6 +4,7 @@ use std::io::IsTerminal;
 
 use arqon_proto::{TopicClass, wire};
 use serde_json::{Value, json};
+use tonic::Code;
 
 use crate::connect::{ConnectControl, Control};
 use crate::{Failure, confirm, output};
@@ -13,7 +14,7 @@ use crate::{Failure, confirm, output};
 pub struct DeleteArgs {
     /// Name of the topic
     topic: String,
-    /// For a jobs topic, also delete its result, dead-letter and replay topics, unless another jobs topic uses them
+    /// For a jobs topic, also delete its result, dead-letter, replay and artifacts topics, unless another topic uses them
     #[arg(long)]
     all: bool,
     /// Skip the confirmation prompt
@@ -33,6 +34,9 @@ struct TopicContents {
     /// `None` if some leaders did not respond.
     events: Option<u64>,
     groups: Vec<String>,
+    schedules: Vec<String>,
+    /// The cluster does not delete artifacts that another topic references.
+    has_artifacts: bool,
     /// Another jobs topic that needs it.
     used_by: Option<String>,
 }
@@ -46,7 +50,8 @@ impl TopicContents {
             status.leaders.iter().flat_map(|at| &at.queues).map(|queue| queue.group.clone()).collect();
         groups.sort();
         groups.dedup();
-        Self { topic: topic.topic, events: is_complete.then_some(count), groups, used_by: None }
+        let has_artifacts = !topic.artifacts_of.is_empty();
+        Self { topic: topic.topic, events: is_complete.then_some(count), groups, has_artifacts, ..Self::default() }
     }
 
     /// For example, `demo.jobs (12 events; groups a, b)`.
@@ -61,7 +66,8 @@ impl TopicContents {
             groups => format!("; groups {}", groups.join(", ")),
         };
         let user = self.used_by.as_ref().map(|user| format!("; used by {user}")).unwrap_or_default();
-        format!("{} ({events}{groups}{user})", self.topic)
+        let schedules: String = self.schedules.iter().map(|name| format!("; schedule {name}")).collect();
+        format!("{} ({events}{groups}{schedules}{user})", self.topic)
     }
 
     fn document(&self) -> Value {
@@ -79,18 +85,32 @@ fn listed(topics: &[TopicContents]) -> String {
 /// The user did not confirm, or the control plane is unreachable or rejects the request.
 pub async fn delete(args: DeleteArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
-    let (topic, companions) = describe_with_companions(&mut control, &args.topic).await?;
-    let (also_deleted, kept): (Vec<_>, Vec<_>) =
+    let (mut topic, companions) = describe_with_companions(&mut control, &args.topic).await?;
+    if !companions.is_empty() {
+        // Listing them needs a node's client port, which deleting a topic does not.
+        let listed = async { args.connect.client().await.ok()?.schedules().await.ok() }.await;
+        let schedules = listed.into_iter().flatten().filter_map(|status| status.schedule);
+        topic.schedules = schedules.filter(|it| it.topic == args.topic).map(|it| it.name).collect();
+    }
+    let (mut also_deleted, mut kept): (Vec<_>, Vec<_>) =
         companions.into_iter().partition(|companion| args.all && companion.used_by.is_none());
     // Without a terminal there is no prompt, so that scripts keep working.
     if !args.yes && std::io::stdin().is_terminal() {
         confirm_deletion(&topic, &also_deleted, &kept)?;
     }
     // The jobs topic goes first, because the cluster does not delete a topic that a jobs topic needs.
-    for name in std::iter::once(&topic).chain(&also_deleted).map(|contents| &contents.topic) {
+    for contents in std::iter::once(&topic).chain(&also_deleted) {
+        let name = &contents.topic;
         let request = control.request(wire::DeleteTopicRequest { topic: name.clone() });
-        control.client().delete_topic(request).await?;
+        match control.client().delete_topic(request).await {
+            Err(status) if contents.has_artifacts && *name != args.topic && status.code() == Code::InvalidArgument => {
+                eprintln!("arqon: warning: {name} is kept: {}, then run `arqon topic delete {name}`", status.message());
+                kept.push(contents.clone());
+            }
+            deleted => drop(deleted?),
+        }
     }
+    also_deleted.retain(|contents| !kept.contains(contents));
     if args.json {
         let documents = |topics: &[TopicContents]| topics.iter().map(TopicContents::document).collect::<Vec<_>>();
         return output::json(&json!({
@@ -98,11 +118,13 @@ pub async fn delete(args: DeleteArgs) -> Result<(), Failure> {
             "deleted": true,
             "events": topic.events,
             "groups": topic.groups,
+            "schedules": topic.schedules,
             "also_deleted": documents(&also_deleted),
             "left": documents(&kept),
         }));
     }
     output::line(format_args!("deleted {}", args.topic))?;
+    topic.schedules.iter().try_for_each(|name| output::line(format_args!("deleted schedule {name}")))?;
     also_deleted.iter().try_for_each(|contents| output::line(format_args!("deleted {}", contents.topic)))?;
     match kept.as_slice() {
         [] => Ok(()),
@@ -146,8 +168,9 @@ async fn describe_with_companions(
     let replayed = format!("{manifests}.results");
     // A replay creates both topics. If only `X.replays` exists, it is an unrelated topic of the user's.
     let replays = all.iter().any(|topic| topic.topic == replayed).then_some([replayed, manifests]);
-    let own = [description.results_topic, dead_topic(name), description.artifacts_topic];
-    for companion in own.into_iter().chain(replays.into_iter().flatten()) {
+    let own = [description.results_topic, dead_topic(name)];
+    // Artifacts are deleted last, after the topics that reference them.
+    for companion in own.into_iter().chain(replays.into_iter().flatten()).chain([description.artifacts_topic]) {
         if all.iter().all(|topic| topic.topic != companion) {
             continue;
         }

@@ -1,14 +1,20 @@
 //! One change of a plan: how it is shown, checked and sent.
 
-use arqon_proto::wire::{self, metadata_command::Command};
-use arqon_proto::{self as proto, Need, Needs};
+use std::time::UNIX_EPOCH;
+
+use arqon_proto::Verb::{Admin, Publish, Subscribe};
+use arqon_proto::wire::{self, metadata_command::Command, schedule_command};
+use arqon_proto::{Need, Needs};
 use serde_json::{Map, Value, json};
 
 use super::objects::Id;
 use super::write::Fields;
-use crate::Failure;
-use crate::command::circuit::plan::{Change, changes};
-use crate::connect::{ConnectControl, Control};
+use crate::circuit::plan::{Change, changes};
+use crate::settings::Schedule;
+use crate::{Connector, Control, Error, millis};
+
+/// A plan shows this many characters of a value, such as a payload.
+const SHOWN_SIZE_MAX: usize = 256;
 
 /// What a step does to its object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,12 +48,12 @@ impl Step {
     }
 
     /// The settings that differ, each with its old and new value.
-    pub fn differences(&self) -> impl Iterator<Item = (&'static str, Option<&str>, Option<&str>)> {
+    pub fn differences(&self) -> impl Iterator<Item = (&str, Option<&str>, Option<&str>)> {
         fn value<'a>(fields: &'a Fields, path: &str) -> Option<&'a str> {
             fields.iter().find(|(known, _)| *known == path).map(|(_, value)| value.as_str())
         }
         let removed = self.before.iter().filter(|(path, _)| value(&self.after, path).is_none());
-        let paths = self.after.iter().chain(removed).map(|(path, _)| *path);
+        let paths = self.after.iter().chain(removed).map(|(path, _)| path.as_str());
         let all = paths.map(|path| (path, value(&self.before, path), value(&self.after, path)));
         all.filter(|(_, before, after)| before != after)
     }
@@ -66,8 +72,8 @@ impl Step {
             Verb::Delete => '-',
         };
         let settings = self.differences().map(|(path, before, after)| match self.verb {
-            Verb::Create => format!("{path}: {}", after.unwrap_or_default()),
-            _ => format!("{path}: {} -> {}", before.unwrap_or("none"), after.unwrap_or("none")),
+            Verb::Create => format!("{path}: {}", shown(after)),
+            _ => format!("{path}: {} -> {}", shown(before), shown(after)),
         });
         let edges = self.edge_changes();
         let details = settings.chain(edges.iter().flat_map(Change::lines)).map(|line| format!("    {line}"));
@@ -93,6 +99,11 @@ impl Step {
     }
 }
 
+fn shown(value: Option<&str>) -> String {
+    let value = value.unwrap_or("none").replace(char::is_control, " ");
+    value.char_indices().nth(SHOWN_SIZE_MAX).map(|(end, _)| format!("{}...", &value[..end])).unwrap_or(value)
+}
+
 macro_rules! actions {
     ($($variant:ident($request:ident) => $call:ident,)*) => {
         /// A request to the cluster.
@@ -100,6 +111,10 @@ macro_rules! actions {
         pub enum Action {
             ApplyCircuit(wire::ApplyCircuitRequest),
             ChangeBudget(wire::ChangeBudget),
+            ConfigureQueue(wire::ConfigureQueue),
+            /// `from` is the topic that has the schedule now, or else `topic`.
+            SetSchedule { name: String, topic: String, from: String, schedule: Schedule },
+            DeleteSchedule { name: String, topic: String },
             $($variant(wire::$request),)*
         }
 
@@ -109,6 +124,11 @@ macro_rules! actions {
                 match self {
                     Self::ApplyCircuit(request) => circuit_needs(request),
                     Self::ChangeBudget(request) => vec![request.need()],
+                    Self::ConfigureQueue(request) => vec![request.need()],
+                    Self::SetSchedule { topic, from, .. } => {
+                        vec![Need::Topic(Admin, topic), Need::Topic(Publish, topic), Need::Topic(Admin, from)]
+                    }
+                    Self::DeleteSchedule { topic, .. } => vec![Need::Topic(Admin, topic)],
                     $(Self::$variant(request) => vec![request.need()],)*
                 }
             }
@@ -117,7 +137,7 @@ macro_rules! actions {
             ///
             /// # Errors
             /// The cluster is unreachable or rejects it.
-            pub async fn send(&self, control: &mut Control, connect: &ConnectControl) -> Result<Vec<String>, Failure> {
+            pub async fn send(&self, control: &mut Control, connect: &dyn Connector) -> Result<Vec<String>, Error> {
                 match self.clone() {
                     Self::ApplyCircuit(request) => {
                         let request = control.request(request);
@@ -126,9 +146,16 @@ macro_rules! actions {
                     Self::ChangeBudget(request) => {
                         connect.client().await?.budget(&request.topic, request.change).await?;
                     }
+                    Self::ConfigureQueue(wire::ConfigureQueue { topic, change }) => {
+                        connect.client().await?.configure_queue(&topic, change.unwrap_or_default()).await?;
+                    }
+                    Self::SetSchedule { name, topic, schedule, .. } => {
+                        schedule.set(&connect.client().await?, &name, &topic).await?;
+                    }
+                    Self::DeleteSchedule { name, .. } => connect.client().await?.delete_schedule(&name).await?,
                     $(Self::$variant(request) => {
                         let request = control.request(request);
-                        return Ok(Vec::from_iter(arqon_admin::warning_of(&control.client().$call(request).await?)));
+                        return Ok(Vec::from_iter(crate::warning_of(&control.client().$call(request).await?)));
                     })*
                 }
                 Ok(Vec::new())
@@ -152,9 +179,7 @@ actions! {
 
 fn circuit_needs(request: &wire::ApplyCircuitRequest) -> Vec<Need<'_>> {
     let edges = request.edges.iter().filter(|edge| edge.operator.is_empty());
-    let topics = edges.flat_map(|edge| {
-        [Need::Topic(proto::Verb::Subscribe, &edge.from), Need::Topic(proto::Verb::Publish, &edge.to)]
-    });
+    let topics = edges.flat_map(|edge| [Need::Topic(Subscribe, &edge.from), Need::Topic(Publish, &edge.to)]);
     std::iter::once(request.need()).chain(topics).collect()
 }
 
@@ -164,6 +189,18 @@ impl Action {
         let tenant = tenant.to_owned();
         Some(match self.clone() {
             Self::ChangeBudget(_) => return None,
+            Self::ConfigureQueue(wire::ConfigureQueue { topic: name, change: queue }) => {
+                Command::AlterTopic(wire::AlterTopicCommand { tenant, name, queue, ..Default::default() })
+            }
+            Self::SetSchedule { name, topic, from, schedule } => {
+                let change = Some(schedule_command::Change::Set(schedule.into_wire(name.clone(), topic)));
+                let time_ms = UNIX_EPOCH.elapsed().map_or(0, millis);
+                Command::Schedule(wire::ScheduleCommand { tenant, name, time_ms, topic: from, change })
+            }
+            Self::DeleteSchedule { name, topic } => {
+                let change = Some(schedule_command::Change::Delete(true));
+                Command::Schedule(wire::ScheduleCommand { tenant, name, time_ms: 0, topic, change })
+            }
             Self::SetQuota(mut request) => {
                 request.quota.as_mut()?.tenant = tenant;
                 Command::SetQuota(request)

@@ -2,20 +2,45 @@
 //! the metadata that has the earlier steps applied.
 
 mod deletions;
+mod queues;
 mod topics;
 
-use arqon_overseer::{Input, Policy, Settings};
-use arqon_proto::{QuotaKind, unpack_module, wire};
-use arqon_spine::DryRun;
+use std::collections::VecDeque;
 
-use super::objects::{Id, Kind, Objects, TENANT_TOPICS};
+use arqon_proto::wire::metadata_command::Command;
+use arqon_proto::{QuotaKind, wire};
+
+use super::objects::{Id, Kind, Objects, TENANT_TOPICS, Topic};
 use super::read::Files;
 use super::step::{Action, Step, Verb};
 use super::tenant::Tenant;
 use super::write;
-use crate::Failure;
-use crate::command::circuit::plan::changes;
-use crate::connect::Control;
+use crate::circuit::plan::changes;
+use crate::{Connector, Control, Error, counted};
+
+/// A copy of the metadata with the broker's own rules. The caller provides it, so that this crate links no broker.
+pub trait DryRun {
+    /// Applies a command, and returns its warnings.
+    ///
+    /// # Errors
+    /// The offending field, which may be empty, and the reason.
+    fn apply(&mut self, command: Command) -> Result<Vec<String>, (String, String)>;
+    /// The settings of a topic, and whether it keeps unprocessed jobs at its size limit.
+    fn topic(&self, tenant: &str, name: &str) -> Option<(wire::TopicConfig, bool)>;
+    /// The names of a tenant's topics, with their partition counts.
+    fn topics(&self, tenant: &str) -> Vec<(&str, usize)>;
+}
+
+/// What to apply, and where.
+#[derive(Clone, Copy)]
+pub struct Request<'a> {
+    pub connector: &'a dyn Connector,
+    pub files: &'a Files,
+    /// Whether to delete the objects that are not in the files.
+    pub prune: bool,
+    /// Starts a dry run from a state.
+    pub dry_run: fn(&wire::MetadataState) -> Result<Box<dyn DryRun>, Error>,
+}
 
 /// What `apply` will do.
 #[derive(Debug, Default)]
@@ -28,6 +53,8 @@ pub struct Plan {
     pub warnings: Vec<String>,
     /// Whether it deletes so much that the files are probably those of another tenant.
     pub deletes_everything: bool,
+    /// The artifacts topics that it deletes.
+    artifacts: Vec<Id>,
 }
 
 struct Planner<'a> {
@@ -35,7 +62,7 @@ struct Planner<'a> {
     files: &'a Files,
     tenant: &'a Tenant,
     /// The metadata after the steps so far.
-    dry_run: DryRun,
+    dry_run: Box<dyn DryRun>,
     plan: Plan,
 }
 
@@ -44,10 +71,16 @@ impl Plan {
     ///
     /// # Errors
     /// The tenant cannot be read, or a change is impossible or not permitted.
-    pub async fn new(control: &mut Control, files: &Files, prune: bool) -> Result<Self, Failure> {
-        let tenant = &Tenant::read(control).await?;
+    pub async fn new(request: Request<'_>) -> Result<Self, Error> {
+        let Request { connector, files, prune, dry_run } = request;
+        let control = &mut connector.control().await?;
+        let mut tenant = Tenant::read(control).await?;
+        if prune || files.objects.topics.values().any(needs_client_port) {
+            tenant.read_schedules(connector).await?;
+        }
+        let tenant = &tenant;
         check_access(files, tenant)?;
-        let dry_run = DryRun::new(&metadata(tenant)).map_err(Failure::failed)?;
+        let dry_run = dry_run(&metadata(tenant))?;
         let plan = Self { cluster: tenant.cluster.cluster.clone(), tenant: tenant.name.clone(), ..Self::default() };
         let mut planner = Planner { control, files, tenant, dry_run, plan };
         let deleted = planner.choose_deletions(prune);
@@ -58,23 +91,75 @@ impl Plan {
         // Policies come before other topics and circuits, so that those are never written to unchecked.
         planner.policies()?;
         planner.topics(|name| !TENANT_TOPICS.contains(&name)).await?;
+        planner.large_payloads()?;
         // The edges of a renamed circuit must not run twice.
         planner.delete(&deleted, &[Kind::Circuit]).await?;
         planner.circuits()?;
-        planner.delete(&deleted, &[Kind::Topic, Kind::Binding, Kind::ShadowBinding, Kind::Policy]).await?;
+        // Schedules come after circuits, so that a new edge sees their first jobs.
+        planner.delete_schedules(&deleted, prune)?;
+        planner.schedules()?;
+        // Artifacts go last, because the cluster refuses to delete them while another topic references them.
+        let (artifacts, others): (Vec<Id>, Vec<Id>) = deleted
+            .iter()
+            .cloned()
+            .partition(|id| id.kind == Kind::Topic && !tenant.objects.topics[&id.name].config.artifacts_of.is_empty());
+        planner.delete(&others, &[Kind::Topic, Kind::Binding, Kind::ShadowBinding, Kind::Policy]).await?;
         planner.quota(false)?;
         planner.operators()?;
         planner.delete(&deleted, &[Kind::Operator]).await?;
+        planner.delete(&artifacts, &[Kind::Topic]).await?;
+        planner.plan.artifacts = artifacts;
 
         planner.warn_of_unchecked_topics(&deleted);
         planner.warn_of_exceeded_quota(&deleted);
         Ok(planner.plan)
     }
+
+    /// Sends the steps in order, and returns the cluster's warnings.
+    ///
+    /// # Errors
+    /// A step fails. The error says how many were applied.
+    pub async fn execute(&self, request: Request<'_>) -> Result<Vec<String>, Error> {
+        let mut control = request.connector.control().await?;
+        let mut remaining = VecDeque::from(self.steps.clone());
+        let mut warnings = Vec::new();
+        while let Some(step) = remaining.pop_front() {
+            let failure = match step.action.send(&mut control, request.connector).await {
+                Ok(more) => {
+                    warnings.extend(more.iter().map(|warning| format!("{}: {warning}", step.id)));
+                    continue;
+                }
+                Err(failure) => failure,
+            };
+            // Another run may have made this change, or only the response was lost. In that case all that is still to do
+            // is in the rest of the plan, which the user has seen.
+            control = request.connector.control().await.unwrap_or(control);
+            let is_planned = |fresh: &Step| remaining.iter().any(|step| step.action == fresh.action);
+            match Self::new(request).await {
+                Ok(fresh) if fresh.steps.iter().all(is_planned) => remaining = fresh.steps.into(),
+                _ => {
+                    let (total, done) = (self.steps.len(), self.steps.len() - remaining.len() - 1);
+                    let next = match self.artifacts.contains(&step.id) && failure.code() == "VALIDATION_ERROR" {
+                        true => "the artifacts are kept; run apply again once the references are gone",
+                        false => "run apply again to continue",
+                    };
+                    let advice = format!("{done} of {} applied; {next}", counted(total, "change"));
+                    return Err(failure.at(&step.id).with_advice(&advice));
+                }
+            }
+        }
+        Ok(warnings)
+    }
 }
 
-fn check_access(files: &Files, tenant: &Tenant) -> Result<(), Failure> {
+fn needs_client_port(topic: &Topic) -> bool {
+    topic.schedules.is_some() || topic.queue != wire::QueueSettingsChange::default()
+}
+
+fn check_access(files: &Files, tenant: &Tenant) -> Result<(), Error> {
     for id in files.objects.ids() {
-        if let Some(denied) = tenant.denied.get(&id.kind) {
+        let has_queue = id.kind == Kind::Topic && needs_client_port(&files.objects.topics[&id.name]);
+        if let Some(denied) = tenant.denied.get(&id.kind).or(tenant.denied.get(&Kind::Schedule).filter(|_| has_queue)) {
             return Err(files.failure(&id, "", format_args!("cannot compare it with the cluster: {denied}")));
         }
     }
@@ -96,6 +181,8 @@ fn metadata(tenant: &Tenant) -> wire::MetadataState {
     let name = || tenant.name.clone();
     let topics = topics.into_values().zip(1..).map(|(topic, topic_id)| wire::TopicState {
         topic_id,
+        queue: tenant.queues.get(&topic.config.name).copied(),
+        schedules: tenant.schedules.iter().filter(|schedule| schedule.topic == topic.config.name).cloned().collect(),
         partitions: vec![wire::PartitionPlacement::default(); topic.config.partitions as usize],
         config: Some(wire::TopicConfig { tenant: name(), ..topic.config }),
         keeps_unworked: topic.keeps_unworked,
@@ -127,12 +214,11 @@ fn metadata(tenant: &Tenant) -> wire::MetadataState {
 
 impl Planner<'_> {
     /// Checks a step, and adds it to the plan.
-    fn push(&mut self, step: Step) -> Result<(), Failure> {
+    fn push(&mut self, step: Step) -> Result<(), Error> {
         let failure = |field: &str, problem: String| match step.verb {
-            Verb::Delete => Failure::failed(format!(
-                "--prune cannot delete {}: {problem}; to keep it, add it to the files",
-                step.id
-            )),
+            Verb::Delete => {
+                Error::failed(format!("--prune cannot delete {}: {problem}; to keep it, add it to the files", step.id))
+            }
             _ => self.files.failure(&step.id, field, problem),
         };
         if let Some(session) = &self.tenant.session
@@ -143,10 +229,9 @@ impl Planner<'_> {
             return Err(failure(field, problem));
         }
         // An approval depends on the quota and on bindings. If the token cannot read them, only the cluster can check.
-        let is_known = step.id.kind != Kind::Operator || self.tenant.denied.is_empty();
+        let is_known = step.id.kind != Kind::Operator || self.tenant.denied.keys().all(|kind| *kind == Kind::Schedule);
         if let Some(command) = step.action.command(&self.tenant.name).filter(|_| is_known) {
-            let warnings =
-                self.dry_run.apply(command).map_err(|rejected| failure(&rejected.field, rejected.message))?;
+            let warnings = self.dry_run.apply(command).map_err(|(field, problem)| failure(&field, problem))?;
             self.plan.warnings.extend(warnings.iter().map(|warning| format!("{}: {warning}", step.id)));
         }
         self.plan.steps.push(step);
@@ -154,12 +239,12 @@ impl Planner<'_> {
     }
 
     /// As [`Self::push`], unless the step changes nothing.
-    fn push_if_changed(&mut self, step: Step) -> Result<(), Failure> {
+    fn push_if_changed(&mut self, step: Step) -> Result<(), Error> {
         if step.differences().next().is_some() { self.push(step) } else { Ok(()) }
     }
 
     /// Changes either the limits that are raised or removed, or the others.
-    fn quota(&mut self, is_raise: bool) -> Result<(), Failure> {
+    fn quota(&mut self, is_raise: bool) -> Result<(), Error> {
         let Some(mut wanted) = self.files.objects.quota.clone() else { return Ok(()) };
         let mut current = self.tenant.objects.quota.clone().unwrap_or_default();
         let mut unset = Vec::new();
@@ -178,7 +263,7 @@ impl Planner<'_> {
     }
 
     /// A binding replaces that of the same pattern in one step.
-    fn policies(&mut self) -> Result<(), Failure> {
+    fn policies(&mut self) -> Result<(), Error> {
         let (wanted, current) = (&self.files.objects, &self.tenant.objects);
         let fields = |policy: &wire::PolicyState| {
             let hash: String = policy.hash.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -187,7 +272,6 @@ impl Planner<'_> {
         for (name, policy) in &wanted.policies {
             let (id, before) = (Id::new(Kind::Policy, name), current.policies.get(name).map(fields));
             if before != Some(fields(policy)) {
-                load(policy).map_err(|problem| self.files.failure(&id, "module", problem))?;
                 let action = Action::AddPolicy(wire::AddPolicyRequest { policy: Some(policy.clone()) });
                 self.push(Step::new(id, action, before, fields(policy)))?;
             }
@@ -204,7 +288,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    fn circuits(&mut self) -> Result<(), Failure> {
+    fn circuits(&mut self) -> Result<(), Error> {
         for (name, circuit) in &self.files.objects.circuits {
             let current = self.tenant.objects.circuits.get(name);
             let edges_before = current.map_or_else(Vec::new, |current| current.edges.clone());
@@ -225,7 +309,7 @@ impl Planner<'_> {
     }
 
     /// The highest stages come first, so that a version is approved before the one it replaces is withdrawn.
-    fn operators(&mut self) -> Result<(), Failure> {
+    fn operators(&mut self) -> Result<(), Error> {
         let mut versions: Vec<_> = self.files.objects.operators.iter().collect();
         versions.sort_by_key(|(_, version)| -version.stage);
         for (name, version) in versions {
@@ -254,7 +338,7 @@ impl Planner<'_> {
         let Some(quota) = &self.files.objects.quota else { return };
         let all = &self.files.objects.ids() | &self.tenant.objects.ids();
         let count = |kind| all.iter().filter(|id| id.kind == kind && !deleted.contains(id)).count();
-        let partition_count = self.dry_run.topics(&self.tenant.name).map(|(_, count)| count).sum();
+        let partition_count = self.dry_run.topics(&self.tenant.name).into_iter().map(|(_, count)| count).sum();
         for (key, limit, used) in [
             ("partitions", quota.partitions, partition_count),
             ("circuits", quota.circuits, count(Kind::Circuit)),
@@ -266,20 +350,5 @@ impl Planner<'_> {
                     .push(format!("quota: the tenant will have {used} {key}, above its limit of {limit}"));
             }
         }
-    }
-}
-
-/// Compiles a policy, as the node will.
-fn load(policy: &wire::PolicyState) -> Result<(), String> {
-    let module = unpack_module(&policy.module).ok_or("the module is too large")?;
-    let settings = Settings {
-        entrypoint: Some(policy.entrypoint.clone()).filter(|entrypoint| !entrypoint.is_empty()),
-        input: if policy.input() == wire::PolicyInput::Payload { Input::Payload } else { Input::Event },
-        ..Settings::default()
-    };
-    match Policy::new(&module, &settings) {
-        // A failure of the engine on this host says nothing about the module.
-        Err(error) if !error.is_engine_failure() => Err(error.to_string()),
-        _ => Ok(()),
     }
 }

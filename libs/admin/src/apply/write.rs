@@ -7,23 +7,27 @@ use arqon_proto::lifecycle::percent;
 use arqon_proto::{QuotaKind, TopicClass, results_topic_of, wire};
 
 use super::objects::{Kind, Topic, is, quota_key};
-use crate::command::circuit::manifest::API_VERSION;
-use crate::command::queue::budget::{MICRO, UNLIMITED};
+use crate::circuit::manifest::{API_VERSION, LIST_KEY};
+use crate::quantity::{MICRO, UNLIMITED, format_rate};
 use crate::time::format_duration;
 
 /// Paths, as in `Document`, with their values. A setting that does not apply, or has no limit, is left out.
-pub type Fields = Vec<(&'static str, String)>;
+pub type Fields = Vec<(String, String)>;
 
-fn present<const N: usize>(fields: [(&'static str, Option<String>); N]) -> Fields {
-    fields.into_iter().filter_map(|(path, value)| Some((path, value?))).collect()
+pub fn present(fields: impl IntoIterator<Item = (&'static str, Option<String>)>) -> Fields {
+    fields.into_iter().filter_map(|(path, value)| Some((path.to_owned(), value?))).collect()
 }
 
-fn non_empty(text: &str) -> Option<String> {
+pub fn non_empty(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
 pub fn topic(topic: &Topic) -> Fields {
-    let Topic { config, keeps_unworked, budget } = topic;
+    let Topic { config, keeps_unworked, budget, queue, schedules: _ } = topic;
+    let wire::QueueSettingsChange { concurrency, rate, key_concurrency, key_rate, fair, large_payloads } = *queue;
+    let count = |count: u32| (count > 0).then(|| count.to_string());
+    let per_period = |rate: wire::Rate| (rate.count > 0).then(|| format_rate(rate));
+    let switch = |is_on: bool| is_on.then(|| true.to_string());
     let is_jobs = is(config, TopicClass::Jobs);
     let limit = |limit: Option<u64>| limit.filter(|limit| *limit != UNLIMITED);
     let micros = |amount: u64| (amount as f64 / MICRO).to_string();
@@ -43,6 +47,12 @@ pub fn topic(topic: &Topic) -> Fields {
         ("budget.runs", limit(budget.runs).map(|runs| runs.to_string())),
         ("budget.joules", limit(budget.microjoules).map(micros)),
         ("budget.seconds", limit(budget.microseconds).map(micros)),
+        ("queue.concurrency", concurrency.and_then(count)),
+        ("queue.rate", rate.and_then(per_period)),
+        ("queue.key_concurrency", key_concurrency.and_then(count)),
+        ("queue.key_rate", key_rate.and_then(per_period)),
+        ("queue.fair", fair.and_then(switch)),
+        ("queue.large_payloads", large_payloads.and_then(switch)),
     ])
 }
 
@@ -62,12 +72,12 @@ pub fn quota(quota: &wire::Quota) -> Fields {
 }
 
 pub fn operator(version: &wire::OperatorVersion) -> Fields {
-    let mut fields = vec![("stage", version.stage().name().to_owned())];
+    let mut fields = vec![("stage".into(), version.stage().name().to_owned())];
     if let Some(slo) = version.slo {
-        fields.push(("slo.success", percent(slo.success_ppm)));
+        fields.push(("slo.success".into(), percent(slo.success_ppm)));
         if slo.latency_ms > 0 {
-            fields.push(("slo.latency", duration(slo.latency_ms)));
-            fields.push(("slo.latency_share", percent(slo.latency_ppm)));
+            fields.push(("slo.latency".into(), duration(slo.latency_ms)));
+            fields.push(("slo.latency_share".into(), percent(slo.latency_ppm)));
         }
     }
     if let Some(test) = &version.load_test {
@@ -91,7 +101,7 @@ pub fn operator(version: &wire::OperatorVersion) -> Fields {
     fields
 }
 
-fn duration(duration_ms: u64) -> String {
+pub fn duration(duration_ms: u64) -> String {
     format_duration(Duration::from_millis(duration_ms))
 }
 
@@ -117,48 +127,43 @@ fn head(kind: Kind, name: &str) -> String {
 
 /// The manifest of any object but a circuit.
 pub fn manifest(kind: Kind, name: &str, fields: &Fields) -> String {
-    let (mut text, mut open) = (head(kind, name) + "spec:\n", "");
+    head(kind, name) + "spec:\n" + &mapping(fields, "  ")
+}
+
+fn mapping(fields: &Fields, indent: &str) -> String {
+    let (mut text, mut open) = (String::new(), "");
     for (path, value) in fields {
         let (section, key) = path.split_once('.').unwrap_or(("", path));
         if section != open && !section.is_empty() {
-            text += &format!("  {section}:\n");
+            text += &format!("{indent}{section}:\n");
         }
         open = section;
-        let indent = if section.is_empty() { "  " } else { "    " };
-        text += &format!("{indent}{key}: {}\n", scalar(value, indent));
+        let indent = format!("{indent}{}", if section.is_empty() { "" } else { "  " });
+        let value = if key == LIST_KEY { quoted(value) } else { scalar(value, &indent) };
+        text += &format!("{indent}{}: {value}\n", if section == "headers" { quoted(key) } else { key.to_owned() });
     }
     text
 }
 
+/// A key of `spec` with a list of named items; nothing if there are none.
+pub fn list<'a>(key: &str, items: impl Iterator<Item = (&'a str, Fields)>) -> String {
+    let item = |(name, fields)| format!("    - name: {}\n{}", scalar(name, ""), mapping(&fields, "      "));
+    non_empty(&items.map(item).collect::<String>()).map(|items| format!("  {key}:\n{items}")).unwrap_or_default()
+}
+
 pub fn circuit_manifest(circuit: &wire::Circuit) -> String {
-    let mut text = head(Kind::Circuit, &circuit.name) + "spec:\n  edges:\n";
-    for edge in &circuit.edges {
-        text += &format!("    - name: {}\n", scalar(&edge.name, ""));
-        for (key, value) in crate::command::circuit::fields(edge).into_iter().filter(|(_, value)| !value.is_empty()) {
-            text += &format!("      {key}: {}\n", scalar(value, "      "));
-        }
-    }
-    text
+    let fields = |edge| present(crate::circuit::fields(edge).into_iter().map(|(key, value)| (key, non_empty(value))));
+    let edges = circuit.edges.iter().map(|edge| (&*edge.name, fields(edge)));
+    manifest(Kind::Circuit, &circuit.name, &Fields::new()) + &list("edges", edges)
 }
 
 /// `text` in the most readable YAML style that preserves it, as the value of a key at `indent`.
 fn scalar(text: &str, indent: &str) -> String {
-    let needs_escape =
-        |c: char| c.is_control() || matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}'..='\u{ffff}');
     let is_plain = text.starts_with(|c: char| c.is_ascii_alphanumeric())
         && text.chars().all(|c| c.is_ascii_alphanumeric() || " ._-/@%*+".contains(c))
         && !text.eq_ignore_ascii_case("null");
     if text.trim() != text || text.chars().any(|c| c != '\n' && needs_escape(c)) {
-        let mut quoted = String::new();
-        for c in text.chars() {
-            // Writing to a string cannot fail.
-            let _ = match c {
-                '"' | '\\' => write!(quoted, "\\{c}"),
-                c if needs_escape(c) => write!(quoted, "\\u{:04x}", u32::from(c)),
-                c => write!(quoted, "{c}"),
-            };
-        }
-        format!("\"{quoted}\"")
+        quoted(text)
     } else if text.contains('\n') {
         let indented = |line: &str| if line.is_empty() { "\n".to_owned() } else { format!("\n{indent}  {line}") };
         format!("|-{}", text.lines().map(indented).collect::<String>())
@@ -167,6 +172,23 @@ fn scalar(text: &str, indent: &str) -> String {
     } else {
         format!("'{}'", text.replace('\'', "''"))
     }
+}
+
+fn needs_escape(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}'..='\u{ffff}')
+}
+
+fn quoted(text: &str) -> String {
+    let mut quoted = String::new();
+    for c in text.chars() {
+        // Writing to a string cannot fail.
+        let _ = match c {
+            '"' | '\\' => write!(quoted, "\\{c}"),
+            c if needs_escape(c) => write!(quoted, "\\u{:04x}", u32::from(c)),
+            c => write!(quoted, "{c}"),
+        };
+    }
+    format!("\"{quoted}\"")
 }
 
 #[cfg(test)]

@@ -3,9 +3,9 @@
 use arqon_proto::{TopicClass, closest, wire};
 
 use super::Planner;
-use crate::Failure;
-use crate::command::apply::objects::{Id, Kind, TENANT_TOPICS, is};
-use crate::command::apply::step::{Action, Step};
+use crate::Error;
+use crate::apply::objects::{Id, Kind, TENANT_TOPICS, is};
+use crate::apply::step::{Action, Step};
 
 impl Planner<'_> {
     /// Returns the objects to delete, and notes those that are kept although the files do not have them.
@@ -29,7 +29,7 @@ impl Planner<'_> {
     }
 
     /// Deletes those of `deleted` that have one of the `kinds`, in that order.
-    pub(super) async fn delete(&mut self, deleted: &[Id], kinds: &[Kind]) -> Result<(), Failure> {
+    pub(super) async fn delete(&mut self, deleted: &[Id], kinds: &[Kind]) -> Result<(), Error> {
         let current = &self.tenant.objects;
         let mut ids: Vec<&Id> = kinds.iter().flat_map(|kind| deleted.iter().filter(|id| id.kind == *kind)).collect();
         // The cluster does not delete a topic that a jobs topic needs.
@@ -41,7 +41,7 @@ impl Planner<'_> {
         for id in ids {
             let name = id.name.clone();
             let action = match id.kind {
-                Kind::Quota => continue,
+                Kind::Quota | Kind::Schedule => continue,
                 Kind::Topic => Action::DeleteTopic(wire::DeleteTopicRequest { topic: name }),
                 Kind::Circuit => Action::DeleteCircuit(wire::DeleteCircuitRequest { name }),
                 Kind::Policy => Action::RemovePolicy(wire::RemovePolicyRequest { name }),
@@ -61,7 +61,7 @@ impl Planner<'_> {
     }
 
     /// Rejects the deletion of a topic that an unfinished replay writes to.
-    async fn check_replays(&mut self, deleted: &[Id]) -> Result<(), Failure> {
+    async fn check_replays(&mut self, deleted: &[Id]) -> Result<(), Error> {
         let request = self.control.request(wire::ListReplaysRequest {});
         let replays = self.control.client().list_replays(request).await?.into_inner().replays;
         let states = replays.into_iter().filter_map(|replay| replay.state);
@@ -69,7 +69,7 @@ impl Planner<'_> {
             states.filter(|state| !matches!(state.phase(), wire::ReplayPhase::Done | wire::ReplayPhase::Cancelled));
         match running.filter_map(|state| state.spec).find(|spec| deleted.contains(&Id::new(Kind::Topic, &spec.results)))
         {
-            Some(wire::ReplaySpec { name, source, .. }) => Err(Failure::failed(format!(
+            Some(wire::ReplaySpec { name, source, .. }) => Err(Error::failed(format!(
                 "--prune cannot delete topic {source} while it is replayed; run `arqon replay cancel {name}` first"
             ))),
             None => Ok(()),

@@ -5,10 +5,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::document::Document;
-use crate::Failure;
-use crate::command::circuit::manifest::API_VERSION;
-use crate::command::circuit::source::Source;
-use crate::files::file_failed;
+use crate::Error;
+use crate::circuit::manifest::API_VERSION;
+use crate::circuit::source::Source;
+use crate::text::file_failed;
 
 /// Limits the search of a directory that was given by mistake, such as `/`.
 const ENTRY_COUNT_MAX: usize = 100_000;
@@ -18,7 +18,7 @@ const ENTRY_COUNT_MAX: usize = 100_000;
 ///
 /// # Errors
 /// A directory or a manifest cannot be read.
-pub fn manifests(paths: &[PathBuf]) -> Result<Vec<PathBuf>, Failure> {
+pub fn manifests(paths: &[PathBuf]) -> Result<Vec<PathBuf>, Error> {
     let (mut found, mut seen, mut entry_count) = (Vec::new(), HashSet::new(), 0);
     let mut next: Vec<PathBuf> = paths.iter().rev().cloned().collect();
     while let Some(path) = next.pop() {
@@ -36,7 +36,7 @@ pub fn manifests(paths: &[PathBuf]) -> Result<Vec<PathBuf>, Failure> {
         entry_count += entries.len();
         if entry_count > ENTRY_COUNT_MAX {
             let problem = format!("found more than {ENTRY_COUNT_MAX} files; use a directory that has only manifests");
-            return Err(Failure::failed(problem).at(path.display()));
+            return Err(Error::failed(problem).at(path.display()));
         }
         entries.sort();
         next.extend(entries.into_iter().rev().filter(|entry| is_searched(entry)));

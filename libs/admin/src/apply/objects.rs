@@ -5,6 +5,8 @@ use std::fmt;
 
 use arqon_proto::{QUARANTINE_TOPIC, QuotaKind, TopicClass, VERDICTS_TOPIC, wire};
 
+pub use crate::settings::TopicSettings as Topic;
+
 /// The default retention of a topic, as in `arqon topic create`.
 pub const RETENTION_MS_DEFAULT: u64 = 7 * 24 * 3_600_000;
 /// The topics that the bus creates for a tenant as a whole.
@@ -21,9 +23,12 @@ pub enum Kind {
     Topic,
     Circuit,
     Operator,
+    /// Declared in the document of its topic.
+    Schedule,
 }
 
 impl Kind {
+    /// The kinds that have documents of their own.
     pub const ALL: [Self; 7] =
         [Self::Quota, Self::Policy, Self::Binding, Self::ShadowBinding, Self::Topic, Self::Circuit, Self::Operator];
 
@@ -33,7 +38,7 @@ impl Kind {
             Self::Quota => "Quota",
             Self::Policy => "Policy",
             Self::Binding | Self::ShadowBinding => "PolicyBinding",
-            Self::Topic => "Topic",
+            Self::Topic | Self::Schedule => "Topic",
             Self::Circuit => "Circuit",
             Self::Operator => "OperatorVersion",
         }
@@ -49,6 +54,7 @@ impl Kind {
             Self::Topic => "topic",
             Self::Circuit => "circuit",
             Self::Operator => "operator",
+            Self::Schedule => "schedule",
         }
     }
 }
@@ -77,16 +83,6 @@ impl fmt::Display for Id {
             name => write!(f, "{} {name}", self.kind.word()),
         }
     }
-}
-
-/// The settings of a topic.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Topic {
-    /// From a file, `partitions` and `replication` may be 0: the default for a new topic, unchanged for an existing one.
-    pub config: wire::TopicConfig,
-    pub keeps_unworked: bool,
-    /// From a file, an absent limit is unchanged and the highest number removes a limit.
-    pub budget: wire::Budget,
 }
 
 /// Objects by name. The module of a policy is compressed.
@@ -142,6 +138,10 @@ pub fn is(config: &wire::TopicConfig, class: TopicClass) -> bool {
 
 pub fn retention(config: &wire::TopicConfig) -> (u64, u64) {
     (config.retention_ms, config.retention_bytes)
+}
+
+pub fn local_retention(config: &wire::TopicConfig) -> (u64, u64) {
+    (config.local_retention_ms, config.local_retention_bytes)
 }
 
 /// The key of a limit in files, which is its flag in `arqon quota set`.

@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use arqon_proto::{unpack_module, wire};
 use ring::digest::{SHA256, digest};
 
-use crate::Failure;
-use crate::command::apply::objects::{Id, Kind, Objects, RETENTION_MS_DEFAULT, Topic, retention};
-use crate::command::apply::tenant::Tenant;
-use crate::command::apply::write;
-use crate::connect::Control;
+use super::objects::{Id, Kind, Objects, RETENTION_MS_DEFAULT, Topic, local_retention, retention};
+use super::tenant::Tenant;
+use super::{schedule, write};
+use crate::circuit::source::SIZE_MAX;
+use crate::{Connector, Control, Error, Progress, ProgressFn};
 
 /// Of a module, and of a bundle.
 pub const MODULE_EXTENSIONS: [&str; 2] = ["wasm", "tar.gz"];
@@ -23,21 +23,41 @@ const STEM_SIZE_MAX: usize = 150;
 /// Bytes by path.
 pub type Contents = BTreeMap<PathBuf, Vec<u8>>;
 
-/// The files for the objects that `only` selects, or for all if it is empty.
+/// The name of the tenant, and the files for the objects that `only` selects, or for all if it is empty.
 ///
 /// # Errors
 /// The token may not read them, or a filter selects nothing.
-pub async fn contents(control: &mut Control, tenant: &Tenant, only: &[Id]) -> Result<Contents, Failure> {
+pub async fn export(
+    connector: &dyn Connector,
+    only: &[Id],
+    progress: ProgressFn<'_>,
+) -> Result<(String, Contents), Error> {
+    let control = &mut connector.control().await?;
+    let mut tenant = Tenant::read(control).await?;
+    if only.is_empty() || only.iter().any(|filter| filter.kind == Kind::Topic) {
+        tenant.read_schedules(connector).await?;
+    }
+    if let Some(denied) = tenant.denied.remove(&Kind::Schedule) {
+        progress(Progress::Warning(format!("schedules are not exported: {denied}")));
+    }
+    let contents = contents(control, &tenant, only).await?;
+    if only.is_empty() && tenant.session.is_some_and(|session| !session.admin) {
+        progress(Progress::Warning("only the topics and circuits that the token may read are exported".to_owned()));
+    }
+    Ok((tenant.name, contents))
+}
+
+async fn contents(control: &mut Control, tenant: &Tenant, only: &[Id]) -> Result<Contents, Error> {
     let objects = &tenant.objects;
     let is_wanted = |kind: Kind| only.is_empty() || only.iter().any(|filter| filter.kind == kind);
     if let Some((kind, denied)) = tenant.denied.iter().find(|(kind, _)| is_wanted(**kind)) {
-        let advice = "; use a token with that permission, or select other kinds with --only";
-        return Err(denied.clone().at(format_args!("cannot export kind {}", kind.word())).followed_by(advice));
+        let advice = "use a token with that permission, or select other kinds with --only";
+        return Err(denied.clone().at(format_args!("cannot export kind {}", kind.word())).with_advice(advice));
     }
     let ids = objects.ids();
     if let Some(missing) = only.iter().find(|filter| !filter.name.is_empty() && !ids.contains(filter)) {
         let problem = format!("tenant {:?} has no {missing}; check the name and the token", tenant.name);
-        return Err(Failure::failed(problem));
+        return Err(Error::failed(problem));
     }
     let companions = objects.companions(objects);
     let is_implied = |id: &Id| {
@@ -58,7 +78,7 @@ pub async fn contents(control: &mut Control, tenant: &Tenant, only: &[Id]) -> Re
             Kind::Policy => {
                 let request = control.request(wire::GetPolicyRequest { name: name.to_owned() });
                 let policy = control.client().get_policy(request).await?.into_inner();
-                let module = unpack_module(&policy.module).ok_or_else(|| Failure::failed("corrupt module").at(id))?;
+                let module = unpack_module(&policy.module).ok_or_else(|| Error::failed("corrupt module").at(id))?;
                 let file = format!("{stem}.{}", MODULE_EXTENSIONS[usize::from(module.starts_with(&GZIP_MAGIC))]);
                 contents.insert(format!("policies/{file}").into(), module.into());
                 (format!("policies/{stem}"), manifest(write::policy(&policy, file)))
@@ -72,24 +92,44 @@ pub async fn contents(control: &mut Control, tenant: &Tenant, only: &[Id]) -> Re
                 if topic.config.replication == jobs.map_or(tenant.default_replication(), |it| it.config.replication) {
                     topic.config.replication = 0;
                 }
-                (format!("topics/{stem}"), manifest(write::topic(&topic)))
+                (format!("topics/{stem}"), manifest(write::topic(&topic)) + &schedules(tenant, name)?)
             }
+            Kind::Schedule => continue,
             Kind::Circuit => (format!("circuits/{stem}"), write::circuit_manifest(&objects.circuits[name])),
             Kind::Operator => (format!("operators/{stem}"), manifest(write::operator(&objects.operators[name]))),
         };
+        if text.len() > SIZE_MAX {
+            return Err(Error::failed(format!("its manifest is {} bytes, the limit is {SIZE_MAX}", text.len())).at(id));
+        }
         contents.insert(format!("{path}.yaml").into(), text.into_bytes());
     }
     Ok(contents)
+}
+
+fn schedules(tenant: &Tenant, topic: &str) -> Result<String, Error> {
+    let schedules = tenant.schedules.iter().filter(|schedule| schedule.topic == topic);
+    for schedule in schedules.clone() {
+        tenant
+            .check_readable(schedule)
+            .map_err(|error| error.at(format!("cannot export schedule {}", schedule.name)))?;
+    }
+    Ok(write::list("schedules", schedules.map(|it| (&*it.name, schedule::fields(&it.clone().into())))))
 }
 
 /// Whether the bus creates this topic by itself, with these settings. `users` are the jobs topics that it belongs to.
 fn is_as_created(objects: &Objects, topic: &Topic, users: &[&Topic]) -> bool {
     let config = &topic.config;
     match users {
-        [] => objects.implies(&config.name) && retention(config) == BUS_RETENTION && config.partitions == 1,
+        [] => {
+            objects.implies(&config.name)
+                && retention(config) == BUS_RETENTION
+                && local_retention(config) == (0, 0)
+                && config.partitions == 1
+        }
         [Topic { config: jobs, .. }] => {
             let is_of_replays = config.name.trim_end_matches(".results").ends_with(".replays");
             retention(config) == retention(jobs)
+                && local_retention(config) == local_retention(jobs)
                 && (is_of_replays || (config.partitions, config.replication) == (jobs.partitions, jobs.replication))
         }
         _ => false,

@@ -3,14 +3,14 @@
 use arqon_proto::{TopicClass, wire};
 
 use super::Planner;
-use crate::Failure;
-use crate::command::apply::objects::{Id, Kind, Topic, is, retention};
-use crate::command::apply::step::{Action, Step};
-use crate::command::apply::{tenant, write};
+use crate::Error;
+use crate::apply::objects::{Id, Kind, Topic, is, local_retention, retention};
+use crate::apply::step::{Action, Step};
+use crate::apply::{tenant, write};
 
 impl Planner<'_> {
     /// Plans the declared topics whose names are selected.
-    pub(super) async fn topics(&mut self, is_selected: fn(&str) -> bool) -> Result<(), Failure> {
+    pub(super) async fn topics(&mut self, is_selected: fn(&str) -> bool) -> Result<(), Error> {
         let (wanted, current) = (&self.files.objects, &self.tenant.objects);
         let mut topics: Vec<_> = wanted.topics.values().filter(|topic| is_selected(&topic.config.name)).collect();
         let companions = wanted.companions(current);
@@ -37,19 +37,21 @@ impl Planner<'_> {
                     self.follow(name, topic).await?;
                 }
             }
+            // More partitions may need the higher concurrency first.
+            self.queue(&topic.config.name, wire::QueueSettingsChange { large_payloads: None, ..topic.queue })?;
             self.alter(topic).await?;
             self.budget(topic)?;
         }
         Ok(())
     }
 
-    /// A topic as it is after the steps so far, without its budget.
+    /// A topic as it is after the steps so far, without its budget, queue settings and schedules.
     fn topic(&self, name: &str) -> Option<Topic> {
         let (config, keeps_unworked) = self.dry_run.topic(&self.tenant.name, name)?;
-        Some(Topic { config: (*config).clone(), keeps_unworked, budget: wire::Budget::default() })
+        Some(Topic { config, keeps_unworked, ..Topic::default() })
     }
 
-    fn create(&mut self, config: wire::TopicConfig) -> Result<(), Failure> {
+    pub(super) fn create(&mut self, config: wire::TopicConfig) -> Result<(), Error> {
         let id = Id::new(Kind::Topic, &config.name);
         let action = Action::CreateTopic(wire::CreateTopicRequest { config: Some(config) });
         self.push(Step::new(id.clone(), action, None, Vec::new()))?;
@@ -61,7 +63,7 @@ impl Planner<'_> {
     }
 
     /// Gives a companion the new retention of its jobs topic, unless it has one of its own.
-    async fn follow(&mut self, companion: &str, jobs: &Topic) -> Result<(), Failure> {
+    async fn follow(&mut self, companion: &str, jobs: &Topic) -> Result<(), Error> {
         let (Some(mut companion), Some(current)) = (self.topic(companion), self.topic(&jobs.config.name)) else {
             return Ok(());
         };
@@ -69,17 +71,17 @@ impl Planner<'_> {
             return Ok(());
         }
         (companion.config.retention_ms, companion.config.retention_bytes) = retention(&jobs.config);
-        let local = |topic: &Topic| (topic.config.local_retention_ms, topic.config.local_retention_bytes);
-        if local(&companion) == local(&current) {
-            (companion.config.local_retention_ms, companion.config.local_retention_bytes) = local(jobs);
+        if local_retention(&companion.config) == local_retention(&current.config) {
+            (companion.config.local_retention_ms, companion.config.local_retention_bytes) =
+                local_retention(&jobs.config);
         }
         self.alter(&companion).await
     }
 
-    async fn alter(&mut self, wanted: &Topic) -> Result<(), Failure> {
+    async fn alter(&mut self, wanted: &Topic) -> Result<(), Error> {
         let id = Id::new(Kind::Topic, &wanted.config.name);
         let Some(current) = self.topic(&id.name) else { return Ok(()) };
-        let mut wanted = Topic { budget: current.budget, ..wanted.clone() };
+        let mut wanted = Topic { budget: current.budget, queue: current.queue, ..wanted.clone() };
         let (old, new) = (&current.config, &mut wanted.config);
         for (count, unchanged) in [(&mut new.partitions, old.partitions), (&mut new.replication, old.replication)] {
             *count = if *count == 0 { unchanged } else { *count };
@@ -136,7 +138,7 @@ impl Planner<'_> {
     }
 
     /// Whether a jobs topic, its results and its dead letters have no events.
-    async fn is_empty(&mut self, jobs: &wire::TopicConfig) -> Result<bool, Failure> {
+    async fn is_empty(&mut self, jobs: &wire::TopicConfig) -> Result<bool, Error> {
         for name in [&jobs.name, &jobs.results_topic, &format!("{}.dead", jobs.name)] {
             if self.tenant.objects.topics.contains_key(name)
                 && tenant::leaders(self.control, name).await?.iter().any(|leader| leader.log_start < leader.log_end)
@@ -147,7 +149,7 @@ impl Planner<'_> {
         Ok(true)
     }
 
-    fn budget(&mut self, wanted: &Topic) -> Result<(), Failure> {
+    fn budget(&mut self, wanted: &Topic) -> Result<(), Error> {
         let (name, limits) = (&wanted.config.name, wanted.budget);
         let current = self.tenant.objects.topics.get(name).map(|topic| topic.budget).unwrap_or_default();
         let after = wire::Budget {

@@ -3,20 +3,20 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use arqon_proto::{Permission, Session, wire};
+use arqon_proto::{Need, Permission, Session, wire};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Response, Status};
 
 use super::objects::{Id, Kind, Objects, Topic};
-use crate::connect::Control;
-use crate::{Failure, output};
+use crate::settings::read_schedules;
+use crate::{Connector, Control, Error};
 
 /// How long to wait for the leaders of a topic, which another client may just have created.
 const LEADERS_TIMEOUT: Duration = Duration::from_secs(10);
 const LEADERS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A tenant, as far as the token may see it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Tenant {
     /// `unknown` if the node is too old to report it.
     pub name: String,
@@ -26,13 +26,17 @@ pub struct Tenant {
     /// Policies are without their modules.
     pub objects: Objects,
     /// The kinds that the token may not list, each with the cluster's rejection.
-    pub denied: BTreeMap<Kind, Failure>,
+    pub denied: BTreeMap<Kind, Error>,
+    /// The queue settings of each topic, as the cluster stores them.
+    pub queues: BTreeMap<String, wire::QueueSettings>,
+    /// Empty before [`Self::read_schedules`].
+    pub schedules: Vec<wire::Schedule>,
 }
 
 impl Tenant {
     /// # Errors
     /// The control plane is unreachable, or cannot confirm that its state is current.
-    pub async fn read(control: &mut Control) -> Result<Self, Failure> {
+    pub async fn read(control: &mut Control) -> Result<Self, Error> {
         let request = control.request(wire::ClusterStatusRequest {});
         let cluster = control.client().cluster_status(request).await?.into_inner();
         let session = cluster.caller.as_ref().map(|caller| Session {
@@ -41,8 +45,8 @@ impl Tenant {
             permissions: caller.permissions.iter().filter_map(|text| Permission::parse(text)).collect(),
             ..Default::default()
         });
-        let name = session.as_ref().map_or(output::UNKNOWN, |session| &session.tenant).to_owned();
-        let mut tenant = Self { name, session, cluster, objects: Objects::default(), denied: BTreeMap::new() };
+        let name = session.as_ref().map_or("unknown", |session| &session.tenant).to_owned();
+        let mut tenant = Self { name, session, cluster, ..Self::default() };
 
         // Each kind is read before those that it depends on, which another client may be creating meanwhile.
         let request = control.request(wire::ListOperatorVersionsRequest::default());
@@ -61,6 +65,7 @@ impl Tenant {
         tenant.objects.bindings.extend(listed.bindings.into_iter().map(|binding| (Id::of_binding(&binding), binding)));
         let request = control.request(wire::ListTopicsRequest {});
         for topic in tenant.listing(&[Kind::Topic], control.client().list_topics(request).await)?.topics {
+            tenant.queues.extend(topic.queue.as_deref().map(|queue| (topic.topic.clone(), *queue)));
             tenant.objects.topics.insert(topic.topic.clone(), settings(control, topic).await?);
         }
         let request = control.request(wire::ListTenantsRequest::default());
@@ -70,16 +75,46 @@ impl Tenant {
         Ok(tenant)
     }
 
+    /// Only a node's client port serves schedules and changes queue settings. Without one, the kind is `denied`.
+    ///
+    /// # Errors
+    /// The node fails to list them.
+    pub async fn read_schedules(&mut self, connector: &dyn Connector) -> Result<(), Error> {
+        let problem = match connector.client().await {
+            Ok(client) if client.welcome().await?.node != 0 => {
+                let is_known = |topic: &str| self.objects.topics.contains_key(topic);
+                self.schedules = read_schedules(&client, self.cluster.format, is_known).await?;
+                return Ok(());
+            }
+            Ok(_) => Error::failed("a Shield does not manage schedules or queue settings"),
+            Err(error) => error,
+        };
+        self.denied.insert(Kind::Schedule, problem.with_advice("pass a node's address to --server"));
+        Ok(())
+    }
+
+    /// # Errors
+    /// The cluster has withheld the payload and headers of the schedule.
+    pub fn check_readable(&self, schedule: &wire::Schedule) -> Result<(), Error> {
+        if self.session.as_ref().is_some_and(|session| Need::Read(&schedule.topic).is_met_by(session)) {
+            return Ok(());
+        }
+        Err(Error::failed(format!(
+            "AUTHORIZATION_DENIED: the token may not read the schedule's payload; use one that may subscribe to {}",
+            schedule.topic
+        )))
+    }
+
     /// The listing, or an empty one if the token may not read it or the node is too old to have such objects.
-    fn listing<T: Default>(&mut self, kinds: &[Kind], response: Result<Response<T>, Status>) -> Result<T, Failure> {
+    fn listing<T: Default>(&mut self, kinds: &[Kind], response: Result<Response<T>, Status>) -> Result<T, Error> {
         match response {
-            Ok(response) if arqon_admin::is_stale(&response) => {
-                Err(Failure::failed("the node cannot reach a quorum, so the current state is unknown; retry later"))
+            Ok(response) if crate::is_stale(&response) => {
+                Err(Error::failed("the node cannot reach a quorum, so the current state is unknown; retry later"))
             }
             Ok(response) => Ok(response.into_inner()),
             Err(status) if status.code() == Code::Unimplemented => Ok(T::default()),
             Err(status) if status.code() == Code::PermissionDenied => {
-                let failure = Failure::from(status);
+                let failure = Error::from(status);
                 self.denied.extend(kinds.iter().map(|kind| (*kind, failure.clone())));
                 Ok(T::default())
             }
@@ -94,35 +129,20 @@ impl Tenant {
     }
 }
 
-async fn settings(control: &mut Control, topic: wire::TopicDescription) -> Result<Topic, Failure> {
-    let mut budget = wire::Budget::default();
-    if topic.exclusive {
-        let rig = leaders(control, &topic.topic).await?.pop().and_then(|leader| leader.rig);
-        budget = rig.and_then(|rig| rig.budget).unwrap_or_default();
+async fn settings(control: &mut Control, topic: wire::TopicDescription) -> Result<Topic, Error> {
+    let mut topic = Topic::from(topic);
+    if topic.config.exclusive {
+        let rig = leaders(control, &topic.config.name).await?.pop().and_then(|leader| leader.rig);
+        topic.budget = rig.and_then(|rig| rig.budget).unwrap_or_default();
     }
-    let config = wire::TopicConfig {
-        tenant: String::new(),
-        name: topic.topic,
-        class: topic.class,
-        partitions: topic.partitions.len() as u32,
-        replication: topic.replication,
-        retention_ms: topic.retention_ms,
-        retention_bytes: topic.retention_bytes,
-        attempts_max: topic.attempts_max,
-        results_topic: topic.results_topic,
-        artifacts_of: topic.artifacts_of,
-        exclusive: topic.exclusive,
-        local_retention_ms: topic.local_retention_ms,
-        local_retention_bytes: topic.local_retention_bytes,
-    };
-    Ok(Topic { config, keeps_unworked: topic.keeps_unworked, budget })
+    Ok(topic)
 }
 
 /// The status of every partition of a topic.
 ///
 /// # Errors
 /// The request fails, or a leader does not respond.
-pub async fn leaders(control: &mut Control, topic: &str) -> Result<Vec<wire::PartitionStatus>, Failure> {
+pub async fn leaders(control: &mut Control, topic: &str) -> Result<Vec<wire::PartitionStatus>, Error> {
     let deadline = Instant::now() + LEADERS_TIMEOUT;
     while Instant::now() < deadline {
         let request = control.request(wire::DescribeTopic { topic: topic.to_owned() });
@@ -132,5 +152,5 @@ pub async fn leaders(control: &mut Control, topic: &str) -> Result<Vec<wire::Par
         }
         sleep(LEADERS_POLL_INTERVAL).await;
     }
-    Err(Failure::failed(format!("a partition leader of topic {topic:?} does not respond; retry later")))
+    Err(Error::failed(format!("a partition leader of topic {topic:?} does not respond; retry later")))
 }

@@ -6,15 +6,15 @@ use std::io::{self, Read};
 use std::ops::Range;
 use std::path::Path;
 
-use crate::Failure;
-use crate::files::decode;
+use crate::Error;
+use crate::text::decode;
 
 /// Far more than a hundred edges need.
-const SIZE_MAX: usize = 4 << 20;
+pub const SIZE_MAX: usize = 4 << 20;
 
 /// Line and column, in characters, both from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Location {
+pub struct Location {
     pub line: u64,
     pub column: u64,
 }
@@ -27,7 +27,7 @@ impl fmt::Display for Location {
 
 /// The contents of a manifest file.
 #[derive(Clone, Debug)]
-pub(crate) struct Source {
+pub struct Source {
     /// The name to show in errors.
     pub name: String,
     pub text: String,
@@ -40,11 +40,11 @@ impl Source {
     ///
     /// # Errors
     /// It cannot be read, is too large, or is not text.
-    pub fn read(path: &Path) -> Result<Self, Failure> {
+    pub fn read(path: &Path) -> Result<Self, Error> {
         let is_input = path.as_os_str() == "-";
         let name = if is_input { "standard input".to_owned() } else { path.display().to_string() };
         if !is_input && path.is_dir() {
-            return Err(Failure::failed("expected a file, found a directory").at(name));
+            return Err(Error::failed("expected a file, found a directory").at(name));
         }
         let mut bytes = Vec::new();
         let limit = SIZE_MAX as u64 + 1;
@@ -52,17 +52,17 @@ impl Source {
             true => io::stdin().lock().take(limit).read_to_end(&mut bytes),
             false => File::open(path).and_then(|file| file.take(limit).read_to_end(&mut bytes)),
         };
-        read.map_err(|error| Failure::failed(error).at(&name))?;
+        read.map_err(|error| Error::failed(error).at(&name))?;
         if bytes.len() > SIZE_MAX {
-            return Err(Failure::failed(format!("the file exceeds the limit of {SIZE_MAX} bytes")).at(name));
+            return Err(Error::failed(format!("the file exceeds the limit of {SIZE_MAX} bytes")).at(name));
         }
-        let text = decode(&bytes).map_err(|problem| Failure::failed(problem).at(&name))?;
+        let text = decode(&bytes).map_err(|problem| Error::failed(problem).at(&name))?;
         Ok(Self { name, text, lines_before: 0 })
     }
 
     /// An error at a location in this file.
-    pub fn failure(&self, location: Location, problem: impl fmt::Display) -> Failure {
-        Failure::failed(problem).at(self.position(location))
+    pub fn failure(&self, location: Location, problem: impl fmt::Display) -> Error {
+        Error::failed(problem).with_code("INVALID").at(self.position(location))
     }
 
     /// `FILE:LINE:COLUMN`.

@@ -7,18 +7,20 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use arqon_proto::quantity::parse_size;
-use arqon_proto::{QuotaKind, TopicClass, check_tenant, check_topic, limits, pack_module, results_topic_of, wire};
+use arqon_proto::quantity::{parse_size, parse_span as parse_duration};
+use arqon_proto::{
+    JobOptionSpec, QuotaKind, TopicClass, check_tenant, check_topic, limits, pack_module, results_topic_of, wire,
+};
 use ring::digest::{SHA256, digest};
 
 use super::directory::{documents, manifests};
 use super::document::{Document, one_of};
 use super::objects::{Id, Kind, Objects, RETENTION_MS_DEFAULT, Topic, quota_key};
-use crate::Failure;
-use crate::command::circuit::manifest::{self, DeclaredCircuit};
-use crate::command::circuit::source::Source;
-use crate::command::queue::budget::{parse_micros, parse_runs, parse_seconds};
-use crate::time::{millis, parse_duration, parse_time};
+use crate::Error;
+use crate::circuit::manifest::{self, DeclaredCircuit};
+use crate::circuit::source::Source;
+use crate::quantity::{parse_concurrency, parse_micros, parse_rate, parse_runs, parse_seconds};
+use crate::time::{millis, parse_time};
 
 /// The share of jobs that a latency objective applies to, unless the file says otherwise.
 const LATENCY_PPM_DEFAULT: u32 = 990_000;
@@ -26,14 +28,14 @@ const LATENCY_PPM_DEFAULT: u32 = 990_000;
 /// The declared objects, and where each is declared.
 #[derive(Debug, Default)]
 pub struct Files {
-    pub objects: Objects,
+    pub(super) objects: Objects,
     origins: BTreeMap<Id, (Document, Option<DeclaredCircuit>)>,
 }
 
 impl Files {
     /// # Errors
     /// The first error in a file, with its location; or there are no objects.
-    pub fn read(paths: &[PathBuf]) -> Result<Self, Failure> {
+    pub fn read(paths: &[PathBuf]) -> Result<Self, Error> {
         let mut files = Self::default();
         for path in manifests(paths)? {
             for source in documents(&Source::read(&path)?) {
@@ -44,14 +46,14 @@ impl Files {
             let paths: Vec<_> = paths.iter().map(|path| path.display().to_string()).collect();
             let problem =
                 "found no objects in *.yaml or *.yml files; check the path, or write some with `arqon export`";
-            return Err(Failure::failed(problem).at(paths.join(", ")));
+            return Err(Error::failed(problem).at(paths.join(", ")));
         }
         Ok(files)
     }
 
-    fn add(&mut self, document: Document, directory: &Path) -> Result<(), Failure> {
+    fn add(&mut self, document: Document, directory: &Path) -> Result<(), Error> {
         let (objects, mut circuit) = (&mut self.objects, None);
-        let name = || document.required("metadata.name", text);
+        let name = || document.required(if document.kind == Kind::Schedule { "name" } else { "metadata.name" }, text);
         let mut id = Id { kind: document.kind, name: String::new() };
         if !matches!(id.kind, Kind::Quota | Kind::Circuit) {
             id.name = name()?;
@@ -59,6 +61,8 @@ impl Files {
         match document.kind {
             Kind::Quota => objects.quota = Some(quota(&document)?),
             Kind::Topic => drop(objects.topics.insert(name()?, topic(&document)?)),
+            // Its topic has read it.
+            Kind::Schedule => {}
             Kind::Policy => drop(objects.policies.insert(name()?, policy(&document, directory)?)),
             Kind::Operator => drop(objects.operators.insert(name()?, operator(&document)?)),
             Kind::Binding | Kind::ShadowBinding => {
@@ -80,6 +84,7 @@ impl Files {
             let first = first.source.position(first.location("metadata.name"));
             return Err(document.failure("metadata.name", format!("{id} is also defined at {first}; remove one")));
         }
+        document.schedules()?.into_iter().try_for_each(|schedule| self.add(schedule, directory))?;
         self.origins.insert(id, (document, circuit));
         Ok(())
     }
@@ -91,18 +96,20 @@ impl Files {
 
     /// An error about an object, located at `field` if the object is in a file. `field` is a key or the broker's name
     /// for it.
-    pub fn failure(&self, id: &Id, field: &str, problem: impl Display) -> Failure {
+    pub fn failure(&self, id: &Id, field: &str, problem: impl Display) -> Error {
         let problem = format!("{id}: {problem}");
+        let field = JobOptionSpec::of(field).and_then(|option| option.edge_field).unwrap_or(field);
         match (self.origins.get(id), field) {
-            (None, _) => Failure::failed(problem),
+            (None, _) => Error::failed(problem),
             (Some((document, Some(circuit))), _) => document.source.failure(circuit.location(field), problem),
             (Some((document, None)), "results_topic") => document.failure("results", problem),
+            (Some((document, None)), "concurrency") => document.failure("queue.concurrency", problem),
             (Some((document, None)), _) => document.failure(field.trim_end_matches("_per_second"), problem),
         }
     }
 }
 
-fn topic(document: &Document) -> Result<Topic, Failure> {
+fn topic(document: &Document) -> Result<Topic, Error> {
     let topic_name = |name: &str| check_topic(name).map(|()| name.to_owned()).map_err(|error| error.to_string());
     let positive = |text: &str| match number(text)? {
         0_u32 => Err("the minimum is 1".to_owned()),
@@ -113,8 +120,9 @@ fn topic(document: &Document) -> Result<Topic, Failure> {
     let class = document.optional("class", |text| one_of(text, &classes.map(|class| (class.name(), class))))?;
     let class = class.unwrap_or(TopicClass::of(&name));
     let is_jobs = class == TopicClass::Jobs;
-    if let Some(key) =
-        ["attempts_max", "unworked_jobs", "results"].into_iter().find(|key| !is_jobs && document.has(key))
+    if let Some(key) = ["attempts_max", "unworked_jobs", "results", "queue", "schedules"]
+        .into_iter()
+        .find(|key| !is_jobs && document.has(key))
     {
         let problem = format!("{key} only applies to jobs topics; remove it, or name the topic {name}.jobs");
         return Err(document.failure(key, problem));
@@ -142,7 +150,7 @@ fn topic(document: &Document) -> Result<Topic, Failure> {
         artifacts_of: artifacts_of.unwrap_or_default(),
         exclusive,
         name,
-        ..Default::default()
+        tenant: String::new(),
     };
     let keeps_unworked = document.optional("unworked_jobs", |text| one_of(text, &[("keep", true), ("drop", false)]))?;
     let budget = wire::Budget {
@@ -150,10 +158,21 @@ fn topic(document: &Document) -> Result<Topic, Failure> {
         microjoules: document.optional("budget.joules", parse_micros)?,
         microseconds: document.optional("budget.seconds", parse_seconds)?,
     };
-    Ok(Topic { config, keeps_unworked: keeps_unworked.unwrap_or(is_jobs), budget })
+    let queue = wire::QueueSettingsChange {
+        concurrency: document.optional("queue.concurrency", parse_concurrency)?,
+        rate: document.optional("queue.rate", parse_rate)?,
+        key_concurrency: document.optional("queue.key_concurrency", parse_concurrency)?,
+        key_rate: document.optional("queue.key_rate", parse_rate)?,
+        fair: document.optional("queue.fair", boolean)?,
+        large_payloads: document.optional("queue.large_payloads", boolean)?,
+    };
+    let schedule = |item: &Document| Ok((item.required("name", text)?, super::schedule::read(item)?));
+    let schedules = document.schedules()?.iter().map(schedule).collect::<Result<_, Error>>()?;
+    let schedules = document.has("schedules").then_some(schedules);
+    Ok(Topic { config, keeps_unworked: keeps_unworked.unwrap_or(is_jobs), budget, queue, schedules })
 }
 
-fn policy(document: &Document, directory: &Path) -> Result<wire::PolicyState, Failure> {
+fn policy(document: &Document, directory: &Path) -> Result<wire::PolicyState, Error> {
     let module = |path: &str| {
         let (path, mut module) = (directory.join(path), Vec::new());
         let size_max = limits::POLICY_MODULE_SIZE_MAX;
@@ -174,7 +193,7 @@ fn policy(document: &Document, directory: &Path) -> Result<wire::PolicyState, Fa
     })
 }
 
-fn quota(document: &Document) -> Result<wire::Quota, Failure> {
+fn quota(document: &Document) -> Result<wire::Quota, Error> {
     if !document.has(".spec") {
         return Err(document.failure("", "\"spec\" is missing; write `spec: {}` for a quota without limits"));
     }
@@ -192,7 +211,7 @@ fn quota(document: &Document) -> Result<wire::Quota, Failure> {
     Ok(quota)
 }
 
-fn operator(document: &Document) -> Result<wire::OperatorVersion, Failure> {
+fn operator(document: &Document) -> Result<wire::OperatorVersion, Error> {
     let (operator_type, version) = document.required("metadata.name", |name| {
         let (operator_type, version) = name.split_once('@').ok_or("expected TYPE@VERSION, as in genesis@2")?;
         check_tenant("operator type", operator_type).map_err(|error| error.to_string())?;
@@ -209,7 +228,7 @@ fn operator(document: &Document) -> Result<wire::OperatorVersion, Failure> {
     })
 }
 
-fn slo(document: &Document) -> Result<wire::Slo, Failure> {
+fn slo(document: &Document) -> Result<wire::Slo, Error> {
     let success_ppm = document.required("slo.success", percentage)?;
     if !document.has("slo.latency") && !document.has("slo.latency_share") {
         return Ok(wire::Slo { success_ppm, ..Default::default() });
@@ -222,7 +241,7 @@ fn slo(document: &Document) -> Result<wire::Slo, Failure> {
     Ok(wire::Slo { success_ppm, latency_ms, latency_ppm })
 }
 
-fn load_test(document: &Document) -> Result<wire::LoadTest, Failure> {
+fn load_test(document: &Document) -> Result<wire::LoadTest, Error> {
     let time_ms = |text: &str| {
         let time = parse_time(text).map_err(|_| "expected a time such as 2031-05-01T12:00:00Z")?;
         Ok(time.duration_since(UNIX_EPOCH).map_or(0, millis))
@@ -243,7 +262,7 @@ fn load_test(document: &Document) -> Result<wire::LoadTest, Failure> {
     })
 }
 
-fn text(text: &str) -> Result<String, String> {
+pub fn text(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
@@ -252,7 +271,7 @@ fn number<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
     T::try_from(number).map_err(|_| "the number is too large".to_owned())
 }
 
-fn boolean(text: &str) -> Result<bool, String> {
+pub fn boolean(text: &str) -> Result<bool, String> {
     match &*text.to_lowercase() {
         "true" | "yes" | "on" => Ok(true),
         "false" | "no" | "off" => Ok(false),
@@ -260,7 +279,7 @@ fn boolean(text: &str) -> Result<bool, String> {
     }
 }
 
-fn duration_ms(text: &str) -> Result<u64, String> {
+pub fn duration_ms(text: &str) -> Result<u64, String> {
     parse_duration(text).map(millis)
 }
 

@@ -1,17 +1,19 @@
 //! The circuit manifest format: YAML, with one or more documents per file.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use arqon_expressions::{Expression, ResultType};
 use arqon_proto::{
     NameError, check_schema, check_tenant, check_topic,
     wire::{EdgeJobOptions, EdgeSpec},
 };
+use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
-use serde_saphyr::{Error, Spanned};
+use serde_saphyr::{Error as YamlError, Spanned};
 
 use super::source::{Location, Source};
-use crate::Failure;
+use crate::Error;
 
 pub(crate) const API_VERSION: &str = "arqonbus/v1";
 const KIND: &str = "Circuit";
@@ -50,45 +52,69 @@ struct Spec {
     edges: Spanned<Vec<Spanned<Edge>>>,
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Edge {
-    name: Text,
-    from: Text,
-    to: Text,
-    #[serde(default, deserialize_with = "required_value")]
-    when: Option<Text>,
-    #[serde(default, deserialize_with = "required_value")]
-    map: Option<Text>,
-    #[serde(default, deserialize_with = "required_value")]
-    key: Option<Text>,
-    #[serde(default, deserialize_with = "required_value")]
-    schema: Option<Text>,
-    #[serde(default, deserialize_with = "required_value")]
-    results: Option<Text>,
-    #[serde(default, deserialize_with = "required_value")]
-    start: Option<Text>,
-    #[serde(default, deserialize_with = "required_value")]
-    operator: Option<Text>,
-    #[serde(default, deserialize_with = "required_value")]
-    job_options: Option<Text>,
-    #[serde(default, deserialize_with = "required_value")]
-    order: Option<Text>,
-    #[serde(default, deserialize_with = "required_value")]
-    priority: Option<Text>,
-    #[serde(default, deserialize_with = "required_value")]
-    delay: Option<Text>,
-    #[serde(default, deserialize_with = "required_value")]
-    ttl: Option<Text>,
-    #[serde(default, deserialize_with = "required_value")]
-    job_id: Option<Text>,
-    needs: Option<Text>,
-    fairness_key: Option<Text>,
+/// The fields of an edge. An unknown field has no value.
+#[derive(Debug)]
+struct Edge(Vec<(Text, Option<Text>)>);
+
+fn edge_keys() -> Vec<&'static str> {
+    std::iter::once("name").chain(super::fields(&EdgeSpec::default()).iter().map(|(key, _)| *key)).collect()
 }
 
-/// Deserializes an optional field, but treats a field without a value as an error rather than as omitted.
-fn required_value<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Text>, D::Error> {
-    Text::deserialize(deserializer).map(Some)
+fn is_job_option(field: &str) -> bool {
+    EdgeJobOptions::default().fields().any(|(known, ..)| known == field)
+}
+
+impl<'de> Deserialize<'de> for Edge {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self(Vec::new()))
+    }
+}
+
+impl<'de> Visitor<'de> for Edge {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("fields")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some(key) = map.next_key::<Text>()? {
+            let value = match edge_keys().contains(&&*key.value) {
+                true => Some(next_text(&mut map, &key.value)?),
+                false => map.next_value().map(|IgnoredAny| None)?,
+            };
+            self.0.push((key, value));
+        }
+        Ok(self)
+    }
+}
+
+/// The key whose value may also be a list.
+pub(crate) const LIST_KEY: &str = "needs";
+
+/// The value of `key`. A list is joined by commas.
+pub(crate) fn next_text<'de, A: MapAccess<'de>>(map: &mut A, key: &str) -> Result<Text, A::Error> {
+    #[derive(Deserialize)]
+    #[serde(
+        untagged,
+        expecting = "expected text or a list of labels; quote a label that looks like a number or a boolean"
+    )]
+    enum Labels {
+        Text(String),
+        List(Vec<String>),
+    }
+    if key != LIST_KEY {
+        return map.next_value();
+    }
+    let labels: Spanned<Labels> = map.next_value()?;
+    let value = match labels.value {
+        Labels::Text(text) => text,
+        Labels::List(list) if list.iter().any(|label| label.starts_with("data.") || label.starts_with("event.")) => {
+            return Err(serde::de::Error::custom("a YAML list holds labels, not expressions"));
+        }
+        Labels::List(list) => list.join(","),
+    };
+    Ok(Spanned::new(value, labels.referenced, labels.defined))
 }
 
 /// A circuit as declared in a file.
@@ -121,12 +147,12 @@ impl DeclaredCircuit {
 ///
 /// # Errors
 /// The first error, with its location.
-pub(crate) fn parse(source: &Source) -> Result<Vec<DeclaredCircuit>, Failure> {
+pub(crate) fn parse(source: &Source) -> Result<Vec<DeclaredCircuit>, Error> {
     let parse_error = |error| parse_error(source, &error, "circuit");
     let heads: Vec<Head> = serde_saphyr::from_multiple_with_options(&source.text, options()).map_err(parse_error)?;
     heads.iter().try_for_each(|head| check_head(source, head))?;
     if heads.is_empty() {
-        return Err(Failure::failed("the file contains no circuit").at(&source.name));
+        return Err(Error::failed("the file contains no circuit").at(&source.name));
     }
     let documents: Vec<Document> =
         serde_saphyr::from_multiple_with_options(&source.text, options()).map_err(parse_error)?;
@@ -138,7 +164,7 @@ pub(crate) fn options() -> serde_saphyr::Options {
     serde_saphyr::options! { with_snippet: false, reject_unsupported_tags: true }
 }
 
-fn check_head(source: &Source, head: &Head) -> Result<(), Failure> {
+fn check_head(source: &Source, head: &Head) -> Result<(), Error> {
     // Check the kind first: another kind has its own versions.
     for (field, found, wanted) in [("kind", &head.kind, KIND), ("apiVersion", &head.api_version, API_VERSION)] {
         let Some(found) = found else { continue };
@@ -159,7 +185,7 @@ pub(crate) fn location<T>(value: &Spanned<T>) -> Location {
     Location { line: value.referenced.line(), column: value.referenced.column() }
 }
 
-fn declared(source: &Source, document: Document) -> Result<DeclaredCircuit, Failure> {
+fn declared(source: &Source, document: Document) -> Result<DeclaredCircuit, Error> {
     let Document { metadata, spec, .. } = document;
     let mut declared = DeclaredCircuit {
         name_at: location(&metadata.name),
@@ -173,12 +199,18 @@ fn declared(source: &Source, document: Document) -> Result<DeclaredCircuit, Fail
         return Err(source.failure(declared.edges_at, "edges: a circuit needs at least one edge"));
     }
     for edge in spec.edges.value {
-        let edge = edge.value;
-        let name = edge.name.value.clone();
+        let (edge_at, edge) = (location(&edge), edge.value);
+        if let Some((key, _)) = edge.0.iter().find(|(_, value)| value.is_none()) {
+            return Err(source.failure(location(key), unknown(&key.value, &edge_keys())));
+        }
+        if let Some(field) = ["name", "from", "to"].into_iter().find(|field| edge.get(field).is_none()) {
+            return Err(source.failure(edge_at, format!("{field:?} is missing here")));
+        }
+        let name = edge.text("name");
         if let Some(first) = declared.fields_at.get(&format!("edges.{name}.name")) {
             let problem =
                 format!("edge {name:?}: the name is already used on line {}", source.lines_before + first.line);
-            return Err(source.failure(location(&edge.name), problem));
+            return Err(source.failure(edge.get("name").map_or(edge_at, location), problem));
         }
         check(source, &edge)?;
         for (field, value) in edge.fields() {
@@ -191,58 +223,47 @@ fn declared(source: &Source, document: Document) -> Result<DeclaredCircuit, Fail
 
 impl Edge {
     /// The fields that are present.
-    fn fields(&self) -> impl Iterator<Item = (&'static str, &Text)> {
-        let options = [
-            ("when", &self.when),
-            ("map", &self.map),
-            ("key", &self.key),
-            ("schema", &self.schema),
-            ("results", &self.results),
-            ("start", &self.start),
-            ("operator", &self.operator),
-            ("job_options", &self.job_options),
-            ("order", &self.order),
-            ("priority", &self.priority),
-            ("delay", &self.delay),
-            ("ttl", &self.ttl),
-            ("job_id", &self.job_id),
-            ("needs", &self.needs),
-            ("fairness_key", &self.fairness_key),
-        ];
-        let options = options.into_iter().filter_map(|(field, value)| Some((field, value.as_ref()?)));
-        [("name", &self.name), ("from", &self.from), ("to", &self.to)].into_iter().chain(options)
+    fn fields(&self) -> impl Iterator<Item = (&str, &Text)> {
+        self.0.iter().filter_map(|(key, value)| Some((&*key.value, value.as_ref()?)))
     }
 
-    fn spec(self) -> EdgeSpec {
-        // The newline that ends a YAML block is not part of the expression.
-        let text = |value: Option<Text>| value.map_or_else(String::new, |text| text.value.trim_end().to_owned());
+    fn get(&self, field: &str) -> Option<&Text> {
+        self.fields().find(|(known, _)| *known == field).map(|(_, value)| value)
+    }
+
+    /// Empty if the field is omitted. The newline that ends a YAML block is not part of an expression.
+    fn text(&self, field: &str) -> String {
+        self.get(field).map_or_else(String::new, |text| text.value.trim_end().to_owned())
+    }
+
+    fn spec(&self) -> EdgeSpec {
         let job = EdgeJobOptions {
-            others: text(self.job_options),
-            order: text(self.order),
-            priority: text(self.priority),
-            delay: text(self.delay),
-            ttl: text(self.ttl),
-            id: text(self.job_id),
-            needs: text(self.needs),
-            fairness_key: text(self.fairness_key),
+            others: self.text("job_options"),
+            order: self.text("order"),
+            priority: self.text("priority"),
+            delay: self.text("delay"),
+            ttl: self.text("ttl"),
+            id: self.text("job_id"),
+            needs: self.text("needs"),
+            fairness_key: self.text("fairness_key"),
         };
         EdgeSpec {
-            name: self.name.value,
-            from: self.from.value,
-            to: self.to.value,
-            when: text(self.when),
-            map: text(self.map),
-            key: text(self.key),
-            schema: text(self.schema),
-            results: text(self.results),
-            earliest: self.start.is_some_and(|start| start.value == "earliest"),
-            operator: text(self.operator),
+            name: self.text("name"),
+            from: self.text("from"),
+            to: self.text("to"),
+            when: self.text("when"),
+            map: self.text("map"),
+            key: self.text("key"),
+            schema: self.text("schema"),
+            results: self.text("results"),
+            earliest: self.text("start") == "earliest",
+            operator: self.text("operator"),
             job: (job != EdgeJobOptions::default()).then_some(job),
         }
     }
 }
 
-fn check(source: &Source, edge: &Edge) -> Result<(), Failure> {
+fn check(source: &Source, edge: &Edge) -> Result<(), Error> {
     edge.fields().try_for_each(|(field, value)| {
         let (location, problem) = match check_field(edge, field, value) {
             Ok(None) => return Ok(()),
@@ -252,7 +273,7 @@ fn check(source: &Source, edge: &Edge) -> Result<(), Failure> {
             },
             Err(problem) => (location(value), problem),
         };
-        Err(source.failure(location, format!("edge {:?}, {field}: {problem}", edge.name.value)))
+        Err(source.failure(location, format!("edge {:?}, {field}: {problem}", edge.text("name"))))
     })
 }
 
@@ -271,7 +292,7 @@ fn check_field(edge: &Edge, field: &str, value: &Text) -> Result<Option<ResultTy
         "name" => named(check_tenant("name", value)),
         "from" | "to" => named(check_topic(value)),
         "operator" => Ok(None),
-        _ if edge.operator.is_some() => {
+        _ if edge.get("operator").is_some() => {
             Err("an edge with an operator allows only name, from, to and operator, because workers produce its \
              events"
                 .to_owned())
@@ -280,7 +301,7 @@ fn check_field(edge: &Edge, field: &str, value: &Text) -> Result<Option<ResultTy
         "results" => one_of(&["good", "failed", "all"]),
         "start" => one_of(&["latest", "earliest"]),
         // The server checks them, and names the field.
-        "job_options" | "order" | "priority" | "delay" | "ttl" | "job_id" | "needs" | "fairness_key" => Ok(None),
+        _ if field == "job_options" || is_job_option(field) => Ok(None),
         "when" => Ok(Some(ResultType::Bool)),
         "key" => Ok(Some(ResultType::Key)),
         _ => Ok(Some(ResultType::Any)),
@@ -313,10 +334,10 @@ fn comment_hint(source: &Source, value: &Text) -> Option<&'static str> {
 }
 
 /// Rewords a YAML parser error in terms of the manifest. `noun` is what the document should be.
-pub(crate) fn parse_error(source: &Source, error: &Error, noun: &str) -> Failure {
+pub(crate) fn parse_error(source: &Source, error: &YamlError, noun: &str) -> Error {
     let error = error.without_snippet();
     let Some(at) = error.location().filter(|at| at.line() > 0) else {
-        return Failure::failed(error).at(&source.name);
+        return Error::failed(error).at(&source.name);
     };
     let at = Location { line: at.line(), column: at.column() };
     // The parser may stop at the end of the line before.
@@ -325,7 +346,7 @@ pub(crate) fn parse_error(source: &Source, error: &Error, noun: &str) -> Failure
     let tab = lines.filter(|(_, line)| indents_with_tab(line)).map(|(index, _)| index as u64 + 1).next();
     // Tabs are allowed in JSON.
     let is_json = source.text.trim_start().starts_with('{');
-    if let (Some(line), Error::ExternalMessage { .. }, false) = (tab, error, is_json) {
+    if let (Some(line), YamlError::ExternalMessage { .. }, false) = (tab, error, is_json) {
         return source.failure(Location { line, column: 1 }, "this line is indented with a tab; YAML requires spaces");
     }
     // Text that is copied from a web page often has these.
@@ -334,16 +355,16 @@ pub(crate) fn parse_error(source: &Source, error: &Error, noun: &str) -> Failure
         return source.failure(at, "this line has a no-break space (U+00A0); replace it with an ordinary space");
     }
     let problem = match error {
-        Error::SerdeUnknownField { field, expected, .. } => unknown(field, expected),
-        Error::SerdeMissingField { field, .. } => format!("{field:?} is missing here"),
-        Error::DuplicateMappingKey { key: Some(key), .. } => format!("duplicate field {key:?}"),
-        Error::NullIntoString { .. } => "the field has no value; provide one or remove the line".to_owned(),
-        Error::Unexpected { expected: "mapping start", .. } if at.line == 1 => {
+        YamlError::SerdeUnknownField { field, expected, .. } => unknown(field, expected),
+        YamlError::SerdeMissingField { field, .. } => format!("{field:?} is missing here"),
+        YamlError::DuplicateMappingKey { key: Some(key), .. } => format!("duplicate field {key:?}"),
+        YamlError::NullIntoString { .. } => "the field has no value; provide one or remove the line".to_owned(),
+        YamlError::Unexpected { expected: "mapping start", .. } if at.line == 1 => {
             format!("not a {noun}; a {noun} starts with `apiVersion: {API_VERSION}`")
         }
-        Error::Unexpected { expected: "mapping start", .. } => "expected fields, such as `name: x`".to_owned(),
-        Error::Unexpected { expected: "sequence start", .. } => "expected a list, such as `- name: x`".to_owned(),
-        Error::Unexpected { expected: "string scalar", .. } => "expected a string".to_owned(),
+        YamlError::Unexpected { expected: "mapping start", .. } => "expected fields, such as `name: x`".to_owned(),
+        YamlError::Unexpected { expected: "sequence start", .. } => "expected a list, such as `- name: x`".to_owned(),
+        YamlError::Unexpected { expected: "string scalar", .. } => "expected a string".to_owned(),
         other => {
             let text = other.to_string();
             let location = format!(" at line {}, column {}", at.line, at.column);
@@ -357,12 +378,13 @@ pub(crate) fn parse_error(source: &Source, error: &Error, noun: &str) -> Failure
         }
     };
     let field = line.trim_start().trim_start_matches("- ").split(':').next().unwrap_or_default();
-    let is_of_expression = ["when", "map", "key", "priority", "delay", "ttl", "job_id"].contains(&field.trim())
-        && !matches!(error, Error::SerdeUnknownField { .. } | Error::DuplicateMappingKey { .. });
+    let is_of_expression = (["when", "map", "key"].contains(&field.trim()) || is_job_option(field.trim()))
+        && !matches!(error, YamlError::SerdeUnknownField { .. } | YamlError::DuplicateMappingKey { .. });
     let advice = match is_of_expression {
         true => {
             format!("; some characters are special in YAML: write `{field}: |` and put the expression on the next line")
         }
+        false if ["cron", "payload"].contains(&field) => "; put the value in single quotes".to_owned(),
         false => String::new(),
     };
     source.failure(at, format!("{problem}{advice}"))
@@ -416,6 +438,17 @@ mod tests {
         assert_eq!(parse(&source(json)).unwrap()[0].edges[0].to, "b");
         let windows = format!("{HEAD}{EDGE}").replace('\n', "\r\n");
         assert_eq!(parse(&source(&windows)).unwrap()[0].edges[0].to, "b");
+    }
+
+    #[test]
+    fn every_job_option_is_read_into_its_own_field_and_needs_may_be_a_list() {
+        let job = |line: &str| parse(&source(&format!("{HEAD}{EDGE}    {line}\n"))).unwrap()[0].edges[0].job.clone();
+        for (field, ..) in EdgeJobOptions::default().fields() {
+            let job = job(&format!("{field}: keep")).unwrap();
+            assert!(job.fields().all(|(other, _, text)| (other == field) == (text == "keep")), "{field}");
+        }
+        assert_eq!(job("needs: [gpu, '1.10']").unwrap().needs, "gpu,1.10");
+        assert!(error(&format!("{HEAD}{EDGE}    needs: [1.10]\n")).contains("quote"));
     }
 
     #[test]

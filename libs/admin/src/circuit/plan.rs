@@ -5,19 +5,18 @@ use serde_json::{Value, json};
 use tonic::Status;
 
 use super::{edge_document, fields};
-use crate::connect::Control;
-use crate::{Failure, output};
+use crate::Control;
 
 /// A change to one edge.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Change<'a> {
+pub enum Change<'a> {
     Added(&'a EdgeSpec),
     Changed { before: &'a EdgeSpec, after: &'a EdgeSpec },
     Removed(&'a EdgeSpec),
 }
 
 /// The changes from the edges `before` to the edges `after`. The order of edges is ignored.
-pub(crate) fn changes<'a>(before: &'a [EdgeSpec], after: &'a [EdgeSpec]) -> Vec<Change<'a>> {
+pub fn changes<'a>(before: &'a [EdgeSpec], after: &'a [EdgeSpec]) -> Vec<Change<'a>> {
     let named = |edges: &'a [EdgeSpec], name: &str| edges.iter().find(|edge| edge.name == name);
     let kept = after.iter().filter_map(|after| match named(before, &after.name) {
         None => Some(Change::Added(after)),
@@ -78,7 +77,7 @@ impl Change<'_> {
 
 /// A change to one circuit that the server has validated.
 #[derive(Clone, Debug)]
-pub(super) struct Plan {
+pub struct Plan {
     request: ApplyCircuitRequest,
     before: Option<Circuit>,
     after: Vec<EdgeSpec>,
@@ -129,21 +128,17 @@ impl Plan {
         &self.request.name
     }
 
-    /// Prints what changes.
-    ///
-    /// # Errors
-    /// As [`output::line`].
-    pub fn print(&self) -> Result<(), Failure> {
+    /// What changes, as text.
+    pub fn lines(&self) -> Vec<String> {
         let name = self.name();
-        match &self.before {
-            Some(before) if self.is_empty() => {
-                output::line(format_args!("{name}: unchanged, revision {}", before.revision))?;
-            }
-            Some(before) => output::line(format_args!("{name}: changes from current revision {}", before.revision))?,
-            None => output::line(format_args!("{name}: new"))?,
-        }
-        self.changes().iter().flat_map(Change::lines).try_for_each(|line| output::line(format_args!("  {line}")))?;
-        self.warnings.iter().try_for_each(|warning| output::line(format_args!("  warning: {warning}")))
+        let title = match &self.before {
+            Some(before) if self.is_empty() => format!("{name}: unchanged, revision {}", before.revision),
+            Some(before) => format!("{name}: changes from current revision {}", before.revision),
+            None => format!("{name}: new"),
+        };
+        let warnings = self.warnings.iter().map(|warning| format!("warning: {warning}"));
+        let details = self.changes().into_iter().flat_map(|change| change.lines()).chain(warnings);
+        std::iter::once(title).chain(details.map(|line| format!("  {line}"))).collect()
     }
 
     /// Applies the plan, unless it is empty. Returns the resulting revision.

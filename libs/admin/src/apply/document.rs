@@ -1,18 +1,20 @@
 //! The keys and values of one YAML document, with their locations. Values stay text, so `1.10` is not read as `1.1`.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
-use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, Visitor};
+use serde::de::{Deserialize, Deserializer, Error as _, IgnoredAny, MapAccess, Visitor};
 use serde_saphyr::Spanned;
 
 use super::objects::Kind;
-use crate::Failure;
-use crate::command::circuit::manifest::{API_VERSION, location, options, parse_error, unknown};
-use crate::command::circuit::source::{Location, Source};
+use crate::Error;
+use crate::circuit::manifest::{API_VERSION, location, next_text, options, parse_error, unknown};
+use crate::circuit::source::{Location, Source};
 
 /// The keys of each kind of document, by the key that contains them.
-fn keys(kind: Kind, section: &str) -> &'static [&'static str] {
-    match (kind, section) {
+fn keys(kind: Kind, section: &str) -> Vec<&'static str> {
+    let keys: &[&str] = match (kind, section) {
         (_, "") => &["apiVersion", "kind", "metadata", "spec"],
         (_, "metadata") => &["name"],
         (Kind::Topic, "spec") => &[
@@ -29,7 +31,11 @@ fn keys(kind: Kind, section: &str) -> &'static [&'static str] {
             "exclusive",
             "artifacts_of",
             "budget",
+            "queue",
+            "schedules",
         ],
+        (Kind::Topic, "queue") => &["concurrency", "rate", "key_concurrency", "key_rate", "fair", "large_payloads"],
+        (Kind::Schedule, "spec") => return super::schedule::keys(),
         (Kind::Topic, "budget") => &["runs", "joules", "seconds"],
         (Kind::Policy, "spec") => &["module", "entrypoint", "input"],
         (Kind::Binding, "spec") => &["policy", "shadow"],
@@ -59,21 +65,27 @@ fn keys(kind: Kind, section: &str) -> &'static [&'static str] {
             "latency_max",
         ],
         _ => &[],
-    }
+    };
+    keys.to_vec()
 }
 
 /// The keys that contain others. The first is the document itself.
-const SECTIONS: [&str; 6] = ["", "metadata", "spec", "budget", "slo", "load_test"];
+const SECTIONS: [&str; 7] = ["", "metadata", "spec", "budget", "queue", "slo", "load_test"];
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Entry {
     section: String,
     key: Spanned<String>,
     /// Absent for a section, and for a key that no kind has.
     value: Option<Spanned<String>>,
+    /// The value of `schedules`.
+    items: Vec<Entries>,
+    /// The value of `headers`.
+    pairs: BTreeMap<String, String>,
 }
 
 /// The entries of a mapping, and of the sections in it.
+#[derive(Clone, Debug)]
 struct Entries(Vec<Entry>);
 
 impl<'de> Deserialize<'de> for Entries {
@@ -93,16 +105,22 @@ impl<'de> Visitor<'de> for Entries {
         while let Some(key) = map.next_key::<Spanned<String>>()? {
             let name = key.value.clone();
             let is_known = |kind| SECTIONS.iter().any(|section| keys(kind, section).contains(&&*name));
-            let (mut value, mut inner) = (None, Vec::new());
+            let (mut value, mut inner, mut items, mut pairs) = (None, Vec::new(), Vec::new(), BTreeMap::new());
             if SECTIONS[1..].contains(&&*name) {
                 inner = map.next_value::<Option<Self>>()?.map_or_else(Vec::new, |entries| entries.0);
-            } else if Kind::ALL.into_iter().any(is_known) {
-                value = Some(map.next_value()?);
+            } else if name == "schedules" {
+                // An empty list lets `--prune` delete schedules, so it has to be explicit.
+                let problem = || A::Error::custom("schedules has no value; write `schedules: []` for none");
+                items = map.next_value::<Option<_>>()?.ok_or_else(problem)?;
+            } else if name == "headers" {
+                pairs = map.next_value()?;
+            } else if Kind::ALL.into_iter().chain([Kind::Schedule]).any(is_known) {
+                value = Some(next_text(&mut map, &name)?);
             } else {
                 map.next_value::<IgnoredAny>()?;
             }
             inner.iter_mut().filter(|entry| entry.section.is_empty()).for_each(|entry| entry.section.clone_from(&name));
-            self.0.push(Entry { section: String::new(), key, value });
+            self.0.push(Entry { section: String::new(), key, value, items, pairs });
             self.0.extend(inner);
         }
         Ok(self)
@@ -113,7 +131,7 @@ impl<'de> Visitor<'de> for Entries {
 #[derive(Debug)]
 pub struct Document {
     pub kind: Kind,
-    pub source: Source,
+    pub source: Arc<Source>,
     entries: Vec<Entry>,
 }
 
@@ -122,10 +140,10 @@ impl Document {
     ///
     /// # Errors
     /// The first error, with its location.
-    pub fn parse(source: Source) -> Result<Self, Failure> {
+    pub fn parse(source: Source) -> Result<Self, Error> {
         let Entries(entries) = serde_saphyr::from_str_with_options(&source.text, options())
             .map_err(|error| parse_error(&source, &error, "manifest"))?;
-        let mut document = Self { kind: Kind::Topic, source, entries };
+        let mut document = Self { kind: Kind::Topic, source: source.into(), entries };
         if !document.has(".apiVersion") && !document.has(".kind") {
             let problem = format!(
                 "not a manifest, which starts with `apiVersion: {API_VERSION}`; move other YAML files out of the directory"
@@ -141,11 +159,11 @@ impl Document {
         Ok(document)
     }
 
-    fn check_keys(&self, is_checked: impl Fn(&Entry) -> bool) -> Result<(), Failure> {
+    fn check_keys(&self, is_checked: impl Fn(&Entry) -> bool) -> Result<(), Error> {
         for entry in self.entries.iter().filter(|entry| is_checked(entry)) {
             let expected = keys(self.kind, &entry.section);
             if !expected.contains(&&*entry.key.value) {
-                return Err(self.source.failure(location(&entry.key), unknown(&entry.key.value, expected)));
+                return Err(self.source.failure(location(&entry.key), unknown(&entry.key.value, &expected)));
             }
         }
         Ok(())
@@ -154,6 +172,28 @@ impl Document {
     fn entry(&self, path: &str) -> Option<&Entry> {
         let (section, key) = path.split_once('.').unwrap_or(("spec", path));
         self.entries.iter().find(|entry| entry.section == section && entry.key.value == key)
+    }
+
+    /// The schedules of a topic, each as the `spec` of a document.
+    ///
+    /// # Errors
+    /// One has an unknown key.
+    pub fn schedules(&self) -> Result<Vec<Self>, Error> {
+        let document = |Entries(mut entries)| {
+            entries.iter_mut().for_each(|entry| entry.section = "spec".to_owned());
+            let document = Self { kind: Kind::Schedule, source: self.source.clone(), entries };
+            document.check_keys(|_| true).map(|()| document)
+        };
+        self.entry("schedules").into_iter().flat_map(|entry| entry.items.clone()).map(document).collect()
+    }
+
+    pub fn headers(&self) -> BTreeMap<String, String> {
+        self.entry("headers").map(|entry| entry.pairs.clone()).unwrap_or_default()
+    }
+
+    /// A value with its surrounding whitespace; empty if it is omitted.
+    pub fn verbatim(&self, path: &str) -> String {
+        self.entry(path).and_then(|entry| entry.value.clone()).map(|text| text.value).unwrap_or_default()
     }
 
     pub fn has(&self, path: &str) -> bool {
@@ -168,13 +208,13 @@ impl Document {
         entry.map_or(Location { line: 1, column: 1 }, |entry| location(entry.value.as_ref().unwrap_or(&entry.key)))
     }
 
-    pub fn failure(&self, path: &str, problem: impl fmt::Display) -> Failure {
+    pub fn failure(&self, path: &str, problem: impl fmt::Display) -> Error {
         self.source.failure(self.location(path), problem)
     }
 
     /// # Errors
     /// The value is empty, or `parse` rejects it.
-    pub fn optional<T>(&self, path: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<Option<T>, Failure> {
+    pub fn optional<T>(&self, path: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<Option<T>, Error> {
         let Some(value) = self.entry(path).and_then(|entry| entry.value.as_ref()) else { return Ok(None) };
         let parsed = match value.value.trim() {
             "" => Err("the value is empty; provide one or remove the line".to_owned()),
@@ -188,9 +228,10 @@ impl Document {
 
     /// # Errors
     /// As [`Self::optional`], or the key is missing.
-    pub fn required<T>(&self, path: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<T, Failure> {
+    pub fn required<T>(&self, path: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<T, Error> {
         let missing = || match path.split_once('.').unwrap_or(("spec", path)) {
             ("", key) => self.failure(path, format!("{key:?} is missing; add it")),
+            (_, key) if self.kind == Kind::Schedule => self.failure(path, format!("a schedule needs a {key:?}")),
             (section, key) => self.failure(path, format!("{key:?} is missing; add it to {section:?}")),
         };
         self.optional(path, parse)?.ok_or_else(missing)

@@ -1,0 +1,89 @@
+//! Plans the settings and schedules of queues.
+
+use arqon_proto::{TopicClass, artifacts_topic_of, wire};
+
+use super::Planner;
+use crate::Error;
+use crate::apply::objects::{Id, Kind, Topic, is};
+use crate::apply::step::{Action, Step};
+use crate::apply::{schedule, write};
+use crate::settings::Schedule;
+
+impl Planner<'_> {
+    pub(super) fn queue(&mut self, name: &str, change: wire::QueueSettingsChange) -> Result<(), Error> {
+        let current = self.tenant.objects.topics.get(name).map(|topic| topic.queue).unwrap_or_default();
+        let after = wire::QueueSettingsChange {
+            concurrency: change.concurrency.or(current.concurrency),
+            rate: change.rate.or(current.rate),
+            key_concurrency: change.key_concurrency.or(current.key_concurrency),
+            key_rate: change.key_rate.or(current.key_rate),
+            fair: change.fair.or(current.fair),
+            large_payloads: change.large_payloads.or(current.large_payloads),
+        };
+        let fields = |queue| write::topic(&Topic { queue, ..Topic::default() });
+        let action = Action::ConfigureQueue(wire::ConfigureQueue { topic: name.to_owned(), change: Some(change) });
+        self.push_if_changed(Step::new(Id::new(Kind::Topic, name), action, Some(fields(current)), fields(after)))
+    }
+
+    /// Follows the declared topics, because it creates an artifacts topic for a queue that has none.
+    pub(super) fn large_payloads(&mut self) -> Result<(), Error> {
+        let (wanted, tenant) = (&self.files.objects.topics, self.tenant);
+        for (name, topic) in wanted {
+            let (large_payloads, step_count) = (topic.queue.large_payloads, self.plan.steps.len());
+            self.queue(name, wire::QueueSettingsChange { large_payloads, ..Default::default() })?;
+            let artifacts = artifacts_topic_of(name);
+            let mut all = wanted.values().chain(tenant.objects.topics.values());
+            let is_missing = all.all(|it| it.config.artifacts_of != *name && it.config.name != artifacts);
+            // As a step of its own, the topic is checked against the quota and the token.
+            if large_payloads == Some(true) && is_missing && self.plan.steps.len() > step_count {
+                self.create(wire::TopicConfig { name: artifacts, artifacts_of: name.clone(), ..Default::default() })?;
+                self.plan.steps.swap(step_count, step_count + 1);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn schedules(&mut self) -> Result<(), Error> {
+        let fields = |topic: &str, it: &Schedule| [vec![("topic".into(), topic.into())], schedule::fields(it)].concat();
+        for (topic, settings) in &self.files.objects.topics {
+            for (name, schedule) in settings.schedules.clone().unwrap_or_default() {
+                let id = Id::new(Kind::Schedule, &name);
+                let current = self.tenant.schedules.iter().find(|current| current.name == name);
+                if let Some(Err(denied)) = current.map(|current| self.tenant.check_readable(current)) {
+                    return Err(self.files.failure(&id, "", format!("cannot compare it with the cluster: {denied}")));
+                }
+                let before = current.map(|current| fields(&current.topic, &current.clone().into()));
+                let paused = schedule.paused.or(current.map(|current| current.paused));
+                let after = fields(topic, &Schedule { paused, ..schedule.clone() });
+                let from = current.map_or(topic, |current| &current.topic).clone();
+                let action = Action::SetSchedule { name, topic: topic.clone(), from, schedule };
+                self.push_if_changed(Step::new(id, action, before, after))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A schedule that is not in the files is pruned with its topic, or if the topic declares its schedules.
+    pub(super) fn delete_schedules(&mut self, deleted: &[Id], prune: bool) -> Result<(), Error> {
+        let (wanted, tenant) = (&self.files.objects.topics, self.tenant);
+        if let Some(denied) = tenant.denied.get(&Kind::Schedule) {
+            let is_queue =
+                |id: &&Id| id.kind == Kind::Topic && is(&tenant.objects.topics[&id.name].config, TopicClass::Jobs);
+            let warning = |id| format!("{id}: any schedules are deleted with it, and cannot be listed: {denied}");
+            self.plan.warnings.extend(deleted.iter().filter(is_queue).map(warning));
+        }
+        for wire::Schedule { name, topic, .. } in tenant.schedules.iter().cloned() {
+            if wanted.values().flat_map(|topic| &topic.schedules).any(|declared| declared.contains_key(&name)) {
+                continue;
+            }
+            let id = Id::new(Kind::Schedule, &name);
+            let is_managed = wanted.get(&topic).is_some_and(|topic| topic.schedules.is_some());
+            if prune && is_managed || deleted.contains(&Id::new(Kind::Topic, &topic)) {
+                self.push(Step::deletion(id, Action::DeleteSchedule { name, topic }))?;
+            } else if is_managed {
+                self.plan.unlisted.push(id);
+            }
+        }
+        Ok(())
+    }
+}
