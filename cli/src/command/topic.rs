@@ -47,12 +47,12 @@ pub enum TopicCommand {
         after_help = "Examples: arqon topic trim demo.events --before-time 36h\n          arqon topic trim demo.events --partition 0 --before 120000"
     )]
     Trim(TrimArgs),
-    /// Back up a topic's events to a directory
+    /// Back up a topic's events, artifacts and settings to a directory
     #[command(after_help = "Example: arqon topic backup demo.events --out ./demo.events-backup")]
     Backup(BackupArgs),
     /// Create a topic from a backup; if interrupted, run the command again
     #[command(after_help = "Example: arqon topic restore ./demo.events-backup --as demo.restored\n\n\
-        An exclusive queue is restored paused, because a backup has neither its budget nor which jobs have fired.")]
+        Schedules are restored paused. So is an exclusive queue, because a backup does not record which jobs have fired.")]
     Restore(RestoreArgs),
     /// Delete a topic and all its events
     #[command(after_help = "Example: arqon topic delete demo.jobs --all\n\n\

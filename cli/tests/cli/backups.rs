@@ -9,6 +9,8 @@ use std::time::Duration;
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 
+use crate::composing::{json_of, queues};
+use crate::large_payloads::{large, printed};
 use crate::running::{Cluster, arqon, documents, eventually, fail, succeed};
 use crate::topics::content;
 
@@ -344,9 +346,9 @@ fn legacy_backups_are_restored_and_newer_formats_are_rejected() {
         let error = old.not_restored(&cluster, "damaged.events");
         assert!(error.contains(&path.display().to_string()) && error.contains("byte 0 is damaged"), "{error}");
     }
-    backup.edit_manifest(|manifest| manifest["version"] = 5.into());
+    backup.edit_manifest(|manifest| manifest["version"] = 6.into());
     for error in [backup.not_restored(&cluster, "newer.events"), backup.rejected(&cluster, "a.events", 1)] {
-        assert!(error.contains("manifest.json") && error.contains("version 5"), "{error}");
+        assert!(error.contains("manifest.json") && error.contains("version 6"), "{error}");
     }
     cluster.stop();
 }
@@ -410,5 +412,119 @@ fn restored_jobs_keep_their_times_and_cancelled_ones_do_not_run() {
     results.restore(&cluster, "b.archive");
     let first = ["consume", "b.archive", "--from", "earliest", "--limit", "1", "--json"];
     assert_eq!(documents(&mut cluster.arqon(&first), b"")[0]["headers"]["arqonbus-outcome"], "cancelled");
+    cluster.stop();
+}
+
+/// Runs the waiting jobs of a queue, and returns all its results.
+fn work(cluster: &Cluster, queue: &str, count: usize) -> String {
+    printed(cluster, &format!("work {queue}.jobs --group g --exec cat --limit {count}"), 0);
+    printed(cluster, &format!("consume {queue}.results --from earliest --stop-at-end"), 0)
+}
+
+#[test]
+fn stored_backups_of_versions_4_and_5_are_restored() {
+    let (cluster, _folder) = queues();
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
+    for (version, queue, schedules) in
+        [(4, "old", json!([])), (5, "new", json!(["nightly"])), (5, "copy", json!(["nightly.copy.jobs"]))]
+    {
+        let (backup, jobs) = (Backup(fixtures.join(format!("topic-backup-v{version}"))), format!("{queue}.jobs"));
+        assert_eq!(backup.restore(&cluster, &jobs)["paused_schedules"], schedules);
+        assert_eq!(work(&cluster, queue, 3), "model\nmember\nmerge\n");
+        assert_eq!(backup.restore(&cluster, &jobs)["paused_schedules"], json!([]));
+        let topic = json_of(&cluster, &format!("topic describe {jobs}"), "");
+        assert_eq!(topic["attempts_max"], 2);
+        assert_eq!(topic["queue"]["concurrency"] == 3, version == 5, "{topic}");
+    }
+    let schedules = printed(&cluster, "schedule list", 0);
+    assert!(schedules.contains("new.jobs") && schedules.matches("paused").count() == 2, "{schedules}");
+    cluster.stop();
+}
+
+#[test]
+fn large_payloads_large_results_and_artifacts_outlive_their_queue() {
+    let ((cluster, folder), payload) = (queues(), large(r#""n":1"#));
+    let [jobs, results, file] = ["jobs", "results", "file"].map(|name| Backup(folder.path().join(name)));
+    fs::write(&file.0, "weights").unwrap();
+    let name = succeed(&mut cluster.arqon(&["artifact", "put", "b.jobs", &file.text()]), b"").trim().to_owned();
+    json_of(&cluster, "queue set b.jobs --large-payloads", "");
+    json_of(&cluster, &format!("publish b.jobs --artifact {name}"), &format!("\"{name}\"\n{payload}\n"));
+    work(&cluster, "b", 2);
+    json_of(&cluster, "queue set b.jobs --no-large-payloads", "");
+    assert_eq!(jobs.run(&cluster, "b.jobs")["artifacts"], 2);
+    results.run(&cluster, "b.results");
+    let damaged = format!("artifacts/{}", name.rsplit(':').next().unwrap());
+    edit(&jobs.0.join(&damaged), |bytes| bytes[0] ^= 1);
+    assert!(jobs.not_restored(&cluster, "c.jobs").contains(&damaged));
+    assert_eq!(jobs.run(&cluster, "b.jobs")["damaged"], json!([damaged]));
+
+    printed(&cluster, "topic delete b.artifacts", 0);
+    let late = Backup(folder.path().join("late"));
+    assert!(printed(&cluster, &format!("topic backup b.jobs --out {}", late.text()), 0).contains("lacks 2 artifacts"));
+    assert!(late.not_restored(&cluster, "d.jobs").contains("--allow-missing"));
+    printed(&cluster, &format!("topic restore {} --as d.jobs --allow-missing", late.text()), 0);
+
+    jobs.restore(&cluster, "c.jobs");
+    results.restore(&cluster, "c.archive");
+    let restored = content(&cluster, "c.jobs");
+    assert!(restored[1]["payload"] == payload && content(&cluster, "c.archive")[1]["payload"] == payload);
+    let name = restored[0]["headers"]["arqonbus-artifacts"].as_str().unwrap();
+    assert_eq!(restored[0]["payload"], format!("\"{name}\""));
+    assert_eq!(printed(&cluster, &format!("artifact get {name}"), 0), "weights");
+    fail(&mut cluster.arqon(&["publish", "c.jobs"]), payload.as_bytes(), 1);
+    cluster.stop();
+}
+
+#[test]
+fn follow_ups_wait_for_their_restored_jobs() {
+    let (cluster, folder) = queues();
+    let [a, b] = ["a", "b"].map(|name| Backup(folder.path().join(name)));
+    let join = |then: &str, id: &str| {
+        let args = format!("publish a.jobs --then {then} --then-payload merge --join-id {id}");
+        json_of(&cluster, &args, "1\n2\n3\n4\n5\n")["follow_up"].as_str().unwrap().to_owned()
+    };
+    let own = ["x", "y", "z"].map(|id| join("a.jobs", id));
+    join("b.jobs", "other");
+    a.run(&cluster, "a.jobs");
+    b.run(&cluster, "b.jobs");
+    assert_eq!(b.restore(&cluster, "beside.jobs")["written"], 1, "the original jobs still exist");
+    printed(&cluster, "topic delete a.jobs --all", 0);
+    assert!(b.not_restored(&cluster, "d.jobs").contains("--joined"));
+    a.restore(&cluster, "c.jobs");
+    let restore = format!("topic restore {} --as d.jobs --joined {}", b.text(), a.text());
+    printed(&cluster, &format!("{restore}=b.jobs"), 1);
+    printed(&cluster, &format!("{restore}=c.jobs"), 0);
+    work(&cluster, "c", 23);
+    assert_eq!(work(&cluster, "d", 1), "merge\n");
+    for job in own.iter().map(|job| job.replace("a.", "c.")).chain(["d.jobs/0/0".to_owned()]) {
+        assert_eq!(printed(&cluster, &format!("job results {job}"), 0), "1\n2\n3\n4\n5\n", "{job}");
+    }
+    cluster.stop();
+}
+
+/// The backup starts after the first job, which lowers the offsets. A follow-up then comes due in the restored queue,
+/// which raises those of the next increment.
+#[test]
+fn retries_are_linked_to_the_restored_runs_or_to_none() {
+    let (cluster, folder) = queues();
+    let backup = Backup(folder.path().join("backup"));
+    let retry = |run: u64| {
+        let args = format!("publish b.jobs --job-id retry-0-{run} --header arqonbus-retry-of=b.jobs/0/{run}");
+        json_of(&cluster, &args, "again");
+    };
+    json_of(&cluster, "publish b.jobs", &(0..3_000).map(|number| number.to_string()).collect::<String>());
+    json_of(&cluster, "publish b.jobs --then b.jobs --then-payload merge", "member");
+    retry(0);
+    backup.run(&cluster, "b.jobs");
+    backup.edit_manifest(|manifest| drop(manifest["partitions"][0]["segments"].as_array_mut().unwrap().remove(0)));
+    assert_eq!(backup.restore(&cluster, "c.jobs")["written"], 3);
+    work(&cluster, "c", 3);
+    json_of(&cluster, "publish b.jobs", "later");
+    [4, 1].into_iter().for_each(retry);
+    backup.run(&cluster, "b.jobs");
+    assert_eq!(backup.restore(&cluster, "c.jobs")["written"], 3);
+    let links = content(&cluster, "c.jobs").into_iter().map(|job| job["headers"]["arqonbus-retry-of"].clone());
+    assert_eq!(links.collect::<Value>(), json!([null, null, null, null, null, "c.jobs/0/4", "c.jobs/0/0"]));
+    assert_eq!(work(&cluster, "c", 3).matches("again").count(), 3);
     cluster.stop();
 }

@@ -19,6 +19,7 @@ mod frozen;
 mod job_ends;
 mod job_listing;
 mod languages;
+mod large_payloads;
 mod lifecycle;
 mod manual;
 mod membership;

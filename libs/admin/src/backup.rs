@@ -7,6 +7,7 @@
 //!
 //! Both operations do blocking file I/O with [`tokio::task::block_in_place`], and so need a multi-threaded runtime.
 
+mod artifacts;
 mod create;
 mod existing;
 mod legacy;

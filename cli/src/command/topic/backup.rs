@@ -54,7 +54,7 @@ pub(crate) async fn backup(args: BackupArgs) -> Result<(), Failure> {
         Progress::RewritingSegment(problem) if !args.json => drop(output::line(format_args!("rewriting {problem}"))),
         progress => bars.show(progress),
     };
-    let BackupReport { events, bytes, segments_kept, segments_written, damaged_files, partitions } =
+    let BackupReport { events, bytes, artifacts, segments_kept, segments_written, damaged_files, partitions } =
         backup::backup(&client, &options, &progress).await?;
     if args.json {
         return output::json(&json!({
@@ -62,15 +62,17 @@ pub(crate) async fn backup(args: BackupArgs) -> Result<(), Failure> {
             "directory": args.out.display().to_string(),
             "events": events,
             "bytes": bytes,
+            "artifacts": artifacts,
             "segments_kept": segments_kept,
             "segments_written": segments_written,
             "damaged": damaged_files,
             "partitions": partitions,
         }));
     }
+    let artifacts = if artifacts > 0 { format!("; artifacts: {artifacts}") } else { String::new() };
     let (count, dir) = (partitions.len(), args.out.display());
     output::line(format_args!(
         "{dir} contains {events} events in {count} partitions ({bytes} bytes); \
-         segments: {segments_kept} kept, {segments_written} written"
+         segments: {segments_kept} kept, {segments_written} written{artifacts}"
     ))
 }

@@ -1,6 +1,6 @@
 //! `arqon topic restore`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use arqon_admin::backup::{Restore, RestoreOptions, RestoreReport};
 use serde_json::json;
@@ -24,6 +24,13 @@ pub struct RestoreArgs {
     /// Accept an incomplete backup; each partition is restored from its beginning up to where the backup stopped
     #[arg(long)]
     unfinished: bool,
+    /// Backup of an already restored queue whose jobs this queue's follow-ups wait for, and its new name if it was
+    /// restored with --as; repeatable
+    #[arg(long, value_name = "DIR[=NAME]")]
+    joined: Vec<String>,
+    /// Accept jobs whose artifacts or joined jobs are not in the backup; those that cannot run are restored as expired
+    #[arg(long)]
+    allow_missing: bool,
     #[command(flatten)]
     connect: ConnectControl,
     /// Print one JSON document
@@ -36,7 +43,17 @@ pub struct RestoreArgs {
 /// # Errors
 /// The backup is damaged, or the topic holds other events or cannot be created or written.
 pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Failure> {
-    let options = RestoreOptions { topic: args.name, replication: args.replication, allow_unfinished: args.unfinished };
+    let joined = args.joined.iter().map(|text| match text.rsplit_once('=') {
+        Some((dir, name)) if !Path::new(text).exists() => (dir.into(), Some(name.to_owned())),
+        _ => (text.into(), None),
+    });
+    let options = RestoreOptions {
+        topic: args.name,
+        replication: args.replication,
+        allow_unfinished: args.unfinished,
+        allow_missing: args.allow_missing,
+        joined: joined.collect(),
+    };
     let bars = Bars::new();
     let progress = |progress| bars.show(progress);
     let restore = Restore::verify(&args.dir, options, &progress)?;
@@ -44,6 +61,9 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let report = restore.run(&client, &mut control, &progress).await?;
     warn_about_hardware(&report);
+    for name in &report.schedules {
+        eprintln!("arqon: schedule {name} is restored paused; start it with `arqon schedule resume {name}`");
+    }
     let RestoreReport {
         topic, events, events_written, partition_count, retention_bytes, original_retention_bytes, ..
     } = report;
@@ -55,6 +75,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Failure> {
             "partitions": partition_count,
             "exclusive": report.is_exclusive,
             "paused": report.has_paused,
+            "paused_schedules": report.schedules,
         }));
     }
     let present = match events - events_written {
@@ -73,7 +94,9 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Failure> {
 
 fn warn_about_hardware(RestoreReport { topic, is_exclusive, has_paused, .. }: &RestoreReport) {
     if *is_exclusive {
-        eprintln!("arqon: warning: a backup does not include the budget; set it with `arqon queue budget {topic}`");
+        eprintln!(
+            "arqon: warning: a backup does not record what was spent; check the budget with `arqon queue budget {topic}`"
+        );
     }
     if *has_paused {
         eprintln!(

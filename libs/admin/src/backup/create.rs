@@ -7,14 +7,16 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use arqon_proto::TopicClass;
+use arqon_proto::{AFTER_HEADER, Batch, DecodeError, TopicClass, named_artifacts, records};
 use arqon_sdk::Client;
 use tokio::task::block_in_place;
 
+use super::artifacts::Downloads;
 use super::existing::{self, Damaged, Verification, sync_dir};
-use super::manifest::{Manifest, Partition, partition_dir_name};
-use super::segment::Writer;
+use super::manifest::{Manifest, Partition, VERSION_WITH_REFERENCES, partition_dir_name};
+use super::segment::{Writer, batches};
 use super::topic::TopicClient;
+use crate::settings::TopicSettings;
 use crate::{Error, Progress, ProgressFn};
 
 /// What to back up, and where.
@@ -35,6 +37,8 @@ pub struct BackupReport {
     pub events: u64,
     /// The total size of the segments.
     pub bytes: u64,
+    /// The number of artifacts.
+    pub artifacts: usize,
     /// The number of segments that this run did not touch.
     pub segments_kept: usize,
     /// The number of segments that this run wrote.
@@ -56,6 +60,13 @@ pub async fn backup(client: &Client, options: &BackupOptions, progress: Progress
     let _lock = existing::lock(dir)?;
     let mut manifest = existing::open(dir, &topic, &welcome)?;
     manifest.update(&topic, &welcome);
+    let settings = TopicSettings::read(client, &topic).await?;
+    if settings.schedules.is_some() {
+        manifest.set_settings(settings);
+    } else if topic.class == TopicClass::Jobs.name() {
+        let warning = "a Shield reports neither schedules nor budgets; connect to a node to back them up";
+        progress(Progress::Warning(warning.to_owned()));
+    }
     let source = TopicClient::new(client, &topic);
     let mut spans = Vec::new();
     for partition in &manifest.partitions {
@@ -96,9 +107,23 @@ pub async fn backup(client: &Client, options: &BackupOptions, progress: Progress
     }
     manifest.store(dir)?;
     progress(Progress::Copying { events: missing });
-    let mut run = Run { source, dir, segment_size: options.segment_size, manifest, written: BTreeSet::new(), progress };
+    let mut run = Run {
+        source,
+        dir,
+        segment_size: options.segment_size,
+        manifest,
+        written: BTreeSet::new(),
+        downloads: Downloads::default(),
+        progress,
+    };
     for damaged in &damaged {
         run.rewrite_segment(damaged).await?;
+    }
+    // The artifacts of earlier runs may be damaged, or an older binary may have left them out.
+    if topic.class != TopicClass::Events.name() || !run.manifest.artifacts.is_empty() {
+        for batch in batches(dir, &run.manifest.segments().cloned().collect::<Vec<_>>()) {
+            run.save_references(&batch?).await?;
+        }
     }
     for (partition, (_, end)) in (0..).zip(spans) {
         run.extend_partition(partition, end).await?;
@@ -106,12 +131,20 @@ pub async fn backup(client: &Client, options: &BackupOptions, progress: Progress
     run.manifest.finished = true;
     run.manifest.store(dir)?;
     progress(Progress::PhaseFinished);
+    run.downloads.lost.retain(|name| !run.manifest.artifacts.contains(&name.sha256()));
+    if let Some(name) = run.downloads.lost.iter().next() {
+        let count = run.downloads.lost.len();
+        progress(Progress::Warning(format!(
+            "the backup lacks {count} artifacts that are deleted or damaged, such as {name}"
+        )));
+    }
     Ok(BackupReport {
+        artifacts: run.manifest.artifacts.len(),
         events: run.manifest.records(),
         bytes: run.manifest.bytes(),
         segments_kept: run.manifest.segments().count() - run.written.len(),
         segments_written: run.written.len(),
-        damaged_files: damaged.into_iter().map(|damaged| damaged.segment.file).collect(),
+        damaged_files: damaged.into_iter().map(|damaged| damaged.segment.file).chain(run.downloads.repaired).collect(),
         partitions: run.manifest.partitions,
     })
 }
@@ -124,6 +157,7 @@ struct Run<'a> {
     manifest: Manifest,
     /// The partition and first offset of each segment that this run wrote.
     written: BTreeSet<(u32, u64)>,
+    downloads: Downloads,
     progress: ProgressFn<'a>,
 }
 
@@ -180,11 +214,32 @@ impl Run<'_> {
                     let next = Writer::create(self.dir, partition, writer.end_offset())?;
                     self.commit_segment(partition, std::mem::replace(&mut writer, next))?;
                 }
+                self.save_references(batch).await?;
                 writer.add(batch).map_err(|error| error.at(&location))?;
                 (self.progress)(Progress::Advanced(u64::from(batch.header.record_count)));
             }
         }
         Ok(writer)
+    }
+
+    /// Saves the artifacts that a batch references. A batch without stamps has no valid reference.
+    async fn save_references(&mut self, batch: &Batch) -> Result<(), Error> {
+        if batch.stamps.is_empty() {
+            return Ok(());
+        }
+        let mut names = Vec::new();
+        let read = records::<DecodeError>(batch, |_, record| {
+            names.extend(named_artifacts(record.headers()).unwrap_or_default());
+            if !names.is_empty() || record.header(AFTER_HEADER).is_some() {
+                self.manifest.version = VERSION_WITH_REFERENCES;
+            }
+            Ok(())
+        });
+        read.map_err(Error::failed)?;
+        for name in names {
+            self.downloads.save(self.source.client, self.dir, &mut self.manifest, name).await?;
+        }
+        Ok(())
     }
 
     /// Makes a segment durable, and only then lists it in the manifest.

@@ -1,31 +1,16 @@
-//! Manifests in format versions 1 and 2, which have one file per partition.
+//! Older manifests. Up to version 4, a few settings are top-level fields. Versions 1 and 2 have one file per partition,
+//! and can be restored but not extended.
 
 use serde::Deserialize;
+use serde_json::{Value, json};
 
 use super::manifest::{Manifest, Partition, Segment};
+use crate::settings::TopicSettings;
 
-/// Version 1 has neither `replication` nor `results_topic`.
 pub(super) const VERSION_MIN: u32 = 1;
-pub(super) const VERSION_MAX: u32 = 2;
-
-/// The contents of a legacy `manifest.json`. It was written last, so if it exists, the backup is finished.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct LegacyManifest {
-    format: String,
-    version: u32,
-    id: String,
-    topic: String,
-    class: String,
-    retention_ms: u64,
-    retention_bytes: u64,
-    attempts_max: u32,
-    #[serde(default)]
-    replication: u32,
-    #[serde(default)]
-    results_topic: String,
-    partitions: Vec<PartitionFile>,
-}
+const ONE_FILE_VERSION_MAX: u32 = 2;
+const TOP_LEVEL_SETTINGS: [&str; 7] =
+    ["class", "retention_ms", "retention_bytes", "attempts_max", "replication", "results_topic", "exclusive"];
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -47,34 +32,47 @@ pub(super) fn file_name(partition: u32) -> String {
     format!("partition-{partition}.batches")
 }
 
-impl LegacyManifest {
-    /// Parses a legacy manifest into the current form, with one segment per partition.
-    ///
-    /// # Errors
-    /// The text is not a valid legacy manifest.
-    pub(super) fn parse(text: &str) -> Result<Manifest, String> {
-        let old: Self = serde_json::from_str(text).map_err(|error| error.to_string())?;
-        let partitions: Result<Vec<_>, String> =
-            old.partitions.into_iter().map(PartitionFile::into_partition).collect();
-        Ok(Manifest {
-            format: old.format,
-            version: old.version,
-            id: old.id,
-            cluster: String::new(),
-            tenant: String::new(),
-            topic: old.topic,
-            topic_id: String::new(),
-            class: old.class,
-            retention_ms: old.retention_ms,
-            retention_bytes: old.retention_bytes,
-            attempts_max: old.attempts_max,
-            replication: old.replication,
-            results_topic: old.results_topic,
-            exclusive: false,
-            finished: true,
-            partitions: partitions?,
-        })
+/// Parses a manifest of version 1 to 4 into the current form.
+pub(super) fn parse(text: &str, version: u32) -> Result<Manifest, String> {
+    let invalid = |error: serde_json::Error| error.to_string();
+    let mut fields = Value::Object(serde_json::from_str(text).map_err(invalid)?);
+    if version <= ONE_FILE_VERSION_MAX {
+        let files: Vec<PartitionFile> = serde_json::from_value(fields["partitions"].take()).map_err(invalid)?;
+        let partitions: Result<Vec<_>, _> = files.into_iter().map(PartitionFile::into_partition).collect();
+        fields["partitions"] = json!(partitions?);
+        (fields["cluster"], fields["tenant"], fields["finished"]) = (json!(""), json!(""), json!(true));
     }
+    nest_settings(&mut fields);
+    serde_json::from_value(fields).map_err(invalid)
+}
+
+/// Whether version 4 can store these settings without loss.
+pub(super) fn can_store(settings: &TopicSettings) -> bool {
+    let mut fields = json!({ "settings": settings });
+    flatten_settings(&mut fields);
+    nest_settings(&mut fields);
+    fields["settings"] == json!(settings)
+}
+
+pub(super) fn flatten_settings(fields: &mut Value) {
+    let config = remove(fields, "settings").unwrap_or_default()["config"].take();
+    // Binaries without exclusive queues reject that field, so it is written only when true.
+    for name in TOP_LEVEL_SETTINGS.into_iter().filter(|name| config[name] != false) {
+        fields[name] = config[name].clone();
+    }
+}
+
+fn nest_settings(fields: &mut Value) {
+    fields["settings"] = json!(TopicSettings { keeps_unworked: true, ..Default::default() });
+    for name in TOP_LEVEL_SETTINGS {
+        if let Some(value) = remove(fields, name) {
+            fields["settings"]["config"][name] = value;
+        }
+    }
+}
+
+fn remove(fields: &mut Value, name: &str) -> Option<Value> {
+    fields.as_object_mut()?.remove(name)
 }
 
 impl PartitionFile {

@@ -5,6 +5,7 @@
 //!   DIR/partition-0/00000000000000000000.seg    data batches of partition 0 as on the wire, back to back
 //!                  /00000000000000120000.seg    those from offset 120000 on
 //!   DIR/partition-1/...
+//!   DIR/artifacts/SHA256                        an artifact that an event references
 //! ```
 //!
 //! A `NAME.tmp` file next to any of these is an incomplete write. Batches keep their headers (with the original
@@ -16,16 +17,20 @@ use std::fs::File;
 use std::io::{ErrorKind, Read};
 use std::path::Path;
 
-use arqon_proto::wire;
+use arqon_proto::{TopicClass, wire};
 use arqon_sdk::OutputFile;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::legacy::{self, LegacyManifest};
+use super::legacy;
 use crate::Error;
+use crate::settings::TopicSettings;
 
 pub(super) const MANIFEST_NAME: &str = "manifest.json";
 const FORMAT: &str = "arqonbus-topic-backup";
+/// Has all settings, and promises that artifacts and joins are restored. It is written only for a topic that needs it,
+/// so older binaries can still restore any other.
+pub(super) const VERSION_WITH_REFERENCES: u32 = 5;
 const VERSION: u32 = 4;
 /// The format version without a topic ID. It is still written for clusters that report no topic IDs.
 const VERSION_WITHOUT_TOPIC_ID: u32 = 3;
@@ -47,19 +52,11 @@ pub(super) struct Manifest {
     /// In hexadecimal. A re-created topic has a different ID. Absent until a cluster has reported one.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub topic_id: String,
-    pub class: String,
-    pub retention_ms: u64,
-    pub retention_bytes: u64,
-    pub attempts_max: u32,
-    /// The replication factor. It is 0 in a legacy manifest, which selects the default.
-    pub replication: u32,
-    /// The results topic of a jobs topic. Empty for other topics, and in a legacy manifest, which selects the default
-    /// name.
-    pub results_topic: String,
-    /// Whether it is an exclusive queue. An older binary, which would restore it as an ordinary queue and so let its
-    /// jobs fire again, rejects a manifest with this field.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub exclusive: bool,
+    /// Without the topic's name and its number of partitions.
+    pub settings: TopicSettings,
+    /// The SHA-256 of each artifact in the backup, in hexadecimal.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub artifacts: BTreeSet<String>,
     /// Whether a run has completed. It stays true, because later runs only add to the backup.
     pub finished: bool,
     pub partitions: Vec<Partition>,
@@ -107,7 +104,7 @@ pub(super) fn partition_dir_name(partition: u32) -> String {
     format!("partition-{partition}")
 }
 
-fn hex(bytes: &[u8]) -> String {
+pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
@@ -167,13 +164,8 @@ impl Manifest {
             tenant: welcome.tenant.clone(),
             topic: topic.topic.clone(),
             topic_id: String::new(),
-            class: String::new(),
-            retention_ms: 0,
-            retention_bytes: 0,
-            attempts_max: 0,
-            replication: 0,
-            results_topic: String::new(),
-            exclusive: false,
+            settings: TopicSettings::default(),
+            artifacts: BTreeSet::new(),
             finished: false,
             partitions: Vec::new(),
         };
@@ -186,23 +178,38 @@ impl Manifest {
         if self.cluster.is_empty() {
             self.cluster.clone_from(&welcome.cluster);
         }
-        self.class.clone_from(&topic.class);
-        self.retention_ms = topic.retention_ms;
-        self.retention_bytes = topic.retention_bytes;
-        self.attempts_max = topic.attempts_max;
-        self.replication = topic.replication;
-        self.results_topic.clone_from(&topic.results_topic);
-        self.exclusive = topic.exclusive;
+        // A description has neither of these, so a run through a Shield keeps those of earlier runs.
+        let (budget, schedules) = (self.settings.budget, self.settings.schedules.take());
+        self.set_settings(TopicSettings { budget, schedules, ..topic.clone().into() });
         let known = self.partitions.len();
         let added = (0..).take(topic.partitions.len()).skip(known);
         self.partitions.extend(added.map(|partition| Partition { partition, ..Partition::default() }));
+    }
+
+    pub(super) fn set_settings(&mut self, mut settings: TopicSettings) {
+        (settings.config.name, settings.config.partitions) = (String::new(), 0);
+        settings.keeps_unworked |= settings.config.class != TopicClass::Jobs.name();
+        settings.schedules.take_if(|schedules| schedules.is_empty());
+        if !legacy::can_store(&settings) {
+            self.version = VERSION_WITH_REFERENCES;
+        }
+        self.settings = settings;
+    }
+
+    /// The text of `manifest.json`.
+    pub(super) fn to_json(&self) -> String {
+        let mut fields = serde_json::json!(self);
+        if self.version < VERSION_WITH_REFERENCES {
+            legacy::flatten_settings(&mut fields);
+        }
+        format!("{fields:#}")
     }
 
     /// Records the topic's ID, if the cluster reports one, and its recovery counts. See [`Manifest::id_matches`].
     pub(super) fn record_topic_identity(&mut self, topic: &wire::TopicDescription) {
         if !topic.topic_id.is_empty() {
             self.topic_id = hex(&topic.topic_id);
-            self.version = VERSION;
+            self.version = self.version.max(VERSION);
         }
         for (partition, now) in self.partitions.iter_mut().zip(&topic.partitions) {
             partition.recoveries = now.recoveries;
@@ -257,7 +264,7 @@ impl Manifest {
     /// The directory cannot be written.
     pub(super) fn store(&self, dir: &Path) -> Result<(), Error> {
         let path = dir.join(MANIFEST_NAME);
-        let text = serde_json::to_string_pretty(self).map_err(Error::failed)?;
+        let text = self.to_json();
         let stored = OutputFile::create_exclusive(&path).and_then(|file| file.commit_with(text.as_bytes()));
         stored.map_err(|error| Error::failed(error).at(path.display()))
     }
@@ -285,10 +292,10 @@ impl Manifest {
         let Version { format, version } =
             serde_json::from_str(&text).map_err(|error| failed(format!("not a backup manifest: {error}")))?;
         let parsed = match version {
-            VERSION_WITHOUT_TOPIC_ID..=VERSION if format == FORMAT => {
-                serde_json::from_str::<Self>(&text).map_err(|error| error.to_string())
+            VERSION_WITH_REFERENCES if format == FORMAT => {
+                serde_json::from_str::<Self>(&text).map_err(|error| format!("invalid for version {version}: {error}"))
             }
-            legacy::VERSION_MIN..=legacy::VERSION_MAX if format == FORMAT => LegacyManifest::parse(&text),
+            legacy::VERSION_MIN..=VERSION if format == FORMAT => legacy::parse(&text, version),
             _ => Err(format!("format {format:?} version {version} is not supported by this version of ArqonBus")),
         };
         let checked = parsed.and_then(|manifest| manifest.check().map(|()| manifest));
@@ -317,6 +324,9 @@ impl Manifest {
         let in_order = self.partitions.iter().zip(0..).all(|(partition, number)| partition.partition == number);
         if self.partitions.is_empty() || !in_order {
             return Err("its partitions are not numbered from 0".to_owned());
+        }
+        if let Some(name) = self.artifacts.iter().find(|name| !name.bytes().all(|byte| byte.is_ascii_hexdigit())) {
+            return Err(format!("artifact {name:?} should be named by its SHA-256"));
         }
         for Partition { partition, segments, .. } in &self.partitions {
             let mut end: Option<u64> = None;

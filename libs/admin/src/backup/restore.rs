@@ -5,33 +5,29 @@
 //! topic are recognized by that ID and are not written twice.
 
 mod merge;
+mod references;
+mod restored;
 mod rewrite;
+mod writer;
 
-use std::collections::VecDeque;
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
-use arqon_proto::{Batch, Offset, RaftIndex, Term, TopicClass, limits, results_topic_of, wire};
-use arqon_sdk::{Client, Submitted};
-use bytes::{Bytes, BytesMut};
-use futures_util::{StreamExt, TryStreamExt, stream};
-use ring::digest::{SHA256, digest};
+use arqon_proto::{LARGE_PAYLOAD_HEADER, TopicClass, artifacts_topic_of, limits, results_topic_of, wire};
+use arqon_sdk::Client;
 use tokio::task::block_in_place;
 
-use self::merge::Merger;
-use self::rewrite::Rewriter;
-use super::manifest::{Manifest, Partition};
-use super::segment::{BatchReader, verify};
-use super::topic::TopicClient;
+use self::references::{References, header};
+use self::restored::Restored;
+use self::writer::{PartitionWriter, Piece, pieces};
+use super::artifacts;
+use super::manifest::{Manifest, Partition, VERSION_WITH_REFERENCES};
+use super::segment::verify;
+use crate::settings::{Schedule, TopicSettings};
 use crate::{Control, Error, Progress, ProgressFn};
 
-/// The most unacknowledged batches. The broker remembers the offsets of this many per producer, to deduplicate retries.
-const WINDOW: usize = limits::PRODUCER_BATCH_COUNT;
-/// Cancellations in flight.
-const CANCEL_WINDOW: usize = 64;
 /// The bytes that a log needs in addition to the events of a backup.
 const LOG_OVERHEAD: u64 = 1 << 20;
-const BLOCKED_ADVICE: &str = "a restore cannot skip events: restore to a topic without a policy (--as), and use a \
-    circuit to forward the events that the policy allows";
 
 /// How to restore a backup.
 #[derive(Clone, Debug, Default)]
@@ -42,6 +38,10 @@ pub struct RestoreOptions {
     pub replication: Option<u32>,
     /// Whether to accept an unfinished backup, and restore each partition up to where the backup stopped.
     pub allow_unfinished: bool,
+    /// Whether to accept jobs whose artifacts or joined jobs cannot be restored.
+    pub allow_missing: bool,
+    /// The backups of restored queues whose jobs the follow-ups wait for, each with its new name if it has one.
+    pub joined: Vec<(PathBuf, Option<String>)>,
 }
 
 /// The outcome of a restore.
@@ -59,10 +59,12 @@ pub struct RestoreReport {
     pub retention_bytes: u64,
     /// The size limit of the topic that was backed up.
     pub original_retention_bytes: u64,
-    /// Whether the topic is an exclusive queue. A backup has neither its budget nor which jobs have fired.
+    /// Whether the topic is an exclusive queue. A backup has neither what it has spent nor which jobs have fired.
     pub is_exclusive: bool,
     /// Whether this run paused the queue. It does before it writes a job to an exclusive queue.
     pub has_paused: bool,
+    /// The schedules that this run created. They are paused.
+    pub schedules: Vec<String>,
 }
 
 /// A verified backup that is ready to be restored.
@@ -71,7 +73,9 @@ pub struct Restore {
     dir: PathBuf,
     manifest: Manifest,
     topic: String,
-    replication: Option<u32>,
+    options: RestoreOptions,
+    /// The manifests of [`RestoreOptions::joined`].
+    joined: Vec<Manifest>,
 }
 
 impl Restore {
@@ -81,7 +85,7 @@ impl Restore {
     /// The backup is missing, unfinished or damaged, or clients cannot publish to a topic of the requested name.
     pub fn verify(dir: &Path, options: RestoreOptions, progress: ProgressFn<'_>) -> Result<Self, Error> {
         let manifest = Manifest::read_restorable(dir, options.allow_unfinished)?;
-        let topic = options.topic.unwrap_or_else(|| manifest.topic.clone());
+        let topic = options.topic.clone().unwrap_or_else(|| manifest.topic.clone());
         if matches!(TopicClass::of(&topic), TopicClass::Results | TopicClass::Dead | TopicClass::System) {
             let class = TopicClass::of(&topic).name();
             return Err(Error::invalid_argument(format!(
@@ -92,8 +96,11 @@ impl Restore {
         for segment in manifest.segments() {
             block_in_place(|| verify(dir, segment, |size| progress(Progress::Advanced(size))))?;
         }
+        manifest.artifacts.iter().try_for_each(|sha256| artifacts::verify(dir, sha256))?;
         progress(Progress::PhaseFinished);
-        Ok(Self { dir: dir.to_owned(), manifest, topic, replication: options.replication })
+        let joined =
+            options.joined.iter().map(|(dir, _)| Manifest::read_restorable(dir, true)).collect::<Result<_, _>>()?;
+        Ok(Self { dir: dir.to_owned(), manifest, topic, options, joined })
     }
 
     /// Creates the topic unless it exists, and writes the events that it does not have yet. An exclusive queue is
@@ -108,27 +115,61 @@ impl Restore {
         progress: ProgressFn<'_>,
     ) -> Result<RestoreReport, Error> {
         let (manifest, name) = (&self.manifest, self.topic.as_str());
-        create_topic(control, topic_config(manifest, name, self.replication)).await?;
+        let config = topic_config(manifest, name, self.options.replication);
+        let class = if config.class.is_empty() { TopicClass::of(name).name() } else { &config.class }.to_owned();
+        let planned = wire::TopicDescription { topic: name.to_owned(), class, ..Default::default() };
+        let mut references = References {
+            client,
+            dir: &self.dir,
+            target: Restored::new(manifest, client.describe_topic(name).await.unwrap_or(planned)),
+            joined: self.joined_queues(client).await?,
+            artifacts_of: name.to_owned(),
+            topic_ids: HashMap::new(),
+            uploads: HashMap::new(),
+        };
+        let has_large_payloads = references.is_queue() && self.check_jobs(&mut references, progress).await?;
+        create_topic(control, config).await?;
         let topic = client.describe_topic(name).await?;
         check_topic(&topic, manifest)?;
-        let target =
-            Target { client, topic: TopicClient::new(client, &topic), producer_id: producer_id(manifest, name) };
-        progress(Progress::Copying { events: manifest.records() });
-        let (mut events_written, mut has_paused) = (0, false);
-        for partition in &manifest.partitions {
-            let present = target.present(partition).await?;
-            progress(Progress::Advanced(present));
-            // Only after `present`, which rejects a queue that is in use for other jobs.
-            if topic.exclusive && present < partition.records() {
-                let request = wire::PauseQueueRequest { topic: name.to_owned(), group: String::new(), paused: true };
-                let request = control.request(request);
-                control.client().pause_queue(request).await?;
-                has_paused = true;
+        references.target.topic = topic.clone();
+        let mut present = 0;
+        for &Partition { partition, .. } in &manifest.partitions {
+            if !references.target.read(client, partition, 0).await? {
+                let problem = "the topic exists and holds other events; choose another name with --as";
+                return Err(Error::failed(problem).at(format_args!("{name}/{partition}")));
             }
-            target.write(&self.dir, partition, present, progress).await?;
-            target.cancel(partition).await?;
-            events_written += partition.records() - present;
+            present += references.target.count(partition);
         }
+
+        // The topic is not in use for other events, so it may be changed from here on.
+        let events_written = manifest.records() - present;
+        let has_paused = topic.exclusive && events_written > 0;
+        if has_paused {
+            let request =
+                control.request(wire::PauseQueueRequest { topic: name.to_owned(), group: String::new(), paused: true });
+            control.client().pause_queue(request).await?;
+        }
+        if present == 0 {
+            let config = TopicSettings::from(topic.clone()).config;
+            TopicSettings { config, ..manifest.settings.clone() }.configure(client, control).await?;
+        }
+        let schedules = if references.is_queue() { self.add_schedules(client).await? } else { Vec::new() };
+        if !references.is_queue() && !manifest.artifacts.is_empty() {
+            references.artifacts_of = create_artifacts_queue(control, &topic, progress).await?;
+        }
+        progress(Progress::Copying { events: manifest.records() });
+        progress(Progress::Advanced(present));
+        // A queue that refuses large payloads can still have some: from an edge, or from before the setting changed.
+        let is_refused = has_large_payloads && !client.queue_settings(name).await?.large_payloads;
+        let allow = |allowed| wire::QueueSettingsChange { large_payloads: Some(allowed), ..Default::default() };
+        if is_refused {
+            client.configure_queue(name, allow(true)).await?;
+        }
+        let written = write(&mut references, progress).await;
+        if is_refused {
+            client.configure_queue(name, allow(false)).await?;
+        }
+        written?;
         progress(Progress::PhaseFinished);
         Ok(RestoreReport {
             topic: self.topic.clone(),
@@ -136,17 +177,126 @@ impl Restore {
             events_written,
             partition_count: manifest.partitions.len(),
             retention_bytes: topic.retention_bytes,
-            original_retention_bytes: manifest.retention_bytes,
+            original_retention_bytes: manifest.settings.config.retention_bytes,
             is_exclusive: topic.exclusive,
             has_paused,
+            schedules,
         })
     }
+
+    async fn joined_queues(&self, client: &Client) -> Result<Vec<Restored<'_>>, Error> {
+        let mut queues = Vec::new();
+        for (manifest, (dir, name)) in self.joined.iter().zip(&self.options.joined) {
+            let name = name.as_ref().unwrap_or(&manifest.topic);
+            let mut queue = Restored::new(manifest, client.describe_topic(name).await?);
+            for saved in &manifest.partitions {
+                // Other jobs may have been submitted to it since.
+                queue.read(client, saved.partition, 0).await?;
+                if queue.count(saved.partition) < saved.records() || queue.topic.class != TopicClass::Jobs.name() {
+                    let problem = format!("{name} is not a queue to which this whole backup was restored");
+                    return Err(Error::failed(problem).at(format_args!("--joined {}", dir.display())));
+                }
+            }
+            queues.push(queue);
+        }
+        Ok(queues)
+    }
+
+    /// Checks the references of all jobs before anything is changed. Returns whether any has a large payload.
+    async fn check_jobs(&self, references: &mut References<'_>, progress: ProgressFn<'_>) -> Result<bool, Error> {
+        let (mut has_large_payloads, mut count, mut first) = (false, 0, None);
+        for saved in &self.manifest.partitions {
+            for piece in pieces(&self.dir, saved, true, 0) {
+                let (sequence, Piece::Record(job, _)) = piece? else { continue };
+                has_large_payloads |= header(&job, LARGE_PAYLOAD_HEADER).is_some();
+                if let Some(problem) = references.problem(&job).await? {
+                    let (topic, offset) = (&self.manifest.topic, saved.first_offset() + sequence);
+                    first.get_or_insert(format!("{topic}/{}/{offset} {problem}", saved.partition));
+                    count += 1;
+                }
+            }
+        }
+        if let Some(first) = first {
+            let problem = format!("cannot restore {count} of the jobs in full: {first}");
+            let effect = "such jobs lose their attached artifacts, or expire if they lack their payload or joined jobs";
+            if self.manifest.version >= VERSION_WITH_REFERENCES && !self.options.allow_missing {
+                return Err(Error::failed(format!("{problem}; with --allow-missing, {effect}")));
+            }
+            progress(Progress::Warning(format!("{problem}; {effect}")));
+        }
+        Ok(has_large_payloads && !self.manifest.artifacts.is_empty())
+    }
+
+    /// Creates the schedules that the queue lacks, and returns their names. They are paused, because the originals may
+    /// still be firing, and because a restore cannot continue once the topic has other jobs.
+    async fn add_schedules(&self, client: &Client) -> Result<Vec<String>, Error> {
+        let mut added = Vec::new();
+        for (name, schedule) in self.manifest.settings.schedules.iter().flatten() {
+            // Names are unique in a tenant.
+            let mut name = name.clone();
+            let exists = loop {
+                match client.schedule(&name).await.map(|status| status.schedule.unwrap_or_default()) {
+                    Ok(other) if other.topic == self.topic => break true,
+                    Err(error) if error.code() == Some(wire::ErrorCode::TargetNotFound) => break false,
+                    Err(error) if error.code() != Some(wire::ErrorCode::AuthorizationDenied) => {
+                        return Err(error.into());
+                    }
+                    _ => name = format!("{name}.{}", self.topic),
+                }
+            };
+            if !exists {
+                Schedule { paused: Some(true), ..schedule.clone() }.set(client, &name, &self.topic).await?;
+                added.push(name);
+            }
+        }
+        Ok(added)
+    }
+}
+
+/// Writes the partitions in rounds, because a follow-up needs the offsets of its jobs in all of them.
+async fn write<'a>(references: &mut References<'a>, progress: ProgressFn<'a>) -> Result<(), Error> {
+    let mut writers = Vec::new();
+    for saved in &references.target.manifest.partitions {
+        writers.push(PartitionWriter::open(references, saved, progress).await?);
+    }
+    let mut has_advanced = true;
+    while std::mem::take(&mut has_advanced) {
+        for writer in &mut writers {
+            has_advanced |= writer.advance(references).await? > 0;
+        }
+    }
+    for writer in writers {
+        writer.finish(references).await?;
+    }
+    Ok(())
+}
+
+/// Only a queue can own artifacts, so this creates an empty one, whose artifacts are retained as long as `topic`'s events.
+async fn create_artifacts_queue(
+    control: &mut Control,
+    topic: &wire::TopicDescription,
+    progress: ProgressFn<'_>,
+) -> Result<String, Error> {
+    const CENTURY_MS: u64 = 36_500 * 24 * 3_600_000;
+    let queue = format!("{}.jobs", topic.topic);
+    let retention_ms = match topic.retention_ms {
+        // For an artifacts topic, 0 selects the minimum.
+        0 => CENTURY_MS,
+        kept_ms => kept_ms.saturating_add(limits::ARTIFACT_RETENTION_MS_MIN),
+    };
+    let config =
+        wire::TopicConfig { partitions: 1, replication: topic.replication, retention_ms, ..Default::default() };
+    create_topic(control, wire::TopicConfig { name: queue.clone(), ..config.clone() }).await?;
+    let name = artifacts_topic_of(&queue);
+    progress(Progress::Warning(format!("artifacts are restored to {name}, which belongs to the queue {queue}")));
+    create_topic(control, wire::TopicConfig { name, artifacts_of: queue.clone(), ..config }).await?;
+    Ok(queue)
 }
 
 /// A size limit that retains the whole backup; 0 for no limit.
 fn retention_bytes(manifest: &Manifest) -> u64 {
     let largest = manifest.partitions.iter().map(Partition::bytes).max().unwrap_or_default();
-    match manifest.retention_bytes {
+    match manifest.settings.config.retention_bytes {
         // An incremental backup can hold more than the topic ever did at one time.
         kept if kept > 0 && kept <= largest => largest + LOG_OVERHEAD,
         kept => kept,
@@ -157,7 +307,7 @@ fn retention_bytes(manifest: &Manifest) -> u64 {
 fn check_topic(topic: &wire::TopicDescription, manifest: &Manifest) -> Result<(), Error> {
     let name = &topic.topic;
     let failed = |problem: String| Err(Error::failed(problem).at(name));
-    if manifest.exclusive && !topic.exclusive && topic.class == TopicClass::Jobs.name() {
+    if manifest.settings.config.exclusive && !topic.exclusive && topic.class == TopicClass::Jobs.name() {
         let problem = "the backup is of an exclusive queue, but this queue is not exclusive";
         return failed(format!("{problem}; choose another name with --as"));
     }
@@ -183,36 +333,29 @@ fn check_topic(topic: &wire::TopicDescription, manifest: &Manifest) -> Result<()
     Ok(())
 }
 
-/// The producer ID with which this backup is written to the topic `name`.
-fn producer_id(manifest: &Manifest, name: &str) -> [u8; 16] {
-    let mut text = manifest.id.clone().into_bytes();
-    text.extend_from_slice(name.as_bytes());
-    let mut id = [0; 16];
-    id.copy_from_slice(&digest(&SHA256, &text).as_ref()[..16]);
-    uuid::Builder::from_custom_bytes(id).into_uuid().into_bytes()
-}
-
 /// The settings of the topic to create for a backup.
 fn topic_config(manifest: &Manifest, name: &str, replication: Option<u32>) -> wire::TopicConfig {
+    let saved = &manifest.settings.config;
     // A name without a class suffix gets the original topic's class, if that class allows such a name.
-    let class = match (TopicClass::of(name), manifest.class.as_str()) {
+    let class = match (TopicClass::of(name), saved.class.as_str()) {
         (TopicClass::Events, class @ ("jobs" | "streams")) => class.to_owned(),
         _ => String::new(),
     };
     let is_jobs = TopicClass::of(name) == TopicClass::Jobs || class == TopicClass::Jobs.name();
     // A results topic with the default name follows the new name of its jobs topic.
-    let is_named = manifest.results_topic != results_topic_of(&manifest.topic);
+    let is_named = saved.results_topic != results_topic_of(&manifest.topic);
     wire::TopicConfig {
         name: name.to_owned(),
         partitions: u32::try_from(manifest.partitions.len()).unwrap_or(u32::MAX),
-        retention_ms: manifest.retention_ms,
         retention_bytes: retention_bytes(manifest),
-        attempts_max: if is_jobs { manifest.attempts_max } else { 0 },
-        replication: replication.unwrap_or(manifest.replication),
-        results_topic: if is_jobs && is_named { manifest.results_topic.clone() } else { String::new() },
-        exclusive: is_jobs && manifest.exclusive,
+        attempts_max: if is_jobs { saved.attempts_max } else { 0 },
+        replication: replication.unwrap_or(saved.replication),
+        results_topic: if is_jobs && is_named { saved.results_topic.clone() } else { String::new() },
+        exclusive: is_jobs && saved.exclusive,
         class,
-        ..Default::default()
+        // The names of artifacts contain offsets, so a copy of their topic is only a list of events.
+        artifacts_of: String::new(),
+        ..saved.clone()
     }
 }
 
@@ -223,157 +366,6 @@ async fn create_topic(control: &mut Control, config: wire::TopicConfig) -> Resul
         // An interrupted run of this restore may have created it. Its contents are checked later.
         Err(status) if status.code() == tonic::Code::AlreadyExists => Ok(()),
         Err(status) => Err(status.into()),
-    }
-}
-
-/// The topic being restored.
-struct Target<'a> {
-    client: &'a Client,
-    topic: TopicClient<'a>,
-    producer_id: [u8; 16],
-}
-
-impl Target<'_> {
-    /// The number of records of `saved` that are already in the topic.
-    ///
-    /// # Errors
-    /// The topic has other partitions, or holds other events.
-    async fn present(&self, saved: &Partition) -> Result<u64, Error> {
-        let partition = saved.partition;
-        let end = self.topic.end(partition).await?;
-        if end == 0 {
-            return Ok(0);
-        }
-        let start = self.topic.start(partition).await?;
-        // The first and the last batch must both come from this restore's producer.
-        for offset in [start, end - 1] {
-            let batches = self.topic.fetch(partition, offset, 1).await?;
-            let header = batches.first().map(|batch| &batch.header);
-            let is_ours = |header: &arqon_proto::Header| {
-                header.producer_id == self.producer_id && header.base_sequence == header.base_offset.0
-            };
-            if end > saved.records() || !header.is_some_and(is_ours) {
-                let problem = "the topic exists and holds other events; choose another name with --as";
-                return Err(Error::failed(problem).at(self.topic.location(partition)));
-            }
-        }
-        Ok(end)
-    }
-
-    fn is_queue(&self) -> bool {
-        self.topic.topic.class == TopicClass::Jobs.name()
-    }
-
-    /// Cancels the restored jobs that were cancelled in the backup. Cancelling twice is harmless.
-    async fn cancel(&self, saved: &Partition) -> Result<(), Error> {
-        let Some(end) = saved.end_offset().filter(|_| self.is_queue()) else { return Ok(()) };
-        let (first, start) = (saved.first_offset(), self.topic.start(saved.partition).await?);
-        let offsets = saved.cancelled.range(..end).filter_map(|offset| offset.checked_sub(first));
-        let offsets: Vec<u64> = offsets.filter(|offset| *offset >= start).collect();
-        let cancel = |offset| self.topic.cancel(saved.partition, offset, "cancelled before the backup");
-        stream::iter(offsets).map(cancel).buffer_unordered(CANCEL_WINDOW).try_collect().await
-    }
-
-    /// Writes the records of `saved`, skipping the first `present`.
-    async fn write(&self, dir: &Path, saved: &Partition, present: u64, progress: ProgressFn<'_>) -> Result<(), Error> {
-        let partition = saved.partition;
-        let start = self.topic.start(partition).await?;
-        let mut writer =
-            PartitionWriter { target: self, partition, next: present, in_flight: VecDeque::new(), progress };
-        let mut merger = Merger::default();
-        let mut rewriter = Rewriter::new(saved, self.is_queue());
-        let mut sequence = 0;
-        for segment in &saved.segments {
-            // How a job is rewritten depends on the jobs before it.
-            if sequence + segment.records() <= present && !self.is_queue() {
-                sequence += segment.records();
-                continue;
-            }
-            let mut batches = BatchReader::open(dir, segment)?;
-            while let Some((batch, _)) = block_in_place(|| batches.next())? {
-                // Batches past the end of the manifest entry are not part of the backup.
-                if batch.header.base_offset.0 >= segment.end_offset {
-                    break;
-                }
-                let failed = |problem: String| Error::failed(problem).at(dir.join(&segment.file).display());
-                for batch in rewriter.rewrite(batch).map_err(failed)? {
-                    sequence += u64::from(batch.header.record_count);
-                    if sequence <= present {
-                        continue;
-                    }
-                    for batch in merger.add(batch).map_err(|error| failed(error.to_string()))? {
-                        writer.send(batch).await?;
-                    }
-                }
-            }
-        }
-        if let Some(last) = merger.finish() {
-            writer.send(last).await?;
-        }
-        while writer.await_oldest().await? {}
-        let (end, records) = (self.topic.end(partition).await?, saved.records());
-        if end != records {
-            let problem = format!(
-                "the partition has {end} events, but the backup has {records}: another client is writing to it"
-            );
-            return Err(Error::failed(problem).at(self.topic.location(partition)));
-        }
-        // Events that were dropped before this run had reached their normal retention, and do not count.
-        let dropped = self.topic.start(partition).await? - start;
-        if dropped > 0 {
-            let problem = format!("retention dropped {dropped} events during the restore");
-            let advice = "raise the retention with `arqon topic alter`, and restore under another name with --as";
-            return Err(Error::failed(format!("{problem}; {advice}")).at(self.topic.location(partition)));
-        }
-        Ok(())
-    }
-
-    /// Encodes a batch as a producer sends it, without the fields that the broker fills in.
-    fn rewritten(&self, mut batch: Batch, sequence: u64) -> Bytes {
-        batch.set_stamps(Bytes::new());
-        let header = &mut batch.header;
-        (header.producer_id, header.producer_epoch, header.base_sequence) = (self.producer_id, 0, sequence);
-        (header.time_ms, header.base_offset, header.chain) = (0, Offset(0), 0);
-        (header.term, header.index) = (Term(0), RaftIndex(0));
-        let mut encoded = BytesMut::new();
-        batch.encode_into(&mut encoded);
-        encoded.freeze()
-    }
-}
-
-/// Sends the batches of one partition, and tracks those in flight.
-struct PartitionWriter<'a> {
-    target: &'a Target<'a>,
-    partition: u32,
-    /// The sequence number of the next record.
-    next: u64,
-    in_flight: VecDeque<(u32, Submitted)>,
-    progress: ProgressFn<'a>,
-}
-
-impl PartitionWriter<'_> {
-    async fn send(&mut self, batch: Batch) -> Result<(), Error> {
-        if self.in_flight.len() >= WINDOW {
-            self.await_oldest().await?;
-        }
-        let topic = self.target.topic.topic.topic.clone();
-        let produce = wire::Produce { topic, partition: self.partition, ..Default::default() };
-        let count = batch.header.record_count;
-        let batch = self.target.rewritten(batch, self.next);
-        self.next += u64::from(count);
-        self.in_flight.push_back((count, self.target.client.submit(produce, batch).await?));
-        Ok(())
-    }
-
-    /// Waits until the oldest batch in flight is acknowledged. Returns `false` if there is none.
-    async fn await_oldest(&mut self) -> Result<bool, Error> {
-        let Some((count, submitted)) = self.in_flight.pop_front() else { return Ok(false) };
-        submitted.outcome().await.map_err(|error| match error.code() {
-            Some(wire::ErrorCode::PolicyBlocked) => Error::from(error).with_advice(BLOCKED_ADVICE),
-            _ => error.into(),
-        })?;
-        (self.progress)(Progress::Advanced(u64::from(count)));
-        Ok(true)
     }
 }
 
@@ -410,14 +402,15 @@ mod tests {
             ..Default::default()
         };
         let saved = Manifest { finished: true, ..Manifest::new(&topic, &wire::Welcome::default()) };
-        let saved = read(&serde_json::to_string(&saved).unwrap()).unwrap();
+        let saved = read(&saved.to_json()).unwrap();
         let config = topic_config(&saved, "b.jobs", None);
         assert_eq!((config.replication, config.results_topic.as_str()), (2, "all.results"));
         assert_eq!((config.retention_ms, config.retention_bytes, config.attempts_max), (1_000, 7, 4));
         assert_eq!(topic_config(&saved, "b.jobs", Some(1)).replication, 1);
-        let events = Manifest { class: "events".into(), ..saved.clone() };
+        let (mut events, mut by_name) = (saved.clone(), saved);
+        events.settings.config.class = "events".into();
         assert_eq!(topic_config(&events, "b.events", None).results_topic, "", "only a jobs topic has one");
-        let by_name = Manifest { results_topic: "a.results".into(), ..saved };
+        by_name.settings.config.results_topic = "a.results".into();
         assert_eq!(topic_config(&by_name, "b.jobs", None).results_topic, "", "b.jobs gets b.results");
     }
 
@@ -427,7 +420,7 @@ mod tests {
             let (topic, partitions) = ("a.jobs".into(), vec![wire::PartitionDescription::default()]);
             let topic = wire::TopicDescription { topic, partitions, exclusive, ..Default::default() };
             let manifest = Manifest { finished: true, ..Manifest::new(&topic, &wire::Welcome::default()) };
-            serde_json::to_string(&manifest).unwrap()
+            manifest.to_json()
         };
         assert!(!text(false).contains("exclusive"));
         let saved = read(&text(true)).unwrap();
@@ -464,7 +457,7 @@ mod tests {
     fn legacy_manifests_are_accepted_and_newer_ones_rejected() {
         let config = topic_config(&read(OLD).unwrap(), "a.jobs", None);
         assert_eq!((config.replication, config.results_topic.as_str(), config.attempts_max), (0, "", 4));
-        for (version, part) in [(5, "version 5"), (0, "version 0"), (3, "unknown field")] {
+        for (version, part) in [(6, "version 6"), (5, "version 5"), (0, "version 0"), (3, "unknown field")] {
             let text = OLD.replace("\"version\": 1", &format!("\"version\": {version}"));
             let rejected = read(&text).unwrap_err().to_string();
             assert!(rejected.contains("manifest.json") && rejected.contains(part), "{rejected}");

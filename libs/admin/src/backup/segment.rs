@@ -211,6 +211,18 @@ impl BatchReader {
     }
 }
 
+/// The batches of these segments, without those past the end of a manifest entry.
+pub(super) fn batches<'a>(dir: &'a Path, segments: &'a [Segment]) -> impl Iterator<Item = Result<Batch, Error>> + 'a {
+    segments.iter().flat_map(move |segment| {
+        let mut reader = BatchReader::open(dir, segment);
+        std::iter::from_fn(move || {
+            let next = tokio::task::block_in_place(|| reader.as_mut().map_err(|error| error.clone())?.next());
+            let is_listed = |batch: &Batch| batch.header.base_offset.0 < segment.end_offset;
+            next.map(|next| next.map(|(batch, _)| batch).filter(is_listed)).transpose()
+        })
+    })
+}
+
 /// Verifies a whole file against its manifest entry, and returns the last batch that the entry covers. Calls `read`
 /// with the size of each batch.
 ///

@@ -9,7 +9,7 @@ use crate::Error;
 
 /// A client bound to one topic. Every request fails with TOPIC_RECREATED once another topic has its name.
 pub(super) struct TopicClient<'a> {
-    client: &'a Client,
+    pub client: &'a Client,
     pub topic: &'a wire::TopicDescription,
 }
 

@@ -6,22 +6,23 @@
 //! | a scheduled job, and the copies written when it came due | one job id for all, and the copies are expired, so it runs once |
 //! | a cancelled job | expired, so that no worker starts it before the restore has cancelled it |
 //! | a job id that was used again after its deduplication window | the id with a suffix, so the job is not taken for a duplicate |
-//! | names of artifacts, which are not in a backup | the names under another header |
-//! | a join, or a job with a large payload | expired, since its references lead nowhere; they are kept under other headers |
+//! | a job of a fair queue that takes its submitter's turns | a fairness key for that submitter |
+//!
+//! `references.rs` then rewrites what refers to artifacts and other jobs.
 
 use std::collections::{HashMap, VecDeque};
 
 use arqon_proto::{
-    ARTIFACTS_HEADER, Batch, BatchBuilder, DELAY_HEADER, DUE_HEADER, DecodeError, EXPIRES_HEADER, JOB_ID_HEADER,
-    OUTCOME_HEADER, Outcome, PAST_ARTIFACTS_HEADER, Record, StampView, TTL_HEADER, decode_stamps, job_id_stamp,
-    job_stamp_of, limits, records,
+    Batch, BatchBuilder, DELAY_HEADER, DUE_HEADER, DecodeError, EXPIRES_HEADER, FAIRNESS_KEY_HEADER, JOB_ID_HEADER,
+    JobOption, JobOptionSpec, OUTCOME_HEADER, Outcome, RESTORED_ID_PREFIX, Record, StampView, TTL_HEADER,
+    decode_stamps, job_id_stamp, job_stamp_of, limits, records,
     wire::{self, JobStamp},
 };
 
 use crate::backup::manifest::Partition;
 
 /// An expiry time that has always passed.
-const EXPIRED_MS: u64 = 1;
+pub(super) const EXPIRED_MS: u64 = 1;
 
 /// Rewrites the batches of one partition. It must be given all of them, in order.
 pub(super) struct Rewriter<'a> {
@@ -76,11 +77,6 @@ impl<'a> Rewriter<'a> {
 
     fn rewrite_record(&mut self, record: &mut Record, offset: u64, time_ms: u64, stamp: Option<StampView<'_>>) {
         let job = stamp.and_then(|stamp| stamp.job);
-        if job.is_some_and(|job| job.artifacts_ms > 0) {
-            for (name, _) in record.headers.iter_mut().filter(|(name, _)| name == ARTIFACTS_HEADER) {
-                PAST_ARTIFACTS_HEADER.clone_into(name);
-            }
-        }
         if self.is_queue {
             return self.rewrite_job(record, offset, time_ms, job);
         }
@@ -94,8 +90,23 @@ impl<'a> Rewriter<'a> {
 
     fn rewrite_job(&mut self, record: &mut Record, offset: u64, time_ms: u64, stamp: Option<&JobStamp>) {
         let origin = stamp.and_then(|stamp| stamp.origin.as_ref());
-        let has = |names: [&str; 2]| record.headers.iter().any(|(name, _)| names.contains(&&**name));
-        let (has_due, has_expiry) = (has([DELAY_HEADER, DUE_HEADER]), has([TTL_HEADER, EXPIRES_HEADER]));
+        let (mut has_due, mut has_expiry, mut has_fairness_key) = (false, false, false);
+        for spec in record.headers.iter().filter_map(|(name, _)| JobOptionSpec::of(name)) {
+            match spec.option {
+                JobOption::Delay | JobOption::Due => has_due = true,
+                JobOption::Ttl | JobOption::Expires => has_expiry = true,
+                JobOption::FairnessKey => has_fairness_key = true,
+                // The id is rewritten below, and the others by `references.rs`.
+                JobOption::Id | JobOption::After | JobOption::RetryOf => {}
+                // The timeout starts over, like the jobs that the follow-up waits for.
+                JobOption::AfterTimeout => {}
+                // These mean the same in any queue.
+                JobOption::Priority | JobOption::InOrder | JobOption::Needs => {}
+            }
+        }
+        if let Some(stamp) = stamp.filter(|stamp| stamp.share != 0 && !has_fairness_key) {
+            set(record, FAIRNESS_KEY_HEADER, &format_args!("{RESTORED_ID_PREFIX}{}", stamp.share));
+        }
         // Events and dead letters have no job stamp, so their headers are relative to their own timestamp.
         let headers = record.headers.iter().map(|(name, value)| (&**name, &**value));
         let from_headers = job_stamp_of(&record.key, headers, time_ms).ok().flatten().unwrap_or_default();
@@ -110,10 +121,12 @@ impl<'a> Rewriter<'a> {
         let first = origin.map_or(offset, |origin| origin.first);
         let own_id = record.headers.iter().rfind(|(name, _)| name == JOB_ID_HEADER).map(|(_, id)| id.clone());
         match own_id {
-            None if due_ms > 0 => {
-                set(record, JOB_ID_HEADER, &format_args!("{}{first}", arqon_proto::RESTORED_ID_PREFIX))
-            }
+            None if due_ms > 0 => set(record, JOB_ID_HEADER, &format_args!("{RESTORED_ID_PREFIX}{first}")),
             None => {}
+            // An id from an earlier restore must not collide with those of this one.
+            Some(id) if id.starts_with(RESTORED_ID_PREFIX) => set(record, JOB_ID_HEADER, &format_args!("{id}+")),
+            // A run has one retry, however late a second one was submitted.
+            Some(_) if stamp.is_some_and(|stamp| stamp.retry_of.is_some()) => {}
             Some(id) => {
                 if let Some(owner) = self.ids.reused_by(&id, first, time_ms) {
                     let suffix = format!("-restored-{owner}");
@@ -125,11 +138,7 @@ impl<'a> Rewriter<'a> {
 
         // The id alone does not stop a copy that a later restore adds after the id was forgotten.
         let is_copy = origin.is_some_and(|origin| origin.offset >= self.saved.first_offset());
-        let is_reference =
-            |name: &str| name.starts_with(arqon_proto::AFTER_HEADER) || name == arqon_proto::LARGE_PAYLOAD_HEADER;
-        let references = record.headers.iter_mut().filter(|(name, _)| is_reference(name));
-        let reference_count = references.map(|(name, _)| name.insert_str(0, "restored-")).count();
-        if is_copy || reference_count > 0 || self.saved.cancelled.contains(&offset) {
+        if is_copy || self.saved.cancelled.contains(&offset) {
             expires_ms = EXPIRED_MS;
         }
         if expires_ms == EXPIRED_MS || (has_expiry && expires_ms > 0) {
@@ -140,7 +149,7 @@ impl<'a> Rewriter<'a> {
 }
 
 /// Sets a header, in its old position if it has one.
-fn set(record: &mut Record, header: &str, value: &dyn std::fmt::Display) {
+pub(super) fn set(record: &mut Record, header: &str, value: &dyn std::fmt::Display) {
     if !record.headers.iter().any(|(name, _)| name == header) {
         record.headers.push((header.to_owned(), String::new()));
     }
