@@ -22,7 +22,13 @@ paths:
         - { $ref: "#/components/parameters/schema" }
         - { $ref: "#/components/parameters/header" }
         - { name: delay, in: query, schema: { type: string }, description: Such as 10m. }
+        - { name: due, in: query, schema: { type: string }, description: Deliver it no earlier than this timestamp. }
+        - { name: ttl, in: query, schema: { type: string }, description: It expires unless it starts within this duration. }
+        - { name: expires, in: query, schema: { type: string }, description: It expires unless it starts before this timestamp. }
         - { name: priority, in: query, schema: { type: integer } }
+        - { name: in_order, in: query, schema: { type: boolean }, description: Run it after the earlier ordered jobs with its key. }
+        - { name: needs, in: query, schema: { type: array, items: { type: string } }, description: Labels that its worker must have. }
+        - { name: fairness_key, in: query, schema: { type: string }, description: Jobs with different values take turns. }
       requestBody: { $ref: "#/components/requestBodies/Payload" }
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Job" } } } }
@@ -50,6 +56,7 @@ paths:
         - { name: until, in: query, schema: { type: string }, description: As since. }
         - { name: where, in: query, schema: { type: string }, description: A CEL expression over `event` and its JSON payload `data`. }
         - { name: limit, in: query, schema: { type: integer }, description: "1 to 1,000. The default is 50." }
+        - { name: payload_size, in: query, schema: { type: integer }, description: "Adds this many bytes of each input and result, up to 4,096." }
         - { $ref: "#/components/parameters/cursor" }
       responses:
         "200":
@@ -105,7 +112,7 @@ paths:
     parameters: [{ $ref: "#/components/parameters/topic" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
     post:
       operationId: retryJob
-      summary: Resubmit a failed or dead-lettered job, once
+      summary: Resubmit a job whose latest run failed or was dead-lettered
       responses:
         "200":
           description: OK
@@ -113,8 +120,10 @@ paths:
             application/json:
               schema:
                 type: object
-                required: [position]
-                properties: { position: { $ref: "#/components/schemas/Position", description: The new job. } }
+                required: [position, duplicate]
+                properties:
+                  position: { $ref: "#/components/schemas/Position", description: The latest run. }
+                  duplicate: { type: boolean, description: "That run already existed, so nothing was submitted." }
         default: { $ref: "#/components/responses/Error" }
   /queues/{topic}/jobs/{partition}/{offset}/cancel:
     parameters: [{ $ref: "#/components/parameters/topic" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
@@ -225,6 +234,17 @@ paths:
       requestBody:
         content: { application/json: { schema: { type: object, required: [action], properties: { action: { enum: [pause, resume, delete] } } } } }
       responses: { "200": { $ref: "#/components/responses/Done" }, default: { $ref: "#/components/responses/Error" } }
+  /schedules/{name}/run:
+    parameters: [{ $ref: "#/components/parameters/name" }]
+    post:
+      operationId: runSchedule
+      summary: Submit a schedule's job now, independently of its firings and its overlap policy
+      responses:
+        "200":
+          description: OK
+          content:
+            application/json: { schema: { type: object, required: [position], properties: { position: { $ref: "#/components/schemas/Position" } } } }
+        default: { $ref: "#/components/responses/Error" }
   /topics:
     get:
       operationId: listTopics
@@ -696,7 +716,7 @@ components:
     header: { name: header, in: query, schema: { type: array, items: { type: string } }, description: NAME=VALUE; may be repeated. }
   requestBodies:
     Payload:
-      description: The payload, stored as it is. The limit is 1 MiB.
+      description: The payload, stored as it is. The limit is 1 MiB, or 64 MiB on a queue with large payloads.
       content: { application/octet-stream: { schema: { type: string, format: binary } } }
   responses:
     Done: { description: OK, content: { application/json: { schema: { type: object } } } }
@@ -719,8 +739,9 @@ components:
         time_ms: { $ref: "#/components/schemas/Int64" }
         schema: { type: string }
         outcome: { type: [string, "null"], description: "For a result: succeeded, failed, cancelled, expired or dead-lettered." }
-        payload_size: { type: integer }
+        payload_size: { type: [integer, "null"], description: Null with payload_artifact. }
         payload: { type: string }
+        payload_artifact: { type: string, description: "Instead of payload, if that is large and was not loaded. getPayload downloads it." }
         payload_base64: { type: string, description: "Instead of payload, if that is not UTF-8." }
         key: { type: string }
         key_base64: { type: string, description: "Instead of key, if that is not UTF-8." }
@@ -747,7 +768,14 @@ components:
         status: { $ref: "#/components/schemas/JobDescription" }
         input: { oneOf: [{ $ref: "#/components/schemas/Event" }, { type: "null" }] }
         result: { oneOf: [{ $ref: "#/components/schemas/Event" }, { type: "null" }] }
-        retried_as: { type: [string, "null"] }
+        retried_as: { type: [string, "null"], description: The position of its latest retry. }
+        retry_of: { type: [string, "null"], description: The position of the run that it retries. }
+        run_us: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }], description: How long its last attempt ran. }
+        joined:
+          type: [object, "null"]
+          description: For the follow-up of a join, the jobs that it waits for. Only the first 200 are listed.
+          required: [count, jobs]
+          properties: { count: { type: integer }, jobs: { type: array, items: { $ref: "#/components/schemas/Position" } } }
     JobRow:
       type: object
       required: [position, state, id, time_ms, ended_ms, attempt, worker, progress, error]
@@ -763,6 +791,11 @@ components:
         worker: { type: [string, "null"] }
         progress: { oneOf: [{ $ref: "#/components/schemas/Progress" }, { type: "null" }] }
         error: { type: [string, "null"] }
+        retried_as: { type: [string, "null"], description: The position of its latest retry. }
+        retry_of: { type: [string, "null"], description: The position of the run that it retries. }
+        run_us: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }], description: How long its last attempt ran. }
+        input: { oneOf: [{ $ref: "#/components/schemas/EventSummary" }, { type: "null" }] }
+        result: { oneOf: [{ $ref: "#/components/schemas/EventSummary" }, { type: "null" }] }
     Selection:
       type: object
       properties:
@@ -792,7 +825,7 @@ components:
         position: { $ref: "#/components/schemas/Position" }
         time_ms: { $ref: "#/components/schemas/Int64" }
         schema: { type: string }
-        payload_size: { type: integer }
+        payload_size: { type: [integer, "null"], description: Null for a large payload that was not read. }
         outcome: { type: [string, "null"] }
         cause: { oneOf: [{ $ref: "#/components/schemas/Cause" }, { type: "null" }] }
         requested: { type: boolean }
@@ -814,6 +847,9 @@ components:
           required: [ready, running, scheduled, paused, dead_letters]
           properties:
             ready: { $ref: "#/components/schemas/Int64", description: Of the group that is furthest behind. }
+            submitted:
+              oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }]
+              description: Jobs in the window. Null if there are too many to count; recent_events is an upper bound.
             running: { $ref: "#/components/schemas/Int64" }
             scheduled: { $ref: "#/components/schemas/Int64" }
             paused: { type: array, items: { type: string }, description: Paused groups. The empty name means all. }

@@ -73,6 +73,7 @@ pub(crate) fn dispatch(operation_id: &str, call: Call) -> BoxFuture<'static, Res
         "changeBudget" => queues::change_budget,
         "listSchedules" => queues::schedules,
         "changeSchedule" => queues::change_schedule,
+        "runSchedule" => queues::run_schedule,
         "listDeadLetters" => dead_letters::list,
         "changeDeadLetters" => dead_letters::change,
         "listCircuits" => circuits::list,

@@ -1,9 +1,7 @@
 //! Maps requests to handlers.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use arqon_proto::limits::PAYLOAD_SIZE_MAX;
 use axum::extract::{RawPathParams, Request, rejection::RawPathParamsRejection};
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -11,19 +9,17 @@ use axum::routing::{MethodFilter, get, on};
 use axum::{Json, Router};
 use bytes::Bytes;
 use serde_json::{Map, Value};
-use tokio::time::timeout;
 
 use crate::api::{self, Reply};
-use crate::assets;
 use crate::call::{Call, Parameters, Warnings};
 use crate::error::Error;
 use crate::guard::Site;
 use crate::nodes::Nodes;
 use crate::openapi::{Operation, openapi, operations};
 use crate::session::{self, LoginCodes};
+use crate::{assets, body};
 
 const API_PREFIX: &str = "/api/v1";
-const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Route {
     operation: Operation,
@@ -77,17 +73,21 @@ impl Route {
         }
         let token = match self.operation.id {
             "signIn" => {
-                self.read_body(body, &mut parameters).await?;
+                self.read_members(body, &mut parameters).await?;
                 return session::sign_in(&self.nodes, &self.codes, site, &parameters).await;
             }
             "signOut" => return Ok(session::sign_out(site)),
             _ => session::token(site, &head.headers)?,
         };
         let control = self.nodes.authenticate(token).await?;
-        let body = self.read_body(body, &mut parameters).await?;
         let (connection, nodes, warnings) = (self.nodes.connection(token)?, self.nodes.clone(), Warnings::default());
         let token = token.to_owned();
-        let call = Call { parameters, body, token, control, connection, nodes, warnings: warnings.clone() };
+        let mut call =
+            Call { parameters, body: Bytes::new(), token, control, connection, nodes, warnings: warnings.clone() };
+        match self.operation.id {
+            "submitJob" | "publishEvent" => call.body = body::read(body, Some(&call)).await?,
+            _ => self.read_members(body, &mut call.parameters).await?,
+        }
         Ok(match api::dispatch(self.operation.id, call).await? {
             Reply::Json(status, mut document) => {
                 document["warnings"] = warnings.take().into();
@@ -97,19 +97,13 @@ impl Route {
         })
     }
 
-    /// Adds the members of a JSON body to `parameters`, or returns the body if the operation takes it as it is.
-    async fn read_body(&self, body: axum::body::Body, parameters: &mut Parameters) -> Result<Bytes, Error> {
-        let read = timeout(BODY_TIMEOUT, axum::body::to_bytes(body, PAYLOAD_SIZE_MAX)).await;
-        let late = |_| Error::new(StatusCode::REQUEST_TIMEOUT, "TIMED_OUT", "the body did not arrive in time");
-        let body = read.map_err(late)?.map_err(|_| {
-            let message = "body: the limit is 1 MiB; store larger data as an artifact (arqon artifact put)";
-            Error::new(StatusCode::PAYLOAD_TOO_LARGE, "VALIDATION_ERROR", message)
-        })?;
-        let Some(known) = self.operation.members.as_ref().filter(|_| !body.is_empty()) else { return Ok(body) };
+    /// Adds the members of a JSON body to `parameters`.
+    async fn read_members(&self, body: axum::body::Body, parameters: &mut Parameters) -> Result<(), Error> {
+        let body = body::read(body, None).await?;
+        let Some(known) = self.operation.members.as_ref().filter(|_| !body.is_empty()) else { return Ok(()) };
         let members: Map<String, Value> =
             serde_json::from_slice(body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&body))
                 .map_err(|error| Error::invalid("body", format_args!("expected a JSON object: {error}")))?;
-        members.into_iter().try_for_each(|(name, value)| parameters.add(&name, value, known))?;
-        Ok(Bytes::new())
+        members.into_iter().try_for_each(|(name, value)| parameters.add(&name, value, known))
     }
 }

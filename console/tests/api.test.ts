@@ -1,7 +1,7 @@
 /** The JSON API and its guards, as a script uses them. */
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { readFileSync } from "node:fs";
+import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { request as http, type IncomingMessage } from "node:http";
 import { request as https } from "node:https";
 import { join } from "node:path";
@@ -12,6 +12,8 @@ import { Cluster, lines } from "./cluster";
 import { Contract } from "./contract";
 
 type Failure = { code: string; message: string };
+type Job = Output<"/queues/{topic}/jobs", "post">;
+type Jobs = Output<"/queues/{topic}/jobs">;
 type Events = Output<"/topics/{topic}/events">;
 
 const cluster = new Cluster();
@@ -75,6 +77,143 @@ test("a script submits a job and waits for its result", async () => {
   );
   assert.deepEqual([blind.http, blind.ended, blind.result], [200, true, null]);
   assert.match(blind.warnings.join(), /cannot read the job's result/);
+});
+
+test("a script can set every direct job option", async () => {
+  await cluster.arqon(["topic", "create", "options.jobs"]);
+  const later = String(Date.now() + 3_600_000);
+  const cases: Record<string, [query: string, value: string]> = {
+    "arqonbus-delay-ms": ["delay=1m", "60000"],
+    "arqonbus-due-ms": [`due=${later}`, later],
+    "arqonbus-ttl-ms": ["ttl=2m", "120000"],
+    "arqonbus-expires-ms": [`expires=${later}`, later],
+    "arqonbus-priority": ["priority=-3", "-3"],
+    "arqonbus-job-id": ["id=one", "one"],
+    "arqonbus-in-order": ["in_order=true&key=k", "key"],
+    "arqonbus-needs": ["needs=a,b&needs=c", "a,b,c"],
+    "arqonbus-fairness-key": ["fairness_key=ada", "ada"],
+  };
+  const all = JSON.parse(readFileSync("../proto/job-options.json", "utf8")) as { header: string; direct: boolean }[];
+  for (const { header } of all.filter(({ direct }) => direct)) {
+    const [query, value] = cases[header] ?? assert.fail(`${header} has no case`);
+    const job = await call<Job>("POST", `/queues/options.jobs/jobs?${query}`, "x");
+    assert.deepEqual(job.input?.headers, { [header]: value });
+  }
+});
+
+test("a topic shows every topic and queue setting", async () => {
+  await cluster.arqon("topic create set.jobs --retention 1h --attempts-max 7".split(" "));
+  await cluster.arqon(
+    "queue set set.jobs --concurrency 4 --rate 9/s --key-concurrency 2 --key-rate 3/s --fair --large-payloads".split(
+      " ",
+    ),
+  );
+  const { description } = await call<Schemas["TopicStatus"]>("GET", "/topics/set.jobs");
+  assert.deepEqual([description?.retention_ms, description?.attempts_max], ["3600000", 7]);
+  assert.ok(Object.values(description?.queue ?? {}).every(Boolean));
+
+  const directory = "../proto/proto/arqonbus/v1";
+  const source = readdirSync(directory)
+    .map((name) => readFileSync(join(directory, name), "utf8"))
+    .join("");
+  const missing = (message: string, shown: object = {}): string[] | undefined =>
+    new RegExp(`^message ${message} {.*?^}`, "ms")
+      .exec(source)?.[0]
+      .match(/\w+(?= = \d+;)/g)
+      ?.filter((field) => !(field in shown));
+  assert.deepEqual(missing("TopicConfig", description), ["tenant", "name"]);
+  assert.deepEqual(missing("AlterTopicRequest", description), []);
+  assert.deepEqual(missing("QueueSettingsChange", description?.queue), []);
+});
+
+test("a large payload is returned or marked, and is never empty", async () => {
+  await cluster.arqon(["topic", "create", "large.jobs", "--attempts-max", "1"]);
+  await cluster.arqon(["queue", "set", "large.jobs", "--large-payloads"]);
+  cluster.worker("large.jobs", "large@1", "tr a-z A-Z | grep X");
+  const submit = (payload: string) => call<Job & Failure>("POST", "/queues/large.jobs/jobs?wait=1m", payload);
+  const assertMarked = (event?: Schemas["EventSummary"] | null): void => {
+    assert.match(event?.payload_artifact ?? "", /^artifact:/);
+    assert.deepEqual([event?.payload, event?.payload_size], [undefined, null]);
+  };
+  const [large, huge] = ["x".repeat(2 << 20), "x".repeat(9 << 20)];
+  const job = await submit(large);
+  assert.ok(job.result?.payload?.trim() === large.toUpperCase());
+  assertMarked(job.input);
+  assert.ok((await call<Schemas["Event"]>("GET", "/topics/large.jobs/events/0/0")).payload === large);
+
+  const { result, warnings } = await submit(huge);
+  assertMarked(result);
+  const url = `${cluster.up.console_url}/api/v1/${warnings.join().replace(/.*download it from /, "")}`;
+  assert.ok(
+    (await raw(url, "GET", { authorization: `Bearer ${cluster.up.token}` })).body.trim() === huge.toUpperCase(),
+  );
+
+  assert.equal((await submit("y".repeat(2 << 20))).state, "dead");
+  const listed = await call<Output<"/queues/{topic}/dead-letters">>("GET", "/queues/large.jobs/dead-letters");
+  assertMarked(listed.dead_letters[0]?.event);
+  assertMarked((await call<Events>("GET", "/topics/large.jobs/events")).events[0]);
+  assertMarked((await call<Jobs>("GET", "/queues/large.jobs/jobs?payload_size=9")).jobs[1]?.result);
+  assert.match((await call<Events>("GET", "/topics/large.jobs/events?contains=x")).warnings.join(), /skips large/);
+  assert.equal((await call<Job>("POST", "/queues/large.jobs/jobs/0/2/retry")).position, "large.jobs/0/3");
+  assert.match((await submit("x".repeat((64 << 20) + 1))).message, /the limit is 64 MiB/);
+  // The fifth needs the permit of an earlier one.
+  assert.equal((await submit(large)).state, "succeeded");
+});
+
+test("delayed jobs and joins count once, and show their run time, previews and members", async () => {
+  await cluster.arqon(["topic", "create", "parts.jobs"]);
+  cluster.worker("parts.jobs", "parts@1", "tr a-z A-Z");
+  const delayed = await call<Job>("POST", "/queues/parts.jobs/jobs?wait=1m&delay=100ms", "later");
+  await cluster.arqon(["publish", "parts.jobs", "--then", "parts.jobs", "--then-payload", "sum", "--wait"], "a\nb\n");
+  const { jobs } = await call<Jobs>("GET", "/queues/parts.jobs/jobs?payload_size=4");
+  assert.deepEqual(
+    jobs.map(({ input, result }) => [input?.payload, result?.payload].join()),
+    ["sum,SUM", "b,B", "a,A", "late,LATE"],
+  );
+  assert.ok(Number(delayed.run_us) > 0);
+  assert.equal(jobs[3]?.run_us, delayed.run_us);
+  const { joined, status } = await call<Job>("GET", "/queues/parts.jobs/jobs/0/4");
+  assert.deepEqual([joined, status?.due_ms], [{ count: 2, jobs: ["parts.jobs/0/2", "parts.jobs/0/3"] }, "0"]);
+  const { topics } = await call<Output<"/statistics">>("GET", "/statistics?topic=parts.jobs");
+  assert.equal(topics[0]?.queue?.submitted, "4");
+});
+
+test("the latest run decides whether a job is retried", async () => {
+  const fixed = join(cluster.directory, "fixed");
+  await cluster.arqon(["topic", "create", "flaky.jobs"]);
+  cluster.worker("flaky.jobs", "flaky@1", `test -e ${fixed} && echo ok || echo '{"error": "broken"}'`);
+  const ended = (offset: number) => call<Job>("GET", `/queues/flaky.jobs/jobs/0/${offset}?wait=1m`);
+  const retry = async (): Promise<unknown> => {
+    const { position, duplicate } = await call<Job>("POST", "/queues/flaky.jobs/jobs/0/0/retry");
+    return [position, duplicate];
+  };
+  assert.equal((await call<Job>("POST", "/queues/flaky.jobs/jobs?wait=1m", "x")).state, "failed");
+  assert.deepEqual(await retry(), ["flaky.jobs/0/1", false]);
+  assert.equal((await ended(1)).state, "failed");
+  await call("POST", "/queues/flaky.jobs", { action: "pause" });
+  assert.deepEqual(await retry(), ["flaky.jobs/0/2", false]);
+  assert.deepEqual(await retry(), ["flaky.jobs/0/2", true]);
+  writeFileSync(fixed, "");
+  await call("POST", "/queues/flaky.jobs", { action: "resume" });
+  const { state, retry_of } = await ended(2);
+  assert.deepEqual([state, retry_of, (await ended(0)).retried_as], ["succeeded", "flaky.jobs/0/1", "flaky.jobs/0/2"]);
+  assert.deepEqual(await retry(), ["flaky.jobs/0/2", true]);
+  assert.equal((await call<Schemas["Selected"]>("POST", "/queues/flaky.jobs/jobs/retry", {})).matched, 0);
+});
+
+test("running a schedule submits its job, unless the token cannot read that", async () => {
+  await cluster.arqon(["topic", "create", "report.jobs"]);
+  await cluster.arqon(
+    "schedule set report --topic report.jobs --cron @yearly --payload all --schema report.v1 --needs gpu".split(" "),
+  );
+  const blind = await cluster.token("blind", ["publish:report.jobs"]);
+  assert.equal((await call("POST", "/schedules/report/run", undefined, blind)).http, 403);
+  assert.equal((await call<Job>("POST", "/schedules/report/run")).position, "report.jobs/0/0");
+  const { input, status } = await call<Job>("GET", "/queues/report.jobs/jobs/0/0");
+  assert.deepEqual(
+    [input?.payload, input?.schema, input?.headers["arqonbus-schedule"], status?.needs],
+    ["all", "report.v1", "report", ["gpu"]],
+  );
 });
 
 test("bad input is refused with the name of the parameter", async () => {

@@ -12,5 +12,5 @@ export const CHROMIUM =
 export const LAPTOP = { width: 1280, height: 720 };
 
 export function launch(): Promise<Browser> {
-  return chromium.launch({ executablePath: CHROMIUM, args: ["--no-sandbox"] });
+  return chromium.launch({ executablePath: CHROMIUM ?? "", args: ["--no-sandbox"] });
 }

@@ -1,4 +1,4 @@
-/** A local cluster of the binary in ARQON_PROGRAM, and the processes around it. */
+/** A local cluster of the binary in ARQON_PROGRAM, and the processes around it. The browser SDK's tests use it too. */
 import assert from "node:assert/strict";
 import { spawn, type ChildProcess } from "node:child_process";
 import { once } from "node:events";
@@ -12,6 +12,7 @@ const PROGRAM = process.env.ARQON_PROGRAM ?? "../target/debug/arqon";
 
 interface Up {
   server: string;
+  shield: string;
   token: string;
   pids: number[];
   console: string;
@@ -22,7 +23,7 @@ interface Up {
 export class Cluster {
   readonly directory = mkdtempSync(join(tmpdir(), "arqon-console-"));
   readonly processes: ChildProcess[] = [];
-  up: Up = { server: "", token: "", pids: [], console: "", console_url: "", console_login: "" };
+  up: Up = { server: "", shield: "", token: "", pids: [], console: "", console_url: "", console_login: "" };
 
   async start(nodeCount: number): Promise<void> {
     // --prepare chooses random free ports.

@@ -187,6 +187,17 @@ task("commands by filter show the count first", async () => {
   await see("No dead letters");
 });
 
+task("a repaired job links to its retry, and no longer counts as a failure", async () => {
+  await open("jobs/train.jobs/0/3");
+  await page.locator(".facts").getByRole("link", { name: "train.jobs/0/0" }).click();
+  await see("It was retried as");
+  assert.equal(await page.getByRole("button", { name: "Retry" }).count(), 0);
+  await open("jobs/train.jobs");
+  await see('{"loss": 0.25}');
+  await open("");
+  await see(/^0$/, page.getByRole("link", { name: "Failures" }));
+});
+
 task("payloads are shown exactly, as media where they are media, and markup stays text", async () => {
   await cluster.arqon(["topic", "create", "media"]);
   const picture = readFileSync("../examples/assets/checkerboard-00.png");
@@ -373,6 +384,9 @@ task("an administrator stops an operator, and changes a budget, a circuit, a gro
   await open("schedules");
   await press("Pause");
   await see("paused", page.getByRole("table"));
+  await press("Run now");
+  await confirm("Run");
+  await see("Attempts and logs");
 
   await cluster.arqon([
     "overseer",

@@ -36,7 +36,8 @@ pub(super) async fn list(call: Call) -> Result<Value, Error> {
             at.log_start = offset.max(at.log_start).min(at.end);
         }
     }
-    let (mut letters, mut rows, mut cursor) = (DeadLetters::new(call.client().clone(), listed), Vec::new(), None);
+    let mut letters = DeadLetters::new(call.client().clone(), listed).with_payload_references();
+    let (mut rows, mut cursor) = (Vec::new(), None);
     while let Some(letter) = letters.next().await? {
         if rows.len() == PAGE_COUNT {
             cursor = Some(format!("{}/{}", letter.partition, letter.offset));

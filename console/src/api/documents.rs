@@ -8,6 +8,7 @@ use crate::protobuf::to_json;
 
 /// How much of a payload a list shows by default, in bytes.
 pub(super) const PREVIEW_SIZE: usize = 256;
+pub(super) const PREVIEW_SIZE_MAX: u64 = 4 << 10;
 
 pub(super) fn int64(number: u64) -> Value {
     number.to_string().into()
@@ -54,6 +55,9 @@ fn with_payload(event: &Event, payload: &[u8]) -> Value {
         "payload_size": event.payload.len(),
     });
     put_bytes(&mut document, "key", &event.key);
-    put_bytes(&mut document, "payload", payload);
+    match event.payload_reference() {
+        Some(name) => (document["payload_artifact"], document["payload_size"]) = (name.into(), Value::Null),
+        None => put_bytes(&mut document, "payload", payload),
+    }
     document
 }

@@ -1,10 +1,11 @@
 //! Single events: publishing one, and reading it, its payload, its artifacts and its lineage.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use arqon_admin::parse_time;
 use arqon_admin::trace::{EventPosition, Tree};
-use arqon_proto::{quantity::parse_span, wire};
-use arqon_sdk::{Artifact, ArtifactReader, ConsumerOptions, Event, From, NewEvent, Receipt};
+use arqon_proto::{JOB_OPTIONS, JobOption, quantity::parse_span, wire};
+use arqon_sdk::{Artifact, ArtifactReader, Consumer, ConsumerOptions, Event, From, NewEvent, Receipt};
 use axum::body::Body;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
@@ -19,22 +20,49 @@ use crate::protobuf::to_json;
 
 const LINEAGE_LIMIT_DEFAULT: u64 = 200;
 const LINEAGE_LIMIT_MAX: u64 = 2_000;
+/// A larger payload is not put into a JSON document.
+const INLINE_SIZE_MAX: u64 = 8 << 20;
+
+/// Reads a partition from `offset` to its current end, without loading large payloads.
+pub(super) async fn consumer(
+    call: &Call,
+    topic: &str,
+    partition: u32,
+    offset: u64,
+    bytes_max: u32,
+) -> Result<Consumer, Error> {
+    let (from, partitions, wait) = (From::Offset(offset), Some(vec![partition]), Duration::ZERO);
+    let options = ConsumerOptions { from, partitions, stop_at_end: true, bytes_max, wait, ..Default::default() };
+    Ok(call.client().consumer(topic, options).await?.with_payload_references())
+}
+
+/// `None` if the next event is not written yet or no longer retained.
+pub(super) async fn next(consumer: &mut Consumer) -> Result<Option<Event>, Error> {
+    match consumer.next().await {
+        Err(error) if error.code() == Some(wire::ErrorCode::OffsetOutOfRange) => Ok(None),
+        event => Ok(event?),
+    }
+}
 
 /// `None` if the event is not written yet or no longer retained.
 pub(super) async fn read(call: &Call, position: &EventPosition) -> Result<Option<Event>, Error> {
-    let (from, partitions) = (From::Offset(position.offset), Some(vec![position.partition]));
-    let options = ConsumerOptions {
-        from,
-        partitions,
-        stop_at_end: true,
-        bytes_max: 1,
-        wait: Duration::ZERO,
-        ..Default::default()
+    let mut consumer = consumer(call, &position.topic, position.partition, position.offset, 1).await?;
+    Ok(next(&mut consumer).await?.filter(|event| event.offset == position.offset))
+}
+
+/// Loads a large payload, or adds a warning that says why the event has only its reference.
+pub(super) async fn load_payload(call: &Call, event: &mut Event) {
+    let Some(name) = event.payload_reference() else { return };
+    let load = async {
+        let size = call.client().artifact_reader(&name.parse().map_err(arqon_sdk::Error::from)?).await?.size();
+        if size > INLINE_SIZE_MAX {
+            let path = format!("topics/{}/events/{}/{}/payload", event.topic, event.partition, event.offset);
+            let problem = format!("it has {size} bytes, the limit is {INLINE_SIZE_MAX}; download it from {path}");
+            return Err(Error::with_code("FAILED", problem));
+        }
+        Ok(call.client().resolve_payload(event.clone()).await?.payload)
     };
-    match async { call.client().consumer(&position.topic, options).await?.next().await }.await {
-        Err(error) if error.code() == Some(wire::ErrorCode::OffsetOutOfRange) => Ok(None),
-        event => Ok(event?.filter(|event| event.offset == position.offset)),
-    }
+    event.payload = call.warnings.ok("the large payload", load.await).unwrap_or_default();
 }
 
 async fn named(call: &Call) -> Result<Event, Error> {
@@ -43,28 +71,50 @@ async fn named(call: &Call) -> Result<Event, Error> {
     read(call, &position).await?.ok_or_else(missing)
 }
 
-/// Publishes the body. The query has the key, the headers and, for a job, its options.
-pub(super) async fn write(call: &Call) -> Result<Receipt, Error> {
-    let mut event = NewEvent::new(call.body.clone()).key(call.text("key")).schema(call.text("schema"));
+/// Takes the body as a payload. The query has the key, the headers and, for a job, its options.
+pub(super) fn take_event(call: &mut Call) -> Result<NewEvent, Error> {
+    let mut event = NewEvent::new(std::mem::take(&mut call.body)).key(call.text("key")).schema(call.text("schema"));
     for header in call.all("header") {
         let (name, value) = header.split_once('=').ok_or_else(|| Error::invalid("header", "expected NAME=VALUE"))?;
         event = event.header(name, value);
     }
-    event = call.get("id").into_iter().fold(event, NewEvent::job_id);
-    event = call.parse("delay", parse_span)?.into_iter().fold(event, NewEvent::delay);
-    event = call.parse("priority", str::parse)?.into_iter().fold(event, NewEvent::priority);
-    let topic = call.required("topic")?;
+    JOB_OPTIONS.iter().try_fold(event, |job, spec| with_option(call, job, spec.option))
+}
+
+fn with_option(call: &Call, job: NewEvent, option: JobOption) -> Result<NewEvent, Error> {
+    Ok(match option {
+        JobOption::Delay => call.parse("delay", parse_span)?.into_iter().fold(job, NewEvent::delay),
+        JobOption::Due => call.parse("due", parse_timestamp)?.into_iter().fold(job, NewEvent::due),
+        JobOption::Ttl => call.parse("ttl", parse_span)?.into_iter().fold(job, NewEvent::time_to_live),
+        JobOption::Expires => call.parse("expires", parse_timestamp)?.into_iter().fold(job, NewEvent::expires),
+        JobOption::Priority => call.parse("priority", str::parse)?.into_iter().fold(job, NewEvent::priority),
+        JobOption::Id => call.get("id").into_iter().fold(job, NewEvent::job_id),
+        JobOption::FairnessKey => call.get("fairness_key").into_iter().fold(job, NewEvent::fairness_key),
+        JobOption::InOrder if call.flag("in_order")? => job.in_order(),
+        JobOption::Needs if call.get("needs").is_some() => job.needs(call.all("needs")),
+        JobOption::InOrder | JobOption::Needs | JobOption::After | JobOption::AfterTimeout | JobOption::RetryOf => job,
+    })
+}
+
+fn parse_timestamp(text: &str) -> Result<SystemTime, &'static str> {
+    parse_time(text).map_err(|_| "expected a timestamp such as 2031-05-01T12:00:00Z, or Unix milliseconds")
+}
+
+pub(super) async fn write(call: &Call, topic: &str, event: NewEvent) -> Result<Receipt, Error> {
     let published = call.connection.producer(topic).await?.publish(event).await;
     Ok(published.inspect_err(|_| call.connection.forget_producer(topic))?)
 }
 
-pub(super) async fn publish(call: Call) -> Result<Reply, Error> {
-    let Receipt { topic, partition, offset, .. } = write(&call).await?;
+pub(super) async fn publish(mut call: Call) -> Result<Reply, Error> {
+    let event = take_event(&mut call)?;
+    let Receipt { topic, partition, offset, .. } = write(&call, call.required("topic")?, event).await?;
     Ok(Reply::Json(StatusCode::CREATED, json!({ "position": format!("{topic}/{partition}/{offset}") })))
 }
 
 pub(super) async fn get(call: Call) -> Result<Value, Error> {
-    Ok(documents::event(&named(&call).await?))
+    let mut event = named(&call).await?;
+    load_payload(&call, &mut event).await;
+    Ok(documents::event(&event))
 }
 
 /// Users' bytes are never served with a type that a browser would render. `name` needs no escaping.
@@ -79,7 +129,7 @@ fn download(name: &str, size: u64, body: Body) -> Reply {
 
 pub(super) async fn payload(call: Call) -> Result<Reply, Error> {
     let event = named(&call).await?;
-    if let Some(name) = event.headers.get(arqon_proto::LARGE_PAYLOAD_HEADER) {
+    if let Some(name) = event.payload_reference() {
         return stream_artifact(&call, name).await;
     }
     let name = format!("{}-{}-{}", event.topic, event.partition, event.offset);

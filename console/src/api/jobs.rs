@@ -1,10 +1,11 @@
 //! Single jobs.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
 
 use arqon_admin::trace::{EventPosition, SourceFilter, find_dead_letter, find_result, find_retry};
 use arqon_proto::wire::{self, JobState, frame::Body};
-use arqon_proto::{Need, TopicClass, Verb, quantity::parse_span};
+use arqon_proto::{Need, TopicClass, Verb, decode_stamps, quantity::parse_span};
 use arqon_sdk::{Event, JobFilter, JobHandle, JobOutcome, JobPage, Outcome};
 use axum::http::StatusCode;
 use serde_json::{Value, json};
@@ -19,6 +20,8 @@ const WAIT_MAX: Duration = Duration::from_secs(300);
 const SETTLE_TIMEOUT: Duration = Duration::from_millis(500);
 const SETTLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The jobs of a join that its follow-up lists.
+const JOINED_COUNT_MAX: usize = 200;
 
 fn wait_time(call: &Call) -> Result<Option<Duration>, Error> {
     call.parse("wait", |text| match parse_span(text)? {
@@ -34,12 +37,13 @@ fn named(call: &Call) -> Result<JobHandle, Error> {
     Ok(call.client().job_at(&topic, partition, offset)?)
 }
 
-pub(super) async fn submit(call: Call) -> Result<Reply, Error> {
+pub(super) async fn submit(mut call: Call) -> Result<Reply, Error> {
+    let job = events::take_event(&mut call)?;
     let (wait, topic) = (wait_time(&call)?, call.required("topic")?);
     if TopicClass::of(topic) != TopicClass::Jobs {
         return Err(Error::invalid("topic", format_args!("{topic} is not a queue, whose name would end in .jobs")));
     }
-    let receipt = events::write(&call).await?;
+    let receipt = events::write(&call, topic, job).await?;
     // The job is stored, so the response must not be an error: the client would submit it again.
     let report = call.warnings.ok("the job's state", report(&call, &call.client().job(&receipt), wait).await);
     let position = format!("{topic}/{}/{}", receipt.partition, receipt.offset);
@@ -118,6 +122,18 @@ async fn report(call: &Call, job: &JobHandle, wait_time: Option<Duration>) -> Re
         let read = result(call, &position, &topic.results_topic, since_ms, &|_| true).await;
         found = call.warnings.ok("the job's result", read).flatten();
     }
+    let (mut retried, mut run_us) = (description.latest_run.map(|offset| at_offset(&position, offset)), None);
+    if let Some(result) = &mut found {
+        events::load_payload(call, result).await;
+        run_us = call.warnings.ok("its run time", run_us_of(call, result).await).flatten();
+        if retried.is_none() {
+            retried = call.warnings.ok("its retry", search_retry(call, &position, result).await).flatten();
+        }
+    }
+    let joined = input.as_ref().and_then(|input| call.warnings.ok("its join", input.joined_jobs())?).map(|joined| {
+        let jobs = joined.jobs.iter().map(|(partition, offset)| format!("{}/{partition}/{offset}", joined.topic));
+        json!({ "count": joined.jobs.len(), "jobs": Vec::from_iter(jobs.take(JOINED_COUNT_MAX)) })
+    });
     let summary = wire::JobSummary {
         state: description.state,
         result: found.as_ref().map(|result| wire::ResultSummary {
@@ -125,10 +141,6 @@ async fn report(call: &Call, job: &JobHandle, wait_time: Option<Duration>) -> Re
             ..Default::default()
         }),
         ..Default::default()
-    };
-    let retried = match &found {
-        Some(result) => call.warnings.ok("its retry", retry_of(call, &position, result).await).flatten(),
-        None => None,
     };
     Ok(json!({
         "position": position.to_string(),
@@ -138,11 +150,28 @@ async fn report(call: &Call, job: &JobHandle, wait_time: Option<Duration>) -> Re
         "input": input.as_ref().map(documents::event),
         "result": found.as_ref().map(documents::event),
         "retried_as": retried.map(|position| position.to_string()),
+        "retry_of": description.retry_of.map(|offset| at_offset(&position, offset).to_string()),
+        "run_us": run_us.map(documents::int64),
+        "joined": joined,
     }))
 }
 
-/// The job that retrying this one has created.
-async fn retry_of(call: &Call, job: &EventPosition, result: &Event) -> Result<Option<EventPosition>, Error> {
+fn at_offset(job: &EventPosition, offset: u64) -> EventPosition {
+    EventPosition { offset, ..job.clone() }
+}
+
+/// How long the worker ran the job. Only the stored batch has that, not the event.
+async fn run_us_of(call: &Call, result: &Event) -> Result<Option<u64>, Error> {
+    let (topic, partition, offset) = (result.topic.to_string(), result.partition, result.offset);
+    let fetch = wire::Fetch { topic, partition, offset, bytes_max: 1, ..Default::default() };
+    Ok(call.client().fetch_raw(fetch).await?.batches.first().and_then(|batch| {
+        let stamps = decode_stamps(&batch.stamps, batch.header.record_count).ok()??;
+        stamps.stamps.get(offset.checked_sub(batch.header.base_offset.0)? as usize)?.run_us
+    }))
+}
+
+/// Finds a retry that an older client or cluster has not linked to its job.
+async fn search_retry(call: &Call, job: &EventPosition, result: &Event) -> Result<Option<EventPosition>, Error> {
     let client = call.client();
     match (result.outcome(), &result.cause) {
         (Outcome::DeadLettered, _) => match find_dead_letter(client, job).await? {
@@ -150,11 +179,15 @@ async fn retry_of(call: &Call, job: &EventPosition, result: &Event) -> Result<Op
             None => Ok(None),
         },
         (Outcome::Failed, Some(cause)) => {
-            // As `FailedJobs::retry` names it.
-            let job_id = Some(format!("retry-{}-{}", cause.partition, cause.offset));
-            let filter = JobFilter { job_id, since: Some(before(result.time_ms)), ..Default::default() };
-            let retry = client.list_jobs(&job.topic, &filter, 1, None).await?.jobs.pop();
-            Ok(retry.map(|it| EventPosition { topic: job.topic.clone(), partition: it.partition, offset: it.offset }))
+            // The id has the offset of the delivery if the client is older, and else the original one.
+            for offset in BTreeSet::from([cause.offset, job.offset]) {
+                let job_id = Some(format!("retry-{}-{offset}", job.partition));
+                let filter = JobFilter { job_id, since: Some(before(result.time_ms)), ..Default::default() };
+                if let Some(retry) = client.list_jobs(&job.topic, &filter, 1, None).await?.jobs.pop() {
+                    return Ok(Some(EventPosition { partition: retry.partition, ..at_offset(job, retry.offset) }));
+                }
+            }
+            Ok(None)
         }
         _ => Ok(None),
     }
@@ -185,17 +218,26 @@ pub(super) async fn cancel(call: Call) -> Result<Value, Error> {
 pub(super) async fn retry(call: Call) -> Result<Value, Error> {
     let (client, topic) = (call.client(), call.required("topic")?);
     call.require(Need::Topic(Verb::Publish, topic)).await?;
-    let position = origin(&named(&call)?.describe().await?);
+    let job = named(&call)?;
+    let description = job.describe().await?;
+    let position = at_offset(&origin(&description), description.latest_run.unwrap_or(description.offset));
     let since_ms = events::read(&call, &position).await?.map_or(0, |input| input.time_ms);
     let result =
         result(&call, &position, &client.describe_topic(topic).await?.results_topic, since_ms, &|_| true).await?;
     let failed = result.filter(|result| matches!(result.outcome(), Outcome::Failed | Outcome::DeadLettered));
-    let failed =
-        failed.ok_or_else(|| Error::with_code("FAILED", "only a failed or dead-lettered job can be retried"))?;
+    let failed = match (failed, description.latest_run) {
+        (Some(failed), _) => failed,
+        (None, Some(_)) => return Ok(json!({ "position": position.to_string(), "duplicate": true })),
+        (None, None) => return Err(Error::with_code("FAILED", "only a failed or dead-lettered job can be retried")),
+    };
     let delivered_at = failed.cause.as_ref().map_or(position.offset, |cause| cause.offset);
     let expression = Some(format!("event.partition == {} && event.offset == {delivered_at}", position.partition));
     let filter = JobFilter { expression, since: Some(before(since_ms)), ..Default::default() };
-    client.failed_jobs(topic, &filter).await?.retry().await?;
+    let count = client.failed_jobs(topic, &filter).await?.retry().await?;
+    let retry = match job.describe().await?.latest_run.filter(|run| *run != position.offset) {
+        Some(offset) => Some(at_offset(&position, offset)),
+        None => search_retry(&call, &position, &failed).await?,
+    };
     let gone = || Error::with_code("FAILED", "the job is no longer retained, or its dead letter was dropped");
-    Ok(json!({ "position": retry_of(&call, &position, &failed).await?.ok_or_else(gone)?.to_string() }))
+    Ok(json!({ "position": retry.ok_or_else(gone)?.to_string(), "duplicate": count == 0 }))
 }

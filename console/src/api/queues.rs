@@ -1,6 +1,9 @@
 //! Pausing queues; their budgets and schedules.
 
-use arqon_proto::wire;
+use std::time::UNIX_EPOCH;
+
+use arqon_proto::{Need, SCHEDULE_HEADER, SCHEDULE_TIME_HEADER, wire};
+use arqon_sdk::NewEvent;
 use serde_json::{Value, json};
 
 use crate::call::{Call, control};
@@ -41,4 +44,16 @@ pub(super) async fn change_schedule(call: Call) -> Result<Value, Error> {
         None => client.delete_schedule(name).await?,
     }
     Ok(json!({}))
+}
+
+pub(super) async fn run_schedule(call: Call) -> Result<Value, Error> {
+    let wire::Schedule { name, topic, payload, schema, headers, .. } =
+        call.client().schedule(call.required("name")?).await?.schedule.unwrap_or_default();
+    // To any other token, the payload and the headers look empty.
+    call.require(Need::Read(&topic)).await?;
+    let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis().to_string();
+    let job = NewEvent::new(payload).schema(schema).header(SCHEDULE_HEADER, name).header(SCHEDULE_TIME_HEADER, now_ms);
+    let job = headers.into_iter().fold(job, |job, header| job.header(header.name, header.value));
+    let receipt = super::events::write(&call, &topic, job).await?;
+    Ok(json!({ "position": format!("{topic}/{}/{}", receipt.partition, receipt.offset) }))
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use arqon_admin::{Point, parse_point};
 use arqon_expressions::{Expression, ResultType};
 use arqon_proto::wire;
-use arqon_sdk::{ConsumerOptions, Event, From};
+use arqon_sdk::{Event, From};
 use futures_util::future::FutureExt;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use memchr::memmem::Finder;
@@ -19,13 +19,12 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::documents::{self, int64};
-use super::topics;
+use super::{events, topics};
 use crate::call::Call;
 use crate::error::Error;
 
 const LIMIT_DEFAULT: u64 = 50;
 const LIMIT_MAX: u64 = 500;
-const PAYLOAD_SIZE_MAX: u64 = 4 << 10;
 /// No partition starts another read after this time, so a page may be short or empty.
 const SCAN_TIME: Duration = Duration::from_millis(500);
 /// Reads double in length while they take less than this.
@@ -72,7 +71,7 @@ pub(super) async fn list(call: Call) -> Result<Value, Error> {
         is_newest_first: call.parse("order", order)?.unwrap_or(true),
         limit: call.number("limit", 1..=LIMIT_MAX)?.unwrap_or(LIMIT_DEFAULT) as usize,
         payload_size: call
-            .number("payload_size", 0..=PAYLOAD_SIZE_MAX)?
+            .number("payload_size", 0..=documents::PREVIEW_SIZE_MAX)?
             .map_or(documents::PREVIEW_SIZE, |it| it as usize),
         text: call.get("contains").map(Finder::new),
         expression: call.parse("where", |text| Expression::compile(text, ResultType::Bool))?,
@@ -197,18 +196,9 @@ impl Scan<'_> {
 
     /// Adds the matches in `range` that come first, up to the limit. The log can only be read forwards.
     async fn read(&self, part: &mut Part, range: Range<u64>) -> Result<(), Error> {
-        let (from, partitions) = (From::Offset(range.start), Some(vec![part.partition]));
-        let options =
-            ConsumerOptions { from, partitions, stop_at_end: true, bytes_max: FETCH_SIZE, ..Default::default() };
-        let mut consumer = self.call.client().consumer(self.topic, options).await?;
+        let mut consumer = events::consumer(self.call, self.topic, part.partition, range.start, FETCH_SIZE).await?;
         let mut found = VecDeque::new();
-        loop {
-            let event = match consumer.next().await {
-                // Retention has deleted the range since the page began.
-                Err(error) if error.code() == Some(wire::ErrorCode::OffsetOutOfRange) => break,
-                event => event?,
-            };
-            let Some(event) = event.filter(|event| range.contains(&event.offset)) else { break };
+        while let Some(event) = events::next(&mut consumer).await?.filter(|event| range.contains(&event.offset)) {
             let Event { time_ms, partition, offset, .. } = event;
             if self.matches(&event, &mut part.filter_error) {
                 found.push_back(Match {
@@ -233,6 +223,9 @@ impl Scan<'_> {
     fn matches(&self, event: &Event, filter_error: &mut Option<String>) -> bool {
         if self.text.as_ref().is_some_and(|text| text.find(&event.payload).or_else(|| text.find(&event.key)).is_none())
         {
+            if event.payload_reference().is_some() {
+                self.call.warnings.add("the text search skips large payloads");
+            }
             return false;
         }
         let Some(expression) = &self.expression else { return true };

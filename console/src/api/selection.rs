@@ -3,7 +3,8 @@
 //! Without `confirm`, a command only counts. Its response has the `until` that keeps jobs submitted after the count out
 //! of the confirmed command.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use arqon_admin::parse_past_time;
 use arqon_proto::limits::JOB_LIST_COUNT_MAX;
@@ -13,14 +14,20 @@ use arqon_sdk::{JobFilter, JobPage};
 use futures_util::future::FutureExt;
 use futures_util::stream::{self, StreamExt};
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
-use super::documents::{int64, optional, put_bytes};
+use super::documents::{self, int64, optional, put_bytes};
+use super::events;
 use crate::call::Call;
 use crate::error::Error;
 use crate::protobuf::to_json;
 
 const LIMIT_DEFAULT: u64 = 50;
 const CANCEL_CONCURRENCY: usize = 128;
+const PREVIEW_TIMEOUT: Duration = Duration::from_secs(3);
+/// Reading past this many events is cheaper than fetching their batch again.
+const PREVIEW_GAP_MAX: u64 = 16;
+const PREVIEW_FETCH_SIZE: u32 = 16 << 10;
 
 fn filter(call: &Call) -> Result<JobFilter, Error> {
     let text = |name| call.get(name).map(str::to_owned);
@@ -55,13 +62,52 @@ pub(super) async fn list(call: Call) -> Result<Value, Error> {
     let limit = limit.unwrap_or(LIMIT_DEFAULT) as u32;
     let page = call.client().list_jobs(topic, &filter(&call)?, limit, call.get("cursor")).await?;
     warn_of(&call, page.filter_error.as_deref());
-    Ok(json!({ "jobs": Vec::from_iter(page.jobs.iter().map(|job| summary(topic, job))), "cursor": page.cursor }))
+    let mut rows = Vec::from_iter(page.jobs.iter().map(|job| summary(topic, job)));
+    if let Some(size) = call.number("payload_size", 0..=documents::PREVIEW_SIZE_MAX)? {
+        let results_topic = &call.client().describe_topic(topic).await?.results_topic;
+        for (name, topic) in [("input", topic), ("result", results_topic)] {
+            let slots = BTreeMap::from_iter(page.jobs.iter().zip(&mut rows).filter_map(|(job, row)| {
+                let offset = if name == "input" { job.current_offset } else { job.result.as_ref()?.offset };
+                Some(((job.partition, offset), &mut row[name]))
+            }));
+            let read = timeout(PREVIEW_TIMEOUT, read_previews(&call, topic, slots, size as usize)).await;
+            let read = read.unwrap_or_else(|_| Err(Error::with_code("TIMED_OUT", "it takes too long")));
+            call.warnings.ok(&format!("the {name} of every job"), read);
+        }
+    }
+    Ok(json!({ "jobs": rows, "cursor": page.cursor }))
+}
+
+/// Fills each slot with the start of the event at its partition and offset, if that is retained.
+async fn read_previews(
+    call: &Call,
+    topic: &str,
+    mut slots: BTreeMap<(u32, u64), &mut Value>,
+    size: usize,
+) -> Result<(), Error> {
+    while let Some(&(partition, first)) = slots.keys().next() {
+        let mut consumer = events::consumer(call, topic, partition, first, PREVIEW_FETCH_SIZE).await?;
+        while let Some(event) = events::next(&mut consumer).await? {
+            if let Some(slot) = slots.remove(&(partition, event.offset)) {
+                *slot = documents::summary(&event, size);
+            }
+            if slots.range((partition, event.offset)..(partition, event.offset + PREVIEW_GAP_MAX)).next().is_none() {
+                break;
+            }
+        }
+        slots.remove(&(partition, first));
+    }
+    Ok(())
 }
 
 fn summary(topic: &str, job: &JobSummary) -> Value {
     let result = job.result.as_ref();
+    let position = |offset: u64| format!("{topic}/{}/{offset}", job.partition);
     let mut document = json!({
-        "position": format!("{topic}/{}/{}", job.partition, job.offset),
+        "position": position(job.offset),
+        "retried_as": job.latest_run.map(position),
+        "retry_of": job.retry_of.map(position),
+        "run_us": result.and_then(|result| result.run_us).map(int64),
         "state": JobPage::state_name(job),
         "id": optional(&job.job_id),
         "time_ms": int64(job.time_ms),

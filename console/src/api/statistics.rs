@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use arqon_proto::{TopicClass, quantity::parse_span, wire};
-use arqon_sdk::{DeadLetters, From};
+use arqon_proto::{TopicClass, limits::JOB_LIST_COUNT_MAX, quantity::parse_span, wire};
+use arqon_sdk::{DeadLetters, From, JobFilter};
 use futures_util::future::{FutureExt, try_join_all};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use serde_json::{Value, json};
@@ -23,6 +23,8 @@ const STATISTICS_TIMEOUT: Duration = Duration::from_secs(8);
 /// A client retries a partition that has just lost its leader for much longer.
 const OFFSET_TIMEOUT: Duration = Duration::from_secs(2);
 const CONCURRENCY: usize = 64;
+/// About how many bytes of a queue are scanned to count its jobs.
+const COUNTED_SIZE_MAX: u64 = 4 << 20;
 const BUCKET_COUNT: usize = 60;
 const ACTIVITY_TOPIC_COUNT_MAX: usize = 10;
 
@@ -61,11 +63,13 @@ async fn row(call: &Call, topic: &wire::TopicDescription, since_ms: u64) -> Resu
         first.map(|first| leader.committed.saturating_sub(first))
     });
     let recent = timeout(OFFSET_TIMEOUT, try_join_all(Vec::from_iter(recent))).await.ok().and_then(Result::ok);
+    let recent = recent.map(|counts| counts.iter().sum::<u64>());
+    let (events, size) = (sum(|leader| leader.committed.saturating_sub(leader.log_start)), sum(|leader| leader.size));
     let mut row = json!({
         "topic": topic.topic,
-        "events": int64(sum(|leader| leader.committed.saturating_sub(leader.log_start))),
-        "size": int64(sum(|leader| leader.size)),
-        "recent_events": recent.map(|counts| int64(counts.iter().sum())),
+        "events": int64(events),
+        "size": int64(size),
+        "recent_events": recent.map(int64),
         "unavailable_partitions": topic.partitions.len().saturating_sub(leaders.len()),
         "refuses": optional(leaders.iter().map(|leader| &*leader.refuses).max().unwrap_or_default()),
     });
@@ -73,7 +77,15 @@ async fn row(call: &Call, topic: &wire::TopicDescription, since_ms: u64) -> Resu
         let listed =
             control!(call, list_dead_letters, wire::ListDeadLettersRequest { topic: topic.topic.clone() }).await;
         let (ready, running) = backlog(&leaders);
+        let submitted = match recent {
+            Some(0) => Some(0),
+            Some(count) if count <= JOB_LIST_COUNT_MAX.into() && size / events.max(1) * count <= COUNTED_SIZE_MAX => {
+                job_count(call, &topic.topic, since_ms).await
+            }
+            _ => None,
+        };
         row["queue"] = json!({
+            "submitted": submitted.map(int64),
             "ready": int64(ready),
             "running": int64(running),
             "scheduled": int64(sum(|leader| leader.scheduled)),
@@ -82,6 +94,13 @@ async fn row(call: &Call, topic: &wire::TopicDescription, since_ms: u64) -> Resu
         });
     }
     Ok(row)
+}
+
+/// Offsets do not count jobs: a delayed job is appended again when it is due, and a duplicate takes an offset too.
+async fn job_count(call: &Call, topic: &str, since_ms: u64) -> Option<u64> {
+    let filter = JobFilter { since: Some(UNIX_EPOCH + Duration::from_millis(since_ms)), ..Default::default() };
+    let page = timeout(OFFSET_TIMEOUT, call.client().list_jobs(topic, &filter, JOB_LIST_COUNT_MAX, None)).await;
+    page.ok()?.ok().filter(|page| page.cursor.is_none()).map(|page| page.jobs.len() as u64)
 }
 
 /// The ready jobs of the group that is furthest behind, and the leased jobs of all groups.

@@ -29,7 +29,7 @@ export function Publish({ topic }: { topic: string }): JSX.Element | null {
     <>
       <Field name="payload" label="Payload" rows={7} placeholder='{"hello": "world"}' />
       <label class="field">
-        Or a file of up to 1 MiB
+        Or a file of up to 1 MiB{isJob && ", or 64 MiB if the queue has large payloads"}
         <input type="file" />
       </label>
       <div class="fields">

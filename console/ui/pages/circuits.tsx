@@ -106,8 +106,7 @@ function Diagram({ name, edges, figures }: { name: string; edges: Edge[]; figure
               {topic}
             </text>
             <text x={x} y={y + 13}>
-              {figures.has(topic) &&
-                `${compact(Number(figures.get(topic)?.events))} ${isQueue(topic) ? "jobs" : "events"}`}
+              {figures.has(topic) && `${compact(Number(figures.get(topic)?.events))} events`}
             </text>
           </a>
         ))}

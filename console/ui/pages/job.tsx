@@ -6,7 +6,7 @@ import { Field, type Values } from "../components/form";
 import { Card, Facts, Page } from "../components/layout";
 import { JobError, Loaded, Notice } from "../components/states";
 import { Badge, inTopic, PositionLink, producerOf } from "../components/values";
-import { duration, relative, timestamp } from "../format";
+import { counted, duration, relative, timestamp } from "../format";
 import { keyOf } from "../payload/bytes";
 import { Payload } from "../payload/viewer";
 import { useGet } from "../polling";
@@ -17,7 +17,8 @@ import { Attempts, stateOf } from "./job-attempts";
 
 const PATH = "/queues/{topic}/jobs/{partition}/{offset}";
 
-function Summary({ job: { status, input, result, retried_as, ended } }: { job: Schemas["Job"] }): JSX.Element {
+function Summary({ job }: { job: Schemas["Job"] }): JSX.Element {
+  const { status, input, result, retried_as, retry_of, run_us, joined, ended } = job;
   const time = (ms?: string): string | false =>
     ms !== undefined && ms !== "0" && `${timestamp(ms).slice(0, 19)} (${relative(ms)})`;
   const reasons = status?.groups.flatMap((group) => group.reasons) ?? [];
@@ -37,13 +38,10 @@ function Summary({ job: { status, input, result, retried_as, ended } }: { job: S
             Id: status?.job_id,
             Key: input && keyOf(input),
             Submitted: time(input?.time_ms),
-            Due: time(status?.due_ms),
+            [joined ? "Join times out" : "Due"]: time(status?.due_ms),
             Expires: time(status?.expires_ms),
-            Took:
-              input &&
-              result?.cause?.attempt !== 0 &&
-              result &&
-              duration(Math.max(Number(result.time_ms) - Number(input.time_ms), 0)),
+            Took: run_us && duration(Number(run_us) / 1_000),
+            "Retry of": retry_of && <PositionLink position={retry_of} />,
             "Ended by": result?.cause && producerOf(result.cause),
             Priority: status?.priority || undefined,
             Needs: status?.needs.join(", "),
@@ -52,6 +50,16 @@ function Summary({ job: { status, input, result, retried_as, ended } }: { job: S
           }}
         />
       </Card>
+      {joined && (
+        <Card title={`Joins ${counted(joined.count, "job")}`}>
+          <div class="row">
+            {joined.jobs.map((position) => (
+              <PositionLink position={position} />
+            ))}
+            {joined.count > joined.jobs.length && "…"}
+          </div>
+        </Card>
+      )}
     </>
   );
 }
@@ -62,7 +70,7 @@ export function Job({ position }: { position: string }): JSX.Element {
   const [job, can] = [loading.data, useCan()];
   const retry = async (): Promise<void> => {
     const response = await post(`${PATH}/retry`, at);
-    done(`Retried as ${response.position}.`, response);
+    done(`${response.duplicate ? "Already retried" : "Retried"} as ${response.position}.`, response);
     go(link(`jobs/${response.position}`));
   };
   const cancel = async ({ reason }: Values): Promise<void> =>

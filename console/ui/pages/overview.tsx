@@ -36,7 +36,11 @@ async function loadFailures(queues: string[], since: string, signal: AbortSignal
     get("/queues/{topic}/jobs", { topic, since, state: ["failed", "dead"], limit: FAILURES_PER_QUEUE }, signal);
   const settled = await Promise.allSettled(queues.slice(0, FAILURE_QUEUE_COUNT).map(list));
   const pages = settled.flatMap((page) => (page.status === "fulfilled" ? [page.value] : []));
-  const jobs = pages.flatMap((page) => page.jobs).sort((one, other) => Number(other.ended_ms) - Number(one.ended_ms));
+  // A retry that has failed too is listed itself.
+  const jobs = pages
+    .flatMap((page) => page.jobs)
+    .filter((job) => !job.retried_as)
+    .sort((one, other) => Number(other.ended_ms) - Number(one.ended_ms));
   return { jobs, isPartial: pages.length < queues.length || pages.some((page) => page.cursor), warnings: [] };
 }
 

@@ -10,7 +10,7 @@ import { Empty, Loaded, Notice } from "../components/states";
 import { PagesFooter, Table } from "../components/table";
 import { Ago, Badge, inTopic, JobProgress, PositionLink } from "../components/values";
 import { causeOf, count, counted, duration } from "../format";
-import { keyOf } from "../payload/bytes";
+import { keyOf, preview } from "../payload/bytes";
 import { useGet, usePages } from "../polling";
 import { current, link, linkWith } from "../router";
 import { useCan } from "../session";
@@ -19,6 +19,7 @@ import { PauseQueues } from "./queues";
 
 type Filter = Pick<Schemas["Selection"], "state" | "id" | "key" | "worker" | "since" | "where">;
 
+const PREVIEW_SIZE = 128;
 const STATES: [string, string][] = [
   ["", "All"],
   ["waiting", "Waiting"],
@@ -60,7 +61,7 @@ async function changeMatching(action: "retry" | "cancel", topic: string, filter:
         {isRetry &&
           String(filter.state) === "failed" &&
           `Dead letters are left out: retrying them needs admin:${topic}. `}
-        {matched > 0 && (isRetry ? "Each becomes a new job, unless it was retried before." : "This cannot be undone.")}
+        {matched > 0 && (isRetry ? "Each runs again as a new job." : "This cannot be undone.")}
       </p>
       {warnings.map((warning) => (
         <Notice severity="warn">{warning}</Notice>
@@ -103,7 +104,15 @@ export function JobTable({
             <PositionLink position={position}>{showsTopic ? position : inTopic(position)}</PositionLink>
           ),
         },
-        { title: "State", cell: (job) => <Badge state={job.state} /> },
+        {
+          title: "State",
+          cell: (job) => (
+            <>
+              <Badge state={job.state} />{" "}
+              {job.retried_as && <PositionLink position={job.retried_as}>retried</PositionLink>}
+            </>
+          ),
+        },
         has((job) => job.id) && {
           title: "Id",
           cell: (job) => (
@@ -114,16 +123,20 @@ export function JobTable({
         },
         has(keyOf) && { title: "Key", cell: (job) => <span class="clip short">{keyOf(job)}</span> },
         {
-          title: "Progress or error",
+          title: "Input and result",
           kind: "fill",
-          cell: (job) =>
-            job.error ? (
-              <span class="text-bad" title={job.error}>
-                {causeOf(job.error)}
-              </span>
-            ) : (
-              job.progress && <JobProgress progress={job.progress} />
-            ),
+          cell: ({ input, error, result, progress }) => (
+            <>
+              {input && <span class="clip mono muted">{preview(input)}</span>}
+              {error && (
+                <span class="text-bad" title={error}>
+                  {causeOf(error)}
+                </span>
+              )}
+              {!error && result && <span class="mono">{preview(result)}</span>}
+              {!error && !result && progress && <JobProgress progress={progress} />}
+            </>
+          ),
         },
         has((job) => job.worker) && {
           title: "Worker",
@@ -134,12 +147,7 @@ export function JobTable({
           ),
         },
         { title: "Attempts", kind: "number", cell: (job) => job.attempt || "" },
-        {
-          title: "Took",
-          kind: "number",
-          cell: (job) =>
-            job.attempt > 0 && job.ended_ms && duration(Math.max(Number(job.ended_ms) - Number(job.time_ms), 0)),
-        },
+        { title: "Took", kind: "number", cell: (job) => job.run_us && duration(Number(job.run_us) / 1_000) },
         { title: "Submitted", cell: (job) => <Ago ms={job.time_ms} /> },
       ]}
     />
@@ -152,7 +160,7 @@ function Jobs({ topic }: { topic: string }): JSX.Element {
   const pages = usePages(
     JSON.stringify(filter),
     async (cursor, signal) => {
-      const page = await get("/queues/{topic}/jobs", { topic, ...filter, cursor }, signal);
+      const page = await get("/queues/{topic}/jobs", { topic, ...filter, cursor, payload_size: PREVIEW_SIZE }, signal);
       return { ...page, rows: page.jobs };
     },
     2_000,

@@ -24,6 +24,7 @@ export function QueueTable({ rows, window, limit }: { rows: Row[]; window: strin
     of: (row: Row) => string | null | undefined,
     query: Record<string, string>,
     tone?: string,
+    isUpperBound?: (row: Row) => boolean,
   ): Column<Row> => ({
     title,
     kind: "number",
@@ -31,6 +32,7 @@ export function QueueTable({ rows, window, limit }: { rows: Row[]; window: strin
     cell: (row) =>
       Number(of(row)) > 0 ? (
         <a href={link(`jobs/${row.topic}`, query)}>
+          {isUpperBound?.(row) && "≤ "}
           <Count of={of(row)} tone={tone} />
         </a>
       ) : (
@@ -59,7 +61,13 @@ export function QueueTable({ rows, window, limit }: { rows: Row[]; window: strin
         column("Running", (row) => row.queue?.running, { state: "running" }),
         column("Scheduled", (row) => row.queue?.scheduled, { state: "scheduled" }),
         column("Dead letters", (row) => row.queue?.dead_letters, { tab: "dead-letters" }, "bad"),
-        column(`Submitted in ${window}`, (row) => row.recent_events, { since: window }),
+        column(
+          `Submitted in ${window}`,
+          (row) => row.queue?.submitted ?? row.recent_events,
+          { since: window },
+          undefined,
+          (row) => !row.queue?.submitted,
+        ),
       ]}
     />
   );

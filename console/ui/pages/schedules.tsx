@@ -1,4 +1,4 @@
-import { CalendarClock, Pause, Play, Trash2 } from "lucide-preact";
+import { CalendarClock, Pause, Play, Send, Trash2 } from "lucide-preact";
 import type { JSX } from "preact";
 import { post, type Schemas } from "../api";
 import { ask, Command, done } from "../components/commands";
@@ -7,7 +7,18 @@ import { Empty, Loaded } from "../components/states";
 import { Table } from "../components/table";
 import { Ago, Badge, Count, PositionLink, topicLink } from "../components/values";
 import { useGet } from "../polling";
+import { go, link } from "../router";
 import { useCan } from "../session";
+
+function askToRun({ name, topic }: Schemas["Schedule"]): void {
+  const run = async (): Promise<void> => {
+    const response = await post("/schedules/{name}/run", { name });
+    done(`Submitted ${response.position}.`, response);
+    go(link(`jobs/${response.position}`));
+  };
+  const body = <p>This submits an extra job to {topic}, which may overlap the scheduled ones.</p>;
+  ask({ title: `Run ${name} now?`, confirm: "Run", body, run });
+}
 
 function Commands({ schedule: { name, paused } }: { schedule: Schemas["Schedule"] }): JSX.Element {
   const change = (action: "pause" | "resume" | "delete", verb: string) => async (): Promise<void> =>
@@ -99,7 +110,16 @@ export function Schedules(): JSX.Element {
                 {
                   title: "Actions",
                   kind: "actions",
-                  cell: ({ schedule }) => can("admin", schedule.topic) && <Commands schedule={schedule} />,
+                  cell: ({ schedule }) => (
+                    <>
+                      {can("publish", schedule.topic) && (
+                        <Command icon={Send} run={() => askToRun(schedule)}>
+                          Run now
+                        </Command>
+                      )}
+                      {can("admin", schedule.topic) && <Commands schedule={schedule} />}
+                    </>
+                  ),
                 },
               ]}
             />

@@ -70,7 +70,11 @@ function EventTable({ rows, empty }: { rows: Row[]; empty: JSX.Element }): JSX.E
         },
         rows.some(keyOf) && { title: "Key", cell: (row) => <span class="clip short">{keyOf(row)}</span> },
         { title: "Payload", kind: "fill", cell: (row) => <span class="mono">{preview(row)}</span> },
-        { title: "Size", kind: "number", cell: (row) => <span class="muted">{size(row.payload_size)}</span> },
+        {
+          title: "Size",
+          kind: "number",
+          cell: (row) => <span class="muted">{row.payload_size !== null && size(row.payload_size)}</span>,
+        },
       ]}
     />
   );

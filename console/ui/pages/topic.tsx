@@ -17,6 +17,10 @@ function retained({ committed, log_start }: Schemas["PartitionStatus"]): bigint 
   return BigInt(committed) - BigInt(log_start);
 }
 
+function rateLimit(rate?: Schemas["Rate"]): string | undefined {
+  return rate && `${rate.count} per ${duration(rate.period_ms)}`;
+}
+
 function Partitions({
   topic,
   leaders,
@@ -55,8 +59,11 @@ function Partitions({
               Results: topic.results_topic && <a href={link(`topics/${topic.results_topic}`)}>{topic.results_topic}</a>,
               Exclusive: topic.exclusive && "one job at a time",
               Concurrency: topic.queue?.concurrency || undefined,
-              "Rate limit":
-                topic.queue?.rate && `${topic.queue.rate.count} per ${duration(topic.queue.rate.period_ms)}`,
+              "Rate limit": rateLimit(topic.queue?.rate),
+              "Concurrency per key": topic.queue?.key_concurrency || undefined,
+              "Rate limit per key": rateLimit(topic.queue?.key_rate),
+              Fairness: topic.queue?.fair && "submitters take turns",
+              "Large payloads": topic.queue?.large_payloads && "allowed",
             }}
           />
         </Card>

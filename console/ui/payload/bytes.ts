@@ -57,7 +57,7 @@ const ARRAY_TYPES = {
 export function arrayLines(event: Schemas["Event"]): string[] | undefined {
   const [dtype, shape] = [event.headers["arqonbus-dtype"], event.headers["arqonbus-shape"]];
   const name = /^[<|](f[48]|[iu][1248])$/.exec(dtype ?? "")?.[1] as keyof typeof ARRAY_TYPES | undefined;
-  if (!name || event.payload_size % Number(name[1]) !== 0) return undefined;
+  if (!name || event.payload_size === null || event.payload_size % Number(name[1]) !== 0) return undefined;
   const numbers = Array.from<number | bigint>(new ARRAY_TYPES[name](payloadOf(event).slice().buffer));
   const text = (number: number | bigint): string =>
     String(name === "f4" ? Number(Number(number).toPrecision(9)) : number);
@@ -93,6 +93,7 @@ export function hexLines(bytes: Bytes, width = 16): string[] {
 
 /** One line for a list. */
 export function preview(event: Schemas["EventSummary"]): string {
+  if (event.payload_artifact) return "(large payload)";
   const bytes = event.payload === undefined ? payloadOf(event) : undefined;
   return bytes ? (mediaType(bytes) ?? hex(bytes.subarray(0, 48))) : (event.payload ?? "");
 }

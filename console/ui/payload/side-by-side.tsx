@@ -24,6 +24,7 @@ const EDIT_COUNT_MAX = 2_000;
 
 function linesOf(result: Result): string[] {
   if (!result) return [];
+  if (result.payload_artifact) return [`(large payload, sha256:${result.payload_artifact.slice(-64)})`];
   const numbers = arrayLines(result);
   if (numbers) return numbers;
   if (result.payload === undefined) return hexLines(payloadOf(result), 8);

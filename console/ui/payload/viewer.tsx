@@ -144,8 +144,9 @@ function Artifact({ name, label, isOpen }: { name: string; label: string; isOpen
 export function Attachments({ event }: { event: Schemas["Event"] }): JSX.Element {
   const attachments = useMemo(() => {
     const named = attachmentsOf(event.payload);
-    const others = event.artifacts.filter((name) => named.every(([, other]) => other !== name));
-    const label = (name: string): string => (name === event.headers["arqonbus-large-payload"] ? "payload" : "artifact");
+    const loaded = !event.payload_artifact && event.headers["arqonbus-large-payload"];
+    const others = event.artifacts.filter((name) => name !== loaded && named.every(([, other]) => other !== name));
+    const label = (name: string): string => (name === event.payload_artifact ? "payload" : "artifact");
     return [...named, ...others.map((name): [string, string] => [label(name), name])];
   }, [event.position]);
   return (
