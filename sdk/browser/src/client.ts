@@ -1,6 +1,7 @@
 import { encodeRecord } from "./batch.js";
 import { BusError, invalid } from "./error.js";
 import type { BusEvent } from "./event.js";
+import { formatOf, JOB_OPTIONS, jobHeaders, type JobOptions } from "./job-options.js";
 import { CLOSE_MS_MAX, UNWRITTEN_SIZE_MAX } from "./limits.js";
 import type { Entry } from "./pipeline.js";
 import { Link, type ConnectOptions, type Status } from "./link.js";
@@ -14,10 +15,6 @@ import type { TopicDescription } from "./wire.js";
 /** The numbers of `EventType` in event.proto. */
 const EVENT = 0;
 const JOB = 1;
-const JOB_ID = "arqonbus-job-id";
-/** Job option headers. Clusters with an older format silently ignore them. */
-const JOB_OPTION = /^arqonbus-(delay-ms|due-ms|ttl-ms|expires-ms|priority|job-id|in-order)$/;
-const JOB_OPTIONS_FORMAT = 4;
 
 export interface PublishOptions {
   /** Events with the same key stay in order. */
@@ -29,17 +26,7 @@ export interface PublishOptions {
   signal?: AbortSignal;
 }
 
-/** Job options (see docs/guides/queues.md). */
-export interface SubmitOptions extends PublishOptions {
-  /** Idempotency key: submitting the same id again does not create a second job. */
-  id?: string;
-  /** From -9 to 9. Higher priorities are delivered first. */
-  priority?: number;
-  /** The job is not delivered until this delay has passed. */
-  delayMs?: number;
-  /** The job expires if no worker starts it within this time. */
-  timeToLiveMs?: number;
-}
+export interface SubmitOptions extends PublishOptions, JobOptions {}
 
 /** Creates a client, which connects in the background and reconnects until it is closed. */
 export function connect(options: ConnectOptions): Client {
@@ -80,16 +67,8 @@ export class Client {
    * `NO_RESULT` if the job ends without one.
    */
   async submit(topic: string, job: Payload, options: SubmitOptions = {}): Promise<BusEvent> {
-    const { id, priority, delayMs, timeToLiveMs, ...rest } = options;
-    const jobOptions = {
-      [JOB_ID]: id,
-      "arqonbus-priority": priority,
-      "arqonbus-delay-ms": delayMs,
-      "arqonbus-ttl-ms": timeToLiveMs,
-    };
-    const headers = { ...rest.headers };
-    for (const [name, option] of Object.entries(jobOptions)) if (option !== undefined) headers[name] = String(option);
-    return await this.result(await this.write(topic, job, { ...rest, headers }), rest);
+    const headers = { ...options.headers, ...jobHeaders(options) };
+    return await this.result(await this.write(topic, job, { ...options, headers }), options);
   }
 
   /** Like `submit`, for a job that was published earlier, for example before the page was reloaded. */
@@ -159,8 +138,8 @@ export class Client {
         serial: this.serial++,
         record,
         // All submissions of a job id must reach the same partition to be deduplicated.
-        key: key.length > 0 ? key : (bytesOf(headers[JOB_ID]) ?? key),
-        format: type === JOB && Object.keys(headers).some((name) => JOB_OPTION.test(name)) ? JOB_OPTIONS_FORMAT : 0,
+        key: key.length > 0 ? key : (bytesOf(headers[JOB_OPTIONS.id.header]) ?? key),
+        format: type === JOB ? formatOf(headers) : 0,
         isWithdrawn: false,
         isInFlight: false,
         written: ({ isDuplicate, timeMs, ...location }) => {

@@ -14,6 +14,8 @@ export type BusErrorCode =
   | "INVALID"
   /** A server sent malformed data. */
   | "BAD_DATA"
+  /** The payload is stored as an artifact, which this library does not load. */
+  | "LARGE_PAYLOAD"
   /** The job's result reports a failure; it is in `result`. */
   | "JOB_FAILED"
   /** The job has ended without a result. */

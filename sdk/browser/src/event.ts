@@ -35,25 +35,33 @@ export class BusEvent {
   declare readonly key: string;
   declare readonly schema: string;
   declare readonly headers: Readonly<Record<string, string>>;
+  /** Reading a large payload throws `LARGE_PAYLOAD`, as do `text()` and `json()`. */
   declare readonly payload: Uint8Array;
   declare readonly cause: Cause | undefined;
 
   /** @internal */
   constructor(fields: Fields) {
     Object.assign(this, fields);
+    if (!isLarge(this)) return;
+    const get = (): never => {
+      const location = `${this.topic}/${this.partition}/${this.offset}`;
+      const advice = "read it with the console's API, the CLI, Python or Rust";
+      throw new BusError("LARGE_PAYLOAD", `the payload of ${location} is large and stored as an artifact; ${advice}`);
+    };
+    Object.defineProperty(this, "payload", { get, enumerable: false });
   }
 
   /** How the job ended, if this event is its result. */
   outcome(): Outcome {
     // A result that was restored from a backup has a header instead of a cause.
     const stated = this.cause ? this.cause.outcome : OUTCOMES.find((name) => name === this.headers["arqonbus-outcome"]);
-    return stated ?? outcomeOf(this.schema, this.text());
+    return stated ?? outcomeOf(this.schema, storedText(this));
   }
 
   /** Why the job did not succeed, or `undefined` if it did. */
   jobError(): string | undefined {
     const outcome = this.outcome();
-    return outcome === "succeeded" ? undefined : (payloadError(this.text()) ?? outcome);
+    return outcome === "succeeded" ? undefined : (payloadError(storedText(this)) ?? outcome);
   }
 
   /** The payload as text. */
@@ -64,11 +72,21 @@ export class BusEvent {
   /** Parses the payload as JSON. Its shape is not checked, so validate it if you do not trust the writer. */
   // eslint-disable-next-line @typescript-eslint/no-unnecessary-type-parameters -- it spares a cast
   json<T = unknown>(): T {
+    const text = this.text();
     try {
-      return JSON.parse(this.text()) as T;
+      return JSON.parse(text) as T;
     } catch (cause) {
       const location = `${this.topic}/${this.partition}/${this.offset}`;
       throw new BusError("BAD_DATA", `the payload of ${location} is not valid JSON`, { cause });
     }
   }
+}
+
+function isLarge(event: BusEvent): boolean {
+  return "arqonbus-large-payload" in event.headers;
+}
+
+/** As in the Spine, an outcome never depends on a large payload. */
+function storedText(event: BusEvent): string {
+  return isLarge(event) ? "" : event.text();
 }

@@ -1,61 +1,28 @@
 /** Runs the example page in a browser. It publishes, subscribes and submits a job while its Shield is killed. */
 import assert from "node:assert/strict";
-import { spawn, spawnSync, type ChildProcess } from "node:child_process";
 import { once } from "node:events";
-import { accessSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { readFileSync } from "node:fs";
 import { createServer, type Server } from "node:http";
 import type { AddressInfo } from "node:net";
-import { tmpdir } from "node:os";
-import { delimiter, join } from "node:path";
-import { createInterface } from "node:readline";
 import { after, before, test } from "node:test";
-import { chromium, type Browser, type Page } from "playwright-core";
+import type { Browser, Page } from "playwright-core";
+import { CHROMIUM, launch } from "../../../console/tests/browser.js";
+import { Cluster } from "../../../console/tests/cluster.js";
+import type * as Library from "../src/index.js";
 
 const PROGRAM = process.env.ARQON_PROGRAM;
-const CHROMIUM = process.env.CHROMIUM ?? onPath("chromium");
 const missing = [PROGRAM ? "" : "ARQON_PROGRAM", CHROMIUM ? "" : "chromium"].filter(Boolean).join(" and ");
 const options = { skip: missing ? `there is no ${missing}` : false, timeout: 60_000 };
 
-interface Up {
-  pids: number[];
-  server: string;
-  shield: string;
-  token: string;
-}
-
-let directory: string;
-let cluster: ChildProcess;
-let up: Up;
+let cluster: Cluster;
 let files: Server;
 let browser: Browser;
 
-function onPath(name: string): string | undefined {
-  const found = (process.env.PATH ?? "").split(delimiter).map((folder) => join(folder, name));
-  return found.find((path) => {
-    try {
-      accessSync(path);
-      return true;
-    } catch {
-      return false;
-    }
-  });
-}
-
-function arqon(parameters: string[], input = ""): string {
-  const env = { ...process.env, ARQON_SERVER: up.server, ARQON_TOKEN: up.token };
-  const done = spawnSync(PROGRAM ?? "", parameters, { env, input, encoding: "utf8" });
-  assert.equal(done.status, 0, `arqon ${parameters.join(" ")}: ${done.stderr}`);
-  return done.stdout;
-}
-
 before(async () => {
   if (missing) return;
-  directory = mkdtempSync(join(tmpdir(), "arqon-page-"));
-  const parameters = ["up", "--nodes", "1", "--data", directory, "--json", "--log-level", "error"];
-  cluster = spawn(PROGRAM ?? "", parameters, { stdio: ["ignore", "pipe", "inherit"] });
-  const [pipeline] = (await once(createInterface({ input: cluster.stdout ?? process.stdin }), "line")) as [string];
-  up = JSON.parse(pipeline) as Up;
-  for (const topic of ["demo.numbers", "demo.jobs"]) arqon(["topic", "create", topic]);
+  cluster = new Cluster();
+  await cluster.start(1);
+  for (const topic of ["demo.numbers", "demo.jobs"]) await cluster.arqon(["topic", "create", topic]);
   const types: Record<string, string> = { html: "text/html", css: "text/css", js: "text/javascript" };
   files = createServer(({ url = "" }, response) => {
     const path = new URL(url, "http://page").pathname.replace(/\/$/, "/index.html");
@@ -63,27 +30,27 @@ before(async () => {
     response.end(readFileSync(`.${path}`));
   }).listen(0, "127.0.0.1");
   await once(files, "listening");
-  browser = await chromium.launch({ executablePath: CHROMIUM ?? "" });
+  browser = await launch();
 });
 
 after(async () => {
   if (missing) return;
   await browser.close();
   files.close();
-  cluster.kill("SIGINT");
-  await once(cluster, "exit");
-  rmSync(directory, { recursive: true });
+  await cluster.stop();
 });
 
 async function open(token: string): Promise<Page> {
   const page = await browser.newPage();
   const { port } = files.address() as AddressInfo;
-  await page.goto(`http://127.0.0.1:${port}/example/#${String(new URLSearchParams({ url: up.shield, token }))}`);
+  await page.goto(
+    `http://127.0.0.1:${port}/example/#${String(new URLSearchParams({ url: cluster.up.shield, token }))}`,
+  );
   return page;
 }
 
 test("events stay ordered and a job completes while a Shield is killed", options, async () => {
-  const page = await open(up.token);
+  const page = await open(cluster.up.token);
   const status = (state: string): Promise<void> => page.locator(`#status[data-state=${state}]`).waitFor();
   const received = (least: number): Promise<unknown> =>
     page.waitForFunction(
@@ -93,26 +60,24 @@ test("events stay ordered and a job completes while a Shield is killed", options
   await status("open");
   await page.click("#send");
   await received(5);
-  process.kill(up.pids[1], "SIGKILL");
+  process.kill(cluster.up.pids[1], "SIGKILL");
   await status("waiting");
   // Another client keeps publishing, and so does the page.
   const numbers = Array.from({ length: 300 }, (_, count) => JSON.stringify({ writer: "<b>ada</b>", count, value: 20 }));
-  arqon(["publish", "demo.numbers", "--key", "ada"], numbers.join("\n"));
+  await cluster.arqon(["publish", "demo.numbers", "--key", "ada"], numbers.join("\n"));
   await page.fill("#job input", "<i>grace</i>");
   await page.click("#job button");
   await status("open");
   await received(320);
-  arqon(["work", "demo.jobs", "--group", "shouters", "--limit", "1", "--exec", "tr a-z A-Z"]);
+  await cluster.arqon(["work", "demo.jobs", "--group", "shouters", "--limit", "1", "--exec", "tr a-z A-Z"]);
   await page.locator("#jobs [data-state=done]").waitFor();
   assert.equal(await page.locator("#jobs strong").textContent(), "<I>GRACE</I>", "text stays text");
   await page.click("#send");
   assert.deepEqual(await page.locator("#lost, #twice").allTextContents(), ["0", "0"]);
 
   const total = Number(await page.locator("#received").textContent());
-  const written = arqon(["consume", "demo.numbers", "--from", "earliest", "--limit", String(total)])
-    .trim()
-    .split("\n");
-  const own = written.map((pipeline) => JSON.parse(pipeline) as { writer: string; count: number });
+  const written = await cluster.arqon(["consume", "demo.numbers", "--from", "earliest", "--limit", String(total)]);
+  const own = written.split("\n").map((line) => JSON.parse(line) as { writer: string; count: number });
   const counts = own.filter(({ writer }) => writer.startsWith("page-")).map(({ count }) => count);
   assert.ok(counts.length > 15);
   assert.deepEqual(
@@ -123,14 +88,14 @@ test("events stay ordered and a job completes while a Shield is killed", options
 });
 
 test("a job of a re-created queue gets its own result", options, async () => {
-  const page = await open(up.token);
+  const page = await open(cluster.up.token);
   await page.locator("#status[data-state=open]").waitFor();
   for (const [name, ...how] of [["ada"], ["grace"], ["edsger", "--all"]]) {
-    arqon(["topic", "delete", "demo.jobs", "--yes", ...how]);
-    arqon(["topic", "create", "demo.jobs"]);
+    await cluster.arqon(["topic", "delete", "demo.jobs", "--yes", ...how]);
+    await cluster.arqon(["topic", "create", "demo.jobs"]);
     await page.fill("#job input", name);
     await page.click("#job button");
-    arqon(["work", "demo.jobs", "--group", "shouters", "--limit", "1", "--exec", "tr a-z A-Z"]);
+    await cluster.arqon(["work", "demo.jobs", "--group", "shouters", "--limit", "1", "--exec", "tr a-z A-Z"]);
     await page.locator("#jobs strong", { hasText: new RegExp(`^${name.toUpperCase()}$`) }).waitFor();
   }
   await page.close();
@@ -139,9 +104,40 @@ test("a job of a re-created queue gets its own result", options, async () => {
 test("the page shows why a token was rejected and accepts another", options, async () => {
   const page = await open("not.a.token");
   await page.locator("#refusal", { hasText: "4401" }).waitFor();
-  await page.fill("#access [name=token]", up.token);
+  await page.fill("#access [name=token]", cluster.up.token);
   await page.click("#access button");
   await page.locator("#status[data-state=open]").waitFor();
   assert.equal(await page.locator("#refusal").textContent(), "");
+  await page.close();
+});
+
+test("a job keeps its options, and reading its large result is an error", options, async () => {
+  await cluster.arqon(["topic", "create", "large.jobs"]);
+  await cluster.arqon(["queue", "set", "large.jobs", "--large-payloads"]);
+  cluster.worker("large.jobs", "large@1", "head -c 2000000 /dev/zero", ["--label", "gpu", "--label", "fast"]);
+  const page = await open(cluster.up.token);
+  const seen = await page.evaluate(
+    async ({ shield, token, library }) => {
+      const client = ((await import(library)) as typeof Library).connect({ url: shield, getToken: () => token });
+      const first = async (topic: string) => (await client.subscribe({ topic, from: "earliest" }).next()).value;
+      const result = await client.submit("large.jobs", "x", {
+        key: "k",
+        inOrder: true,
+        needs: ["gpu", "fast"],
+        fairnessKey: "ada",
+      });
+      const event = await first("large.results");
+      const reads = [() => result.payload, () => result.text(), () => result.json(), () => event?.payload];
+      const codes = reads.map((read) =>
+        Promise.resolve()
+          .then(read)
+          .catch((error: unknown) => (error as Library.BusError).code),
+      );
+      return [(await first("large.jobs"))?.headers, result.outcome(), await Promise.all(codes)];
+    },
+    { ...cluster.up, library: "/dist/arqonbus.js" },
+  );
+  const headers = { "arqonbus-in-order": "key", "arqonbus-needs": "gpu,fast", "arqonbus-fairness-key": "ada" };
+  assert.deepEqual(seen, [headers, "succeeded", Array(4).fill("LARGE_PAYLOAD")]);
   await page.close();
 });
