@@ -13,17 +13,18 @@ mod registration;
 mod reporter;
 mod rig;
 mod run_loop;
+pub mod tasks;
 #[cfg(test)]
 mod tests;
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use arqon_proto::{limits, wire};
 use arqon_sdk::Client;
 use uuid::Uuid;
 
 pub use backoff::Backoff;
-use batch::{BatchHandler, BatchQueue};
+use batch::BatchHandler;
 pub use batch::{BatchJob, BatchOperator, BatchResults, Batching};
 use bus::{SdkBus, SdkQueue};
 pub(crate) use job::outcome_of;
@@ -35,9 +36,11 @@ pub use registration::{HEARTBEAT_SCHEMA, REGISTRATION_SCHEMA};
 pub use reporter::JobReporter;
 use rig::RigHandler;
 pub use rig::{Rig, RigJob, is_repeatable};
+use run_loop::run_on;
 
 use crate::Error;
 
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(limits::OPERATOR_HEARTBEAT_MS);
 /// Random digits in an instance name: enough to distinguish all processes that ever share an operator id.
 const INSTANCE_DIGITS: usize = 12;
 
@@ -84,17 +87,9 @@ pub async fn run_batches<O: BatchOperator>(
     operator: O,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Error> {
-    if registration.instance.is_empty() {
-        registration.instance = instance_of(&registration.operator_id);
-    }
-    let (operator_id, instance) = (&registration.operator_id, &registration.instance);
-    options.check()?;
-    let of_jobs = RunOptions { parallelism: batching.job_count(options.parallelism)?, ..options.clone() };
-    let queue = SdkQueue::new(client.clone(), operator_id, instance, &of_jobs, true, operator.replays());
-    let operator = Arc::new(operator);
-    let queue = BatchQueue::new(queue, operator.clone(), batching, options.parallelism);
-    let (bus, heartbeat) = (SdkBus::new(client.clone()), Duration::from_millis(limits::OPERATOR_HEARTBEAT_MS));
-    run_loop::run_on(bus, queue, registration, options, BatchHandler(operator), heartbeat, shutdown).await
+    let queue = SdkQueue::new(client, &mut registration, &options, batching, operator.replays())?;
+    run_on(SdkBus::new(client), queue, registration, options, BatchHandler(operator), HEARTBEAT_INTERVAL, shutdown)
+        .await
 }
 
 /// Like [`run`], for an operator that drives hardware. It confirms emergency stops, also while its device is unavailable.
@@ -108,16 +103,9 @@ pub async fn run_rig<R: Rig>(
     rig: R,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Error> {
-    if registration.instance.is_empty() {
-        registration.instance = instance_of(&registration.operator_id);
-    }
-    let (operator_id, instance) = (&registration.operator_id, &registration.instance);
-    options.check()?;
-    client.watch_stops(&options.jobs_topic, operator_id, instance).await?;
-    let queue = SdkQueue::new(client.clone(), operator_id, instance, &options, true, rig.replays());
-    let heartbeat = Duration::from_millis(limits::OPERATOR_HEARTBEAT_MS);
-    run_loop::run_on(SdkBus::new(client.clone()), queue, registration, options, RigHandler(rig), heartbeat, shutdown)
-        .await
+    let queue = SdkQueue::new(client, &mut registration, &options, Batching::SINGLE, rig.replays())?;
+    client.watch_stops(&options.jobs_topic, &registration.operator_id, &registration.instance).await?;
+    run_on(SdkBus::new(client), queue, registration, options, RigHandler(rig), HEARTBEAT_INTERVAL, shutdown).await
 }
 
 /// Like [`run`]. Unless `is_group_named` is set, warns if the queue already has another group.
@@ -129,11 +117,7 @@ pub(crate) async fn run_in_group<O: Operator>(
     operator: O,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Error> {
-    if registration.instance.is_empty() {
-        registration.instance = instance_of(&registration.operator_id);
-    }
-    let (operator_id, instance) = (&registration.operator_id, &registration.instance);
-    let queue = SdkQueue::new(client.clone(), operator_id, instance, &options, is_group_named, operator.replays());
-    let heartbeat = Duration::from_millis(limits::OPERATOR_HEARTBEAT_MS);
-    run_loop::run_on(SdkBus::new(client.clone()), queue, registration, options, operator, heartbeat, shutdown).await
+    let mut queue = SdkQueue::new(client, &mut registration, &options, Batching::SINGLE, operator.replays())?;
+    queue.is_group_named = is_group_named;
+    run_on(SdkBus::new(client), queue, registration, options, operator, HEARTBEAT_INTERVAL, shutdown).await
 }

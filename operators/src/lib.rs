@@ -24,6 +24,8 @@ mod shim;
 pub use admin::{Admin, AdminKeys};
 pub use config::{Access, Secret, TOKEN_VARIABLES, admin_address, parse_toml};
 pub use error::{ConfigError, Error};
+#[doc(hidden)]
+pub use framework::tasks;
 pub use framework::{
     AttemptError, Backoff, BatchJob, BatchOperator, BatchResults, Batching, DRAIN_MAX, HEARTBEAT_SCHEMA, JobEnd,
     JobError, JobReporter, Metrics, Operator, PARALLELISM_MAX, Presence, REGISTRATION_SCHEMA, Rig, RigJob, RunOptions,

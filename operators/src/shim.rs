@@ -17,6 +17,7 @@ pub(crate) mod statuses;
 
 use std::{net::SocketAddr, pin::pin};
 
+use arqon_proto::limits;
 use arqon_sdk::{Client, Credentials, Options};
 
 use crate::{Error, Metrics, admin::Admin, framework::run_in_group};
@@ -69,7 +70,7 @@ impl<W: Worker> Shim<W> {
     ///
     /// # Errors
     /// No server is reachable at startup, a topic does not exist, or the bus permanently rejects this operator.
-    pub async fn run(self, shutdown: impl Future<Output = ()>) -> Result<(), Error> {
+    pub async fn run(mut self, shutdown: impl Future<Output = ()>) -> Result<(), Error> {
         tracing::info!(config = ?self.config, "{} shim", W::PROTOCOL);
         let config = self.config.as_ref();
         let mut sdk = Options::new(config.servers.clone(), "");
@@ -88,6 +89,9 @@ impl<W: Worker> Shim<W> {
             };
             if config.results_topic.is_none() && !queue.results_topic.is_empty() {
                 options.results_topic = queue.results_topic;
+            }
+            if !queue.queue.is_some_and(|settings| settings.large_payloads) {
+                self.operator.worker.limit_responses(limits::PAYLOAD_SIZE_MAX);
             }
             run_in_group(&client, registration, options, config.group.is_some(), self.operator, shutdown).await
         };

@@ -384,6 +384,31 @@ async fn jobs_of_a_shim_that_dies_are_done_by_another() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shim_returns_large_results_if_its_queue_allows_them() {
+    let (bus, worker) = (Bus::start().await, HttpWorker::start(true).await);
+    bus.create("genesis.jobs").await;
+    let client = bus.client(bus.token("admin", &[])).await;
+    let file = bus._directory.path().join("shim.token");
+    std::fs::write(&file, bus.token("admin", &[])).unwrap();
+    // The first response fits the limit, but the result around it does not.
+    for (is_allowed, size) in [(false, (1 << 20) - 10), (true, 1_500_000)] {
+        let change = wire::QueueSettingsChange { large_payloads: Some(is_allowed), ..Default::default() };
+        client.configure_queue("genesis.jobs", change).await.unwrap();
+        let input = format!(r#"{{"x":"{}"}}"#, "x".repeat(size));
+        let producer = client.producer("genesis.jobs", ProducerOptions::default()).await.unwrap();
+        let job = producer.submit(NewEvent::new(input.clone())).await.unwrap();
+        let check = async {
+            let outcome = timeout(TIMEOUT, job.result()).await.unwrap().unwrap();
+            let result = payload(outcome.result().unwrap());
+            assert!(result.contains(if is_allowed { &input } else { "the limit is 1048576" }), "{result:.300}");
+        };
+        let config = shim_config(&bus, worker.address, "g-1", "");
+        run_http(HttpShimConfig { token: None, token_file: Some(file.clone()), ..config }, check).await.unwrap();
+    }
+    bus.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shim_reloads_its_token_file() {
     let bus = Bus::start().await;
     bus.create("genesis.jobs").await;

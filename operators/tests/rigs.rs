@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use arqon_operators::REGISTRATION_SCHEMA;
+use arqon_operators::{AttemptError, REGISTRATION_SCHEMA, Rig, RigJob, RunOptions, run_rig};
 use arqon_proto::OPERATOR_TOPIC;
 use arqon_sdk::{
     Client, Cost, Interruption, Job, JobHandle, NewEvent, Options, Outcome, ProducerOptions, QueueOptions,
@@ -12,7 +12,7 @@ use arqon_sdk::{
 };
 use arqon_test_support::cluster::{Cluster, TIMEOUT, until};
 use prost::Message;
-use tokio::time::timeout;
+use tokio::{sync::watch, time::timeout};
 
 const JOBS: &str = "rig.jobs";
 /// Never ends during a test.
@@ -237,4 +237,45 @@ async fn an_emergency_stop_interrupts_a_pulse_without_a_quorum() {
         interruption = pulse.signal().interrupted() => assert_eq!(interruption, Interruption::Stopped),
         status = lab.admin.stop_operator("rig", true, "") => panic!("the pulse was not interrupted: {status:?}"),
     }
+}
+
+/// Available while it is plugged in.
+struct Lamp(watch::Receiver<bool>);
+
+impl Rig for Lamp {
+    async fn run(&self, job: RigJob<'_>) -> Result<NewEvent, AttemptError> {
+        job.fire(JOULE).await?.finish(JOULE);
+        Ok(NewEvent::new("{}"))
+    }
+
+    async fn ready(&self) {
+        self.0.clone().wait_for(|is_plugged_in| *is_plugged_in).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_waiting_job_names_a_missing_device_and_a_spent_budget() {
+    let lab = Lab::start(1).await;
+    let limits = Some(wire::Budget { microjoules: Some(1_000_000), ..Default::default() });
+    lab.admin.budget(JOBS, Some(wire::BudgetChange { limits, reset: 0 })).await.unwrap();
+    let (_first, second) = (lab.submit().await, lab.submit().await);
+    let waits_because = async |reason: &str| {
+        until(reason, async || format!("{:?}", second.describe().await.unwrap().wait).contains(reason)).await;
+    };
+    waits_because("no worker").await;
+    let registration = wire::OperatorRegistration {
+        operator_id: "lamp".into(),
+        operator_type: "rig".into(),
+        version: "1".into(),
+        hardware_profile: "optical".into(),
+        stage: "staging".into(),
+        ..Default::default()
+    };
+    let (plug, is_plugged_in) = watch::channel(false);
+    let checks = async {
+        waits_because("is not ready: its device").await;
+        plug.send_replace(true);
+        waits_because("the budget is spent").await;
+    };
+    run_rig(&lab.admin, registration, RunOptions::new(JOBS, "g"), Lamp(is_plugged_in), checks).await.unwrap();
 }

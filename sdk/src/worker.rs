@@ -9,6 +9,8 @@ mod isolation;
 pub(crate) mod job;
 mod large_payloads;
 mod leases;
+mod log;
+pub(crate) mod not_ready;
 pub(crate) mod options;
 mod poller;
 pub(crate) mod pulse;
@@ -126,6 +128,7 @@ impl Worker {
         let renewal_pause = options.lease / if description.exclusive { 6 } else { 3 };
         let shared = Arc::new(Shared {
             gateway,
+            options: options.clone(),
             approval: Approval::default(),
             session: session.clone(),
             results_topic: description.results_topic.clone(),
@@ -151,7 +154,7 @@ impl Worker {
         let (sender, jobs) = mpsc::unbounded_channel();
         let (stop, stopped) = watch::channel(false);
         let (isolation_timeout, is_group_named) = (Some(options.lease), options.group != DEFAULT_GROUP);
-        let poller = Poller::new(shared.clone(), description, options, replays, slots.clone(), sender);
+        let poller = Poller::new(shared.clone(), description, replays, slots.clone(), sender);
         tokio::spawn(poller.run(stopped));
         let (ready, may_retry) = (VecDeque::new(), description.attempts_max != 1);
         Ok(Self {
@@ -302,8 +305,7 @@ impl Worker {
     fn take(&mut self, count: usize) -> Option<Vec<Job>> {
         let now = Instant::now();
         (self.delivered_at, self.withheld_since) = (Some(now), None);
-        let rest = self.ready.split_off(count);
-        let jobs: Vec<_> = std::mem::replace(&mut self.ready, rest).into_iter().map(|job| job.delivered(now)).collect();
+        let jobs: Vec<_> = self.ready.drain(..count).map(|job| job.delivered(now)).collect();
         (!jobs.is_empty()).then_some(jobs)
     }
 

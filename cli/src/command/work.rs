@@ -10,19 +10,19 @@ mod process_group;
 mod result_artifacts;
 mod rig;
 mod stderr;
-mod stop;
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arqon_admin::lifecycle::VersionName;
+use arqon_operators::tasks::{Stop, Task, TaskSource, run_tasks};
 use arqon_operators::{Backoff, Presence};
 use arqon_proto::{check_label, check_schema, limits};
 use arqon_sdk::{Client, Worker, WorkerOptions};
+use futures_util::stream;
 use tokio::sync::watch;
-use tokio::task::{JoinError, JoinSet};
-use tokio::time::{sleep, timeout};
+use tokio::task::JoinError;
+use tokio::time::timeout;
 
 use crate::connect::ConnectControl;
 use crate::signals::TerminalSignals;
@@ -31,7 +31,6 @@ use crate::{Failure, output};
 use idle::IdleTimer;
 use job::{JobSettings, OUTPUT_SIZE_MAX, Outcome};
 pub(super) use result_artifacts::attach_to_result_if_in_job;
-use stop::Stop;
 
 /// How long shutdown waits for jobs to be requeued. They are redelivered in any case.
 const REQUEUE_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -220,18 +219,22 @@ fn parse_provenance(text: &str) -> Result<String, String> {
 pub async fn work(args: WorkArgs) -> Result<(), Failure> {
     args.check()?;
     let mut signals = TerminalSignals::listen()?;
+    let (parallelism, drain) = (args.parallelism.into(), args.drain.unwrap_or(args.timeout));
     let mut run = tokio::select! {
         run = Run::open(args) => run?,
         () = signals.wait() => return Ok(()),
     };
-    let result = run.until(&mut signals).await;
-    let drained = run.drain(&mut signals).await;
+    let signals = stream::unfold(signals, |mut signals| async {
+        signals.wait().await;
+        Some((Stop::Kill, signals))
+    });
+    let result = run_tasks(&mut run, parallelism, drain, signals).await;
     if let Some(presence) = run.presence
         && !matches!(timeout(REQUEUE_TIMEOUT, presence.leave()).await, Ok(Ok(())))
     {
         tracing::warn!("cannot deregister; an emergency stop will list this worker as unconfirmed");
     }
-    result.and(drained)
+    result
 }
 
 async fn worker(client: &Client, args: &WorkArgs, operator: Option<&(String, Presence)>) -> Result<Worker, Failure> {
@@ -258,16 +261,15 @@ struct Run {
     settings: Arc<JobSettings>,
     client: Client,
     partition_count: u32,
-    worker: Worker,
+    /// `None` once leasing has stopped.
+    worker: Option<Worker>,
     /// Set for a registered operator.
     presence: Option<Presence>,
-    /// One task for each job or batch.
-    jobs: JoinSet<Vec<Outcome>>,
-    /// The number of jobs in those tasks.
+    /// The number of jobs in running tasks.
     running: u64,
     /// The number of jobs that were acknowledged or dead-lettered.
     ended: u64,
-    stop: watch::Sender<Stop>,
+    idle: IdleTimer,
 }
 
 impl Run {
@@ -288,7 +290,7 @@ impl Run {
             return Err(Failure::usage(format!("--retry-on: {} has no results topic for failed jobs", args.topic)));
         }
         let operator = operator::register(&client, &args, topic.exclusive).await?;
-        let worker = worker(&client, &args, operator.as_ref()).await?;
+        let worker = Some(worker(&client, &args, operator.as_ref()).await?);
         let presence = operator.map(|(_, presence)| presence);
         let partition_count = topic.partitions.len() as u32;
         let (attempts_max, is_exclusive) = (topic.attempts_max, topic.exclusive);
@@ -296,95 +298,60 @@ impl Run {
         let payload_size_max = if has_large_payloads { OUTPUT_SIZE_MAX } else { limits::PAYLOAD_SIZE_MAX };
         let settings =
             JobSettings { args, results_topic: topic.results_topic, attempts_max, is_exclusive, payload_size_max };
-        let stop = watch::Sender::new(Stop::No);
-        Ok(Self {
-            settings: Arc::new(settings),
-            client,
-            partition_count,
-            worker,
-            presence,
-            jobs: JoinSet::new(),
-            running: 0,
-            ended: 0,
-            stop,
-        })
+        let idle = IdleTimer::new(settings.args.linger());
+        Ok(Self { settings: Arc::new(settings), client, partition_count, worker, presence, running: 0, ended: 0, idle })
     }
 
-    async fn until(&mut self, signals: &mut TerminalSignals) -> Result<(), Failure> {
-        let limit = self.settings.args.limit.unwrap_or(u64::MAX);
-        let linger = self.settings.args.linger();
-        let mut idle = IdleTimer::new(linger);
-        while self.ended < limit {
-            self.presence.iter().for_each(|presence| presence.set_running_jobs(self.running as u32));
-            // Do not start more jobs than are still needed, so that the limit is exact.
-            let count_max = (limit - self.ended - self.running).min(self.settings.args.batch_size() as u64) as usize;
-            let wanted = count_max > 0 && self.jobs.len() < usize::from(self.settings.args.parallelism);
+    fn set_running(&mut self, count: u64) {
+        self.running = count;
+        self.presence.iter().for_each(|presence| presence.set_running_jobs(count as u32));
+    }
+}
+
+impl TaskSource<Vec<Outcome>, Failure> for Run {
+    async fn next(&mut self, stop: watch::Receiver<Stop>) -> Result<Option<Task<Vec<Outcome>>>, Failure> {
+        let (settings, args) = (self.settings.clone(), &self.settings.args);
+        let remaining = args.limit.unwrap_or(u64::MAX) - self.ended;
+        let Some(worker) = self.worker.as_mut().filter(|_| remaining > 0) else { return Ok(None) };
+        // Do not start more jobs than are still needed, so that the limit is exact.
+        let count_max = (remaining - self.running).min(args.batch_size() as u64) as usize;
+        let may_end = args.until_empty && self.running == 0;
+        let jobs = loop {
             tokio::select! {
-                () = signals.wait() => return Ok(()),
-                Some(outcomes) = self.jobs.join_next() => {
-                    idle.ended(outcomes.iter().flatten().filter_map(|outcome| outcome.retry_in).max());
-                    self.ended += report_all(&self.settings.args, outcomes, &mut self.running)?;
+                jobs = worker.next_batch(count_max, args.linger()), if count_max > 0 => break jobs?,
+                is_empty = self.idle.wait_empty(&self.client, args, self.partition_count), if may_end => {
+                    match worker.approval().refusal() {
+                        Some(reason) => return Err(Failure::failed(format!("NOT_APPROVED: {reason}"))),
+                        None if is_empty => break None,
+                        None => self.idle.ended(None),
+                    }
                 }
-                is_empty = idle.wait_empty(&self.client, &self.settings.args, self.partition_count),
-                    if self.settings.args.until_empty && self.jobs.is_empty() =>
-                {
-                    if let Some(reason) = self.worker.approval().refusal() {
-                        return Err(Failure::failed(format!("NOT_APPROVED: {reason}")));
-                    }
-                    if is_empty {
-                        return Ok(());
-                    }
-                    idle.ended(None);
-                }
-                jobs = self.worker.next_batch(count_max, linger), if wanted => match jobs {
-                    Ok(Some(jobs)) => {
-                        self.running += jobs.len() as u64;
-                        let (settings, stop) = (self.settings.clone(), self.stop.subscribe());
-                        self.jobs.spawn(async move { batch::run_jobs(jobs, &settings, stop).await });
-                    }
-                    Ok(None) => return Ok(()),
-                    // The worker recovers by itself once the partition is available again.
-                    Err(error) if error.is_transient() => tracing::warn!(%error, "cannot lease jobs; retrying"),
-                    Err(error) => return Err(error.into()),
-                },
+                else => std::future::pending().await,
             }
+        };
+        let Some(jobs) = jobs else { return Ok(None) };
+        self.set_running(self.running + jobs.len() as u64);
+        Ok(Some(Box::pin(async move { batch::run_jobs(jobs, &settings, stop).await })))
+    }
+
+    fn ended(&mut self, outcomes: Result<Vec<Outcome>, JoinError>) -> Result<(), Failure> {
+        let outcomes = outcomes.map_err(|error| Failure::failed(format!("a job's task failed: {error}")))?;
+        self.set_running(self.running - outcomes.len() as u64);
+        for outcome in outcomes {
+            self.idle.ended(outcome.retry_in);
+            self.ended += u64::from(report(&self.settings.args, outcome)?);
         }
         Ok(())
     }
 
-    /// Stops leasing jobs, and gives running commands a grace period to finish. A second signal kills them.
-    async fn drain(&mut self, signals: &mut TerminalSignals) -> Result<(), Failure> {
-        let args = &self.settings.args;
-        let mut result = Ok(());
-        let mut prefetched = pin!(self.worker.stop(REQUEUE_TIMEOUT));
-        let mut grace_period = pin!(sleep(args.drain.unwrap_or(args.timeout)));
-        let (mut has_prefetched, mut in_grace_period) = (true, true);
-        while has_prefetched || !self.jobs.is_empty() {
-            self.presence.iter().for_each(|presence| presence.set_running_jobs(self.running as u32));
-            tokio::select! {
-                Some(outcomes) = self.jobs.join_next() => {
-                    result = result.and(report_all(args, outcomes, &mut self.running).map(drop));
-                }
-                _ = &mut prefetched, if has_prefetched => has_prefetched = false,
-                () = &mut grace_period, if in_grace_period => {
-                    in_grace_period = false;
-                    self.stop.send_replace(Stop::End);
-                }
-                () = signals.wait() => {
-                    (has_prefetched, in_grace_period) = (false, false);
-                    self.stop.send_replace(Stop::Kill);
-                }
+    fn close(&mut self) -> Task<()> {
+        let worker = self.worker.take();
+        Box::pin(async {
+            if let Some(mut worker) = worker {
+                worker.stop(REQUEUE_TIMEOUT).await;
             }
-        }
-        result
+        })
     }
-}
-
-/// Prints the outcomes of a task's jobs, which no longer count as `running`. Returns how many are finished for good.
-fn report_all(args: &WorkArgs, outcomes: Result<Vec<Outcome>, JoinError>, running: &mut u64) -> Result<u64, Failure> {
-    let outcomes = outcomes.map_err(|error| Failure::failed(format!("a job's task failed: {error}")))?;
-    *running -= outcomes.len() as u64;
-    outcomes.into_iter().map(|outcome| report(args, outcome).map(u64::from)).sum()
 }
 
 /// Prints the outcome of an attempt. Returns whether the job is finished for good.

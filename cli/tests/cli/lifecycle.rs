@@ -146,6 +146,9 @@ fn only_workers_whose_token_names_an_approved_version_get_live_jobs() {
     text(&bus.cluster, "publish t.jobs", &job(3));
     unapproved.iter().for_each(|(name, .., reason)| bus.wait_for(name, reason, 1));
     bus.wait_for("registered", "NOT_APPROVED", 1);
+    eventually("the job says why it waits", TIMEOUT, || {
+        text(&bus.cluster, "job show t.jobs/0/0", "").contains("approval")
+    });
     assert_eq!(bus.read("effects"), "0\n0\n0\n");
 
     assert_eq!([bus.json(PRODUCTION)["changed"].take(), bus.json(PRODUCTION)["changed"].take()], [true, false]);

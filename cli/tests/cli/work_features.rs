@@ -85,11 +85,24 @@ fn a_running_job_shows_its_progress_log_and_operator() {
 fn a_log_is_cut_at_its_limit() {
     let queue = Queue::start();
     queue.text("publish a.jobs", "x\n");
-    succeed(&mut queue.work("--limit 1", "yes größe | head -c 3000000 >&2"), b"");
+    succeed(&mut queue.work("--limit 1", "yes größe | head -c 3000000 >&2; printf 'the end' >&2"), b"");
     let reports = queue.json("job logs a.jobs/0/0");
     let log: String = reports.iter().map(|report| report["log"].as_str().unwrap()).collect();
-    assert!(log == "größe\n".repeat((1 << 20) / 8), "the log has {} bytes", log.len());
+    let (head, rest) = log.split_once("\n-").unwrap();
+    let (notice, tail) = rest.split_once('\n').unwrap();
+    let output = "größe\n".repeat(3_000_000 / 8) + "the end";
+    assert!(log.len() == 1 << 20 && output.starts_with(head) && output.ends_with(tail) && tail.len() > 100_000);
+    assert_eq!(notice.trim_matches('-'), format!(" {} bytes left out ", output.len() - head.len() - tail.len()));
     assert_eq!(reports.last().unwrap()["log_full"], true);
+}
+
+#[test]
+fn a_progress_bar_does_not_fill_the_log() {
+    let queue = Queue::start();
+    queue.text("publish a.jobs", "x\n");
+    succeed(&mut queue.work("--limit 1", r"(seq 300000 | tr '\n' '\r'; printf '\nTraceback\n\rlast') >&2"), b"");
+    let log = queue.text("job logs a.jobs/0/0", "");
+    assert!(log.len() < 1_000 && log.ends_with("\r300000\r\nTraceback\n\rlast"), "{} bytes", log.len());
 }
 
 #[test]

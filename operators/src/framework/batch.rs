@@ -1,24 +1,10 @@
 //! Operators that process several jobs in one call.
-//!
-//! The run loop still handles each job on its own. The jobs of a batch share one future, which calls the operator and
-//! runs for as long as any of them waits for it.
 
-use std::{sync::Arc, time::Duration};
+use std::{slice, time::Duration};
 
-use arqon_sdk::{Error, Event, Job, NewEvent, Replay, Replays};
-use futures_util::{
-    FutureExt,
-    future::{BoxFuture, Shared},
-};
-use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
+use arqon_sdk::{Event, Job, NewEvent, Replay, Replays};
 
-use super::{
-    AttemptError, JobError, JobReporter,
-    bus::{Lease, Queue, SdkQueue},
-    failed_result,
-    handler::Handler,
-    job::catch_panic,
-};
+use super::{AttemptError, JobError, JobReporter, handler::Handler, job::catch_panic};
 use crate::ConfigError;
 
 /// Maximum number of jobs in all concurrent batches, which is the SDK's limit for one worker.
@@ -59,11 +45,13 @@ pub trait BatchOperator: Send + Sync + 'static {
 /// How batches are formed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Batching {
-    size: u32,
-    linger: Duration,
+    pub(super) size: u32,
+    pub(super) linger: Duration,
 }
 
 impl Batching {
+    pub(super) const SINGLE: Self = Self::new(1, Duration::ZERO);
+
     /// Batches of up to `size` jobs, or those that arrive within `linger` after the first.
     #[must_use]
     pub const fn new(size: u32, linger: Duration) -> Self {
@@ -111,138 +99,33 @@ impl<'a> BatchJob<'a> {
     }
 }
 
-struct Batch {
-    jobs: Arc<[Job]>,
-    results: Shared<BoxFuture<'static, Arc<BatchResults>>>,
-    /// Held while one job of a failed batch runs alone.
-    retrying: Mutex<()>,
-    _permit: OwnedSemaphorePermit,
-}
-
-/// The lease of one job of a batch.
-pub(super) struct Member {
-    batch: Arc<Batch>,
-    index: usize,
-}
-
-impl Member {
-    fn leased(&self) -> &Job {
-        &self.batch.jobs[self.index]
-    }
-}
-
-impl Lease for Member {
-    fn job(&self) -> &Event {
-        &self.leased().event
-    }
-
-    fn attempt(&self) -> u32 {
-        self.leased().attempt
-    }
-
-    async fn lost(&self) {
-        self.leased().lost().await;
-    }
-
-    async fn complete(&self, results_topic: &str, result: NewEvent) -> Result<(), Error> {
-        Lease::complete(self.leased(), results_topic, result).await
-    }
-
-    async fn nack(&self, delay: Duration, reason: &str) -> Result<(), Error> {
-        Lease::nack(self.leased(), delay, reason).await
-    }
-
-    async fn postpone(&self, delay: Duration) -> Result<(), Error> {
-        Lease::postpone(self.leased(), delay).await
-    }
-}
-
-/// Leases batches, and returns their jobs one at a time.
-pub(super) struct BatchQueue<O> {
-    queue: SdkQueue,
-    operator: Arc<O>,
-    batching: Batching,
-    /// One permit for each concurrent batch.
-    permits: Arc<Semaphore>,
-    /// The rest of the latest batch, in reverse order.
-    members: Vec<Member>,
-}
-
-impl<O> BatchQueue<O> {
-    pub(super) fn new(queue: SdkQueue, operator: Arc<O>, batching: Batching, parallelism: u32) -> Self {
-        Self { queue, operator, batching, permits: Arc::new(Semaphore::new(parallelism as usize)), members: Vec::new() }
-    }
-}
-
-impl<O: BatchOperator> Queue for BatchQueue<O> {
-    type Lease = Member;
-
-    fn batch_size(&self) -> u32 {
-        self.batching.size
-    }
-
-    async fn open(&mut self) -> Result<(), Error> {
-        self.queue.open().await
-    }
-
-    async fn next(&mut self) -> Result<Member, Error> {
-        if let Some(member) = self.members.pop() {
-            return Ok(member);
-        }
-        let permit = self.permits.clone().acquire_owned().await.map_err(|_| Error::Closed)?;
-        let jobs: Arc<[Job]> = self.queue.next_batch(self.batching.size as usize, self.batching.linger).await?.into();
-        let (operator, called) = (self.operator.clone(), jobs.clone());
-        let results = async move { Arc::new(call(&*operator, &called).await) }.boxed().shared();
-        let batch = Arc::new(Batch { jobs, results, retrying: Mutex::new(()), _permit: permit });
-        self.members = (1..batch.jobs.len()).rev().map(|index| Member { batch: batch.clone(), index }).collect();
-        Ok(Member { batch, index: 0 })
-    }
-
-    fn pause(&mut self) {
-        self.queue.pause();
-    }
-
-    fn released(&self) -> BoxFuture<'static, ()> {
-        self.queue.released()
-    }
-}
-
 /// Calls the operator. On success there is exactly one result for each job.
 async fn call(operator: &impl BatchOperator, jobs: &[Job]) -> BatchResults {
     let (batch, count): (Vec<_>, _) = (jobs.iter().map(BatchJob).collect(), jobs.len());
-    let results = catch_panic(&jobs[0].event, async { operator.run(&batch).await }).await.and_then(|results| {
-        if results.len() == count {
-            return Ok(results);
-        }
-        Err(JobError::failed(format!("the operator returned {} results for {count} jobs", results.len())))
-    });
-    if let Err(error) = &results
-        && count > 1
-    {
-        tracing::warn!(topic = &*jobs[0].event.topic, count, "a batch failed; running its jobs one at a time");
-        tracing::debug!(%error, "the batch's error");
+    let results = catch_panic(&jobs[0].event, async { operator.run(&batch).await }).await?;
+    if results.len() != count {
+        return Err(JobError::failed(format!("the operator returned {} results for {count} jobs", results.len())));
     }
-    results
+    Ok(results)
 }
 
-pub(super) struct BatchHandler<O>(pub(super) Arc<O>);
+pub(super) struct BatchHandler<O>(pub(super) O);
 
-impl<O: BatchOperator> Handler<Member> for BatchHandler<O> {
-    async fn handle(&self, member: &Member) -> Result<NewEvent, AttemptError> {
-        let Member { batch, index } = member;
-        match &*batch.results.clone().await {
-            Ok(results) => Ok(results[*index].clone()?),
-            Err(error) if batch.jobs.len() == 1 => Err(error.clone().into()),
-            Err(_) => {
-                let _retrying = batch.retrying.lock().await;
-                Ok(call(&*self.0, &batch.jobs[*index..=*index]).await?.remove(0)?)
-            }
+impl<O: BatchOperator> Handler<Job> for BatchHandler<O> {
+    async fn handle(&self, job: &Job) -> Result<NewEvent, AttemptError> {
+        Ok(call(&self.0, slice::from_ref(job)).await?.remove(0)?)
+    }
+
+    async fn handle_together(&self, jobs: &[Job]) -> Option<Vec<Result<NewEvent, JobError>>> {
+        let [first, _, ..] = jobs else { return None };
+        let results = call(&self.0, jobs).await;
+        if let Err(error) = &results {
+            let (topic, count) = (&*first.event.topic, jobs.len());
+            tracing::warn!(topic, count, "a batch failed; running its jobs one at a time");
+            tracing::debug!(%error, "the batch's error");
         }
+        results.ok()
     }
 
     async fn when_ready(&self) {}
-
-    fn failure(&self, job: &Event, message: &str) -> NewEvent {
-        failed_result(job, message)
-    }
 }

@@ -1,8 +1,8 @@
 //! The bus traits that the run loop depends on, and their SDK implementations. Tests use a scripted bus.
 
-use std::time::Duration;
+use std::{convert::Infallible, time::Duration};
 
-use arqon_proto::{OPERATOR_TOPIC, limits};
+use arqon_proto::{OPERATOR_TOPIC, limits, wire};
 use arqon_sdk::{
     Client, Error, Event, Job, NewEvent, Producer, ProducerOptions, Replay, Replays, Worker, WorkerOptions,
 };
@@ -12,10 +12,13 @@ use tokio::{
     sync::{OnceCell, watch},
 };
 
-use super::{metrics::Metrics, options::RunOptions, reporter::JobReporter};
+use super::{Batching, instance_of, metrics::Metrics, options::RunOptions, reporter::JobReporter};
+use crate::ConfigError;
 
 /// Maximum redelivery delay of a job.
 const DELAY_MAX: Duration = Duration::from_millis(limits::NACK_DELAY_MS_MAX as u64);
+/// A shorter wait for the operator is not reported to the bus.
+const NOT_READY_DELAY: Duration = Duration::from_millis(500);
 
 /// The queue that jobs are leased from.
 pub(crate) trait Queue: Send + 'static {
@@ -31,11 +34,16 @@ pub(crate) trait Queue: Send + 'static {
         async { Ok(()) }
     }
 
-    /// The next job; waits until there is one.
-    fn next(&mut self) -> impl Future<Output = Result<Self::Lease, Error>> + Send;
+    /// Waits for the next batch, which is never empty.
+    fn next(&mut self) -> impl Future<Output = Result<Vec<Self::Lease>, Error>> + Send;
 
     /// Stops leasing until `next` is called, and returns prefetched jobs to the queue.
     fn pause(&mut self);
+
+    /// Reports to the bus that the operator is not ready, until the future is dropped.
+    fn report_not_ready(&mut self) -> impl Future<Output = Infallible> + Send {
+        std::future::pending()
+    }
 
     /// Resolves once the queue has been dropped and all its jobs have been returned to the bus.
     fn released(&self) -> BoxFuture<'static, ()> {
@@ -92,8 +100,8 @@ pub(crate) struct SdkBus {
 }
 
 impl SdkBus {
-    pub(crate) fn new(client: Client) -> Self {
-        Self { client, announcements: OnceCell::new() }
+    pub(crate) fn new(client: &Client) -> Self {
+        Self { client: client.clone(), announcements: OnceCell::new() }
     }
 }
 
@@ -119,7 +127,8 @@ pub(crate) struct SdkQueue {
     client: Client,
     topic: String,
     options: WorkerOptions,
-    is_group_named: bool,
+    batching: Batching,
+    pub(super) is_group_named: bool,
     replays: Replays,
     metrics: Metrics,
     worker: Option<Worker>,
@@ -128,33 +137,37 @@ pub(crate) struct SdkQueue {
 }
 
 impl SdkQueue {
-    /// Leases are tagged with `instance`, so they are tied to this process and not to its replicas.
+    /// Gives `registration` an instance name if it has none. That name ties leases to this process, not to its replicas.
     pub(crate) fn new(
-        client: Client,
-        operator_id: &str,
-        instance: &str,
+        client: &Client,
+        registration: &mut wire::OperatorRegistration,
         options: &RunOptions,
-        is_group_named: bool,
+        batching: Batching,
         replays: Replays,
-    ) -> Self {
+    ) -> Result<Self, ConfigError> {
+        options.check()?;
+        if registration.instance.is_empty() {
+            registration.instance = instance_of(&registration.operator_id);
+        }
         let worker = WorkerOptions {
             group: options.group.clone(),
-            worker: instance.to_owned(),
-            operator_id: Some(operator_id.to_owned()),
-            parallelism: options.parallelism as usize,
+            worker: registration.instance.clone(),
+            operator_id: Some(registration.operator_id.clone()),
+            parallelism: batching.job_count(options.parallelism)? as usize,
             lease: options.lease,
             ..WorkerOptions::default()
         };
-        Self {
-            client,
+        Ok(Self {
+            client: client.clone(),
             topic: options.jobs_topic.clone(),
             options: worker,
-            is_group_named,
+            batching,
+            is_group_named: true,
             replays,
             metrics: options.metrics.clone(),
             worker: None,
             users: watch::channel(()),
-        }
+        })
     }
 
     async fn worker(&mut self) -> Result<&mut Worker, Error> {
@@ -170,21 +183,6 @@ impl SdkQueue {
         worker.isolate_without_timeout();
         Ok(self.worker.insert(worker))
     }
-
-    /// The next batch, which is never empty.
-    pub(super) async fn next_batch(&mut self, count_max: usize, linger: Duration) -> Result<Vec<Job>, Error> {
-        let leased = self.worker().await?.next_batch_or_outage(count_max, linger).await;
-        self.checked(leased)
-    }
-
-    /// Drops the worker after a permanent error.
-    fn checked<T>(&mut self, leased: Result<Option<T>, Error>) -> Result<T, Error> {
-        if leased.as_ref().is_err_and(|error| !error.is_transient()) {
-            self.pause();
-        }
-        // No other code holds the worker, so nothing else can have stopped it.
-        leased?.ok_or(Error::Closed)
-    }
 }
 
 impl Queue for SdkQueue {
@@ -194,9 +192,23 @@ impl Queue for SdkQueue {
         self.worker().await.map(drop)
     }
 
-    async fn next(&mut self) -> Result<Job, Error> {
-        let leased = self.worker().await?.next_or_outage().await;
-        self.checked(leased)
+    fn batch_size(&self) -> u32 {
+        self.batching.size
+    }
+
+    async fn next(&mut self) -> Result<Vec<Job>, Error> {
+        let Batching { size, linger } = self.batching;
+        let leased = self.worker().await?.next_batch_or_outage(size as usize, linger).await;
+        if leased.as_ref().is_err_and(|error| !error.is_transient()) {
+            self.pause();
+        }
+        // No other code holds the worker, so nothing else can have stopped it.
+        leased?.ok_or(Error::Closed)
+    }
+
+    async fn report_not_ready(&mut self) -> Infallible {
+        tokio::time::sleep(NOT_READY_DELAY).await;
+        self.client.report_not_ready(&self.topic, &self.options, "its device or service is unavailable").await
     }
 
     fn pause(&mut self) {

@@ -1,14 +1,23 @@
-//! What the run loop calls for each job: an [`Operator`], or a rig.
+//! What the run loop calls for each job: an [`Operator`], a batch operator or a rig.
 
 use arqon_sdk::{Event, NewEvent};
 
-use super::{AttemptError, Operator, bus::Lease};
+use super::{AttemptError, JobError, Operator, bus::Lease, failed_result};
 
 /// The methods are as in [`Operator`].
 pub(crate) trait Handler<L>: Send + Sync + 'static {
     fn handle(&self, lease: &L) -> impl Future<Output = Result<NewEvent, AttemptError>> + Send;
+
+    /// The outcome of each job, or `None` to handle them one at a time.
+    fn handle_together(&self, _leases: &[L]) -> impl Future<Output = Option<Vec<Result<NewEvent, JobError>>>> + Send {
+        async { None }
+    }
+
     fn when_ready(&self) -> impl Future<Output = ()> + Send;
-    fn failure(&self, job: &Event, message: &str) -> NewEvent;
+
+    fn failure(&self, job: &Event, message: &str) -> NewEvent {
+        failed_result(job, message)
+    }
 }
 
 impl<O: Operator, L: Lease> Handler<L> for O {

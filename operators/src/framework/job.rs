@@ -1,11 +1,17 @@
-//! Runs one job, from lease to ack or nack.
+//! Runs a batch of jobs, from lease to ack or nack. A single job is a batch of one.
 
 use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use arqon_proto::wire::{self, ErrorCode};
 use arqon_sdk::{Error, Event, NewEvent, Outcome};
-use futures_util::FutureExt;
-use tokio::{sync::watch, time::Instant};
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, join_all},
+};
+use tokio::{
+    sync::{Mutex, watch},
+    time::{Instant, sleep},
+};
 
 use super::{
     bus::Lease,
@@ -13,25 +19,60 @@ use super::{
     metrics::JobEnd,
     operator::{AttemptError, JobError, finish},
     options::RunOptions,
+    tasks::{Stop, stopped},
 };
 
-/// Runs the leased job and acks or nacks it. An error or panic in the operator affects only this job.
+/// Timeout for returning jobs after the drain time has passed.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs the leased jobs together or, if that fails, one at a time. An error or panic in the operator affects only the job
+/// that causes it.
 ///
 /// # Errors
 /// The bus permanently rejects this operator, so no later job can succeed either.
-pub(crate) async fn run_job<O: Handler<L>, L: Lease>(
+pub(crate) async fn run_jobs<O: Handler<L>, L: Lease>(
     operator: Arc<O>,
     options: Arc<RunOptions>,
-    lease: L,
-    mut stopping: watch::Receiver<bool>,
+    leases: Vec<L>,
+    mut stop: watch::Receiver<Stop>,
+) -> Result<(), Error> {
+    let (operator, alone) = (&*operator, &Mutex::new(()));
+    // The call goes on for as long as any job waits for it.
+    let together = operator.handle_together(&leases).map(Arc::new).boxed().shared();
+    let jobs = join_all(leases.iter().enumerate().map(|(index, lease)| {
+        let together = together.clone();
+        let outcome = async move {
+            if let Some(results) = &*together.await {
+                return Ok(results[index].clone()?);
+            }
+            let _alone = alone.lock().await;
+            catch_panic(lease.job(), lease.current_reporter().scope(async { operator.handle(lease).await })).await
+        };
+        run_job(operator, &options, lease, outcome.boxed(), stop.clone())
+    }));
+    tokio::select! {
+        ends = jobs => ends.into_iter().collect(),
+        () = stopped(&mut stop, Stop::End).then(|()| sleep(RETURN_TIMEOUT)) => {
+            tracing::warn!("cannot return some jobs before shutdown; they are redelivered when their leases expire");
+            Ok(())
+        }
+    }
+}
+
+/// Awaits the `outcome` of one job, and acks or nacks it.
+async fn run_job<O: Handler<L>, L: Lease>(
+    operator: &O,
+    options: &RunOptions,
+    lease: &L,
+    outcome: BoxFuture<'_, Result<NewEvent, AttemptError>>,
+    mut stop: watch::Receiver<Stop>,
 ) -> Result<(), Error> {
     let started = Instant::now();
     options.metrics.started();
     let outcome = tokio::select! {
         biased;
-        outcome = run_caught(&*operator, &lease) => Ok(outcome),
-        // A dropped sender means the same as the signal.
-        _ = stopping.wait_for(|stop| *stop) => Err(JobEnd::Returned),
+        outcome = outcome => Ok(outcome),
+        () = stopped(&mut stop, Stop::End) => Err(JobEnd::Returned),
         () = lease.lost() => Err(JobEnd::Lost),
     };
     let job = lease.job();
@@ -50,12 +91,12 @@ pub(crate) async fn run_job<O: Handler<L>, L: Lease>(
         }
         Ok(Ok(result)) => {
             let end = if outcome_of(&result).is_success() { JobEnd::Done } else { JobEnd::Failed };
-            complete(&*operator, &options, &lease, result, end).await
+            complete(operator, options, lease, result, end).await
         }
         Ok(Err(AttemptError::Ended(JobError::Failed(message)))) => {
             tracing::debug!(topic, partition, offset, attempt, message, "job failed");
-            let result = failure::<L>(&*operator, lease.job(), &message);
-            complete(&*operator, &options, &lease, result, JobEnd::Failed).await
+            let result = failure::<L>(operator, lease.job(), &message);
+            complete(operator, options, lease, result, JobEnd::Failed).await
         }
     };
     tracing::debug!(topic, partition, offset, attempt, ?end, "job ended");
@@ -74,11 +115,6 @@ fn failure<L>(operator: &impl Handler<L>, job: &Event, message: &str) -> NewEven
     let result = operator.failure(job, message);
     // A binary payload cannot carry the error text that a failed result needs, so the SDK would refuse it.
     if std::str::from_utf8(&result.payload).is_ok() { result.outcome(Outcome::Failed) } else { result }
-}
-
-/// Runs the operator and converts a panic into a failed job.
-async fn run_caught<O: Handler<L>, L: Lease>(operator: &O, lease: &L) -> Result<NewEvent, AttemptError> {
-    catch_panic(lease.job(), lease.current_reporter().scope(async { operator.handle(lease).await })).await
 }
 
 /// Converts a panic of `outcome`, which handles `job`, into a permanent failure.

@@ -1,12 +1,12 @@
-//! Registration for a worker that has a loop of its own.
+//! Registration for a worker that leases and settles its jobs itself.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use arqon_proto::{limits, wire};
+use arqon_proto::wire;
 use arqon_sdk::{Client, Error};
 use tokio::task::JoinSet;
 
-use super::{Metrics, bus::SdkBus, instance_of, registration::Registrar};
+use super::{HEARTBEAT_INTERVAL, Metrics, bus::SdkBus, instance_of, registration::Registrar};
 
 /// Keeps an operator registered until it is dropped. [`crate::run`] and [`crate::run_rig`] do that themselves.
 pub struct Presence {
@@ -25,11 +25,10 @@ impl Presence {
         let instance = instance_of(&registration.operator_id);
         let registration = wire::OperatorRegistration { instance: instance.clone(), ..registration };
         let metrics = Metrics::new();
-        let registrar = Arc::new(Registrar::new(Arc::new(SdkBus::new(client.clone())), registration, metrics.clone()));
+        let registrar = Arc::new(Registrar::new(Arc::new(SdkBus::new(client)), registration, metrics.clone()));
         registrar.register().await?;
         let (mut heartbeats, sender) = (JoinSet::new(), registrar.clone());
-        let interval = Duration::from_millis(limits::OPERATOR_HEARTBEAT_MS);
-        heartbeats.spawn(async move { sender.send_heartbeats(interval).await });
+        heartbeats.spawn(async move { sender.send_heartbeats(HEARTBEAT_INTERVAL).await });
         Ok(Self { instance, registrar, metrics, heartbeats })
     }
 

@@ -2,7 +2,7 @@
 
 use arqon_sdk::{Cost, Event, Job, NewEvent, Pulse, Replays};
 
-use super::{AttemptError, JobError, failed_result, handler::Handler};
+use super::{AttemptError, JobError, handler::Handler};
 use crate::json;
 
 /// An operator that drives hardware, from an exclusive queue. Run it with [`crate::run_rig`].
@@ -126,9 +126,5 @@ impl<R: Rig> Handler<Job> for RigHandler<R> {
 
     fn when_ready(&self) -> impl Future<Output = ()> + Send {
         self.0.ready()
-    }
-
-    fn failure(&self, job: &Event, message: &str) -> NewEvent {
-        failed_result(job, message)
     }
 }

@@ -3,7 +3,10 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use arqon_proto::wire::{self, ErrorCode};
-use futures_util::{FutureExt, StreamExt, stream};
+use futures_util::{
+    FutureExt, StreamExt,
+    stream::{self, BoxStream},
+};
 use tokio::{
     sync::watch,
     task::{JoinError, JoinSet},
@@ -11,16 +14,15 @@ use tokio::{
 };
 
 use super::{
-    bus::{Bus, Queue},
+    bus::{Bus, Lease, Queue},
     handler::Handler,
-    job::{is_fatal, run_job},
+    job::{is_fatal, run_jobs},
     options::{RunOptions, check_registration},
     registration::Registrar,
+    tasks::{Stop, Task, TaskSource, run_tasks},
 };
 use crate::Error;
 
-/// Timeout for returning jobs after the drain time has passed.
-const RETURN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for deregistering, so that an unreachable bus does not delay shutdown.
 const DEREGISTER_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Minimum interval between registrations when the bus does not know the operator.
@@ -38,7 +40,6 @@ pub(crate) async fn run_on<B: Bus, Q: Queue, O: Handler<Q::Lease>>(
     heartbeat: Duration,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Error> {
-    options.check()?;
     check_registration(&registration)?;
     let job_count_max = options.parallelism * queue.batch_size();
     registration.resource_limits.get_or_insert_default().max_parallel_jobs = job_count_max;
@@ -61,8 +62,6 @@ pub(crate) async fn run_on<B: Bus, Q: Queue, O: Handler<Q::Lease>>(
     let heartbeat_sender = registrar.clone();
     heartbeats.spawn(async move { heartbeat_sender.send_heartbeats(heartbeat).await });
 
-    let (stop, stopping) = watch::channel(false);
-    let mut jobs = JoinSet::new();
     let released = queue.released();
     let leasing = Leasing {
         queue,
@@ -73,30 +72,10 @@ pub(crate) async fn run_on<B: Bus, Q: Queue, O: Handler<Q::Lease>>(
         pause: PAUSE_MIN,
         registered_at: Instant::now(),
     };
-    let mut failure = {
-        // A stream keeps the pending lease request alive when another branch is selected.
-        let leases = stream::unfold(leasing, |mut leasing| async move {
-            let lease = leasing.next().await;
-            Some((lease, leasing))
-        });
-        let mut leases = pin!(leases);
-        loop {
-            tokio::select! {
-                biased;
-                () = &mut shutdown => break None,
-                Some(ended) = jobs.join_next() => if let Some(error) = fatal(ended) { break Some(error) },
-                lease = leases.next(), if jobs.len() < job_count_max as usize => match lease {
-                    Some(Ok(lease)) => {
-                        jobs.spawn(run_job(operator.clone(), options.clone(), lease, stopping.clone()));
-                    }
-                    Some(Err(error)) => break Some(error),
-                    None => break None,
-                },
-            }
-        }
-    };
-    options.metrics.set_leasing(false);
-    failure = drain(&mut jobs, &options, stop).await.or(failure);
+    let batches = stream::unfold(leasing, |mut leasing| async move { Some((leasing.next().await, leasing)) }).boxed();
+    let (parallelism, drain) = (options.parallelism as usize, options.drain);
+    let signals = shutdown.into_stream().map(|()| Stop::End);
+    let result = run_tasks(&mut Batches { batches, operator, options }, parallelism, drain, signals).await;
     // Deregistering counts open leases as failed attempts, so unstarted jobs must be returned first.
     let _is_released = timeout(DEREGISTER_TIMEOUT, released).await;
     drop(heartbeats);
@@ -105,46 +84,36 @@ pub(crate) async fn run_on<B: Bus, Q: Queue, O: Handler<Q::Lease>>(
         Ok(Err(error)) => tracing::warn!(%error, "cannot deregister the operator"),
         Err(_) => tracing::warn!("timed out deregistering the operator"),
     }
-    failure.map_or(Ok(()), |error| Err(error.into()))
+    Ok(result?)
 }
 
-/// Waits up to the drain time for running jobs and returns the rest to the queue. Reports the first fatal job error.
-async fn drain(
-    jobs: &mut JoinSet<Result<(), arqon_sdk::Error>>,
-    options: &RunOptions,
-    stop: watch::Sender<bool>,
-) -> Option<arqon_sdk::Error> {
-    let mut failure = None;
-    for (limit, last) in [(options.drain, false), (RETURN_TIMEOUT, true)] {
-        if last {
-            // There are no receivers if all jobs have ended.
-            let _ = stop.send(true);
-        }
-        let all = async {
-            while let Some(ended) = jobs.join_next().await {
-                failure = fatal(ended).or(failure.take());
-            }
-        };
-        if timeout(limit, all).await.is_ok() {
-            break;
-        }
-        if last {
-            tracing::warn!(
-                jobs = jobs.len(),
-                "cannot return some jobs before shutdown; they are redelivered when their leases expire"
-            );
-        }
+/// An operator's source of tasks.
+struct Batches<L, O> {
+    /// A stream keeps the pending lease request alive when [`TaskSource::next`] is cancelled.
+    batches: BoxStream<'static, Result<Vec<L>, arqon_sdk::Error>>,
+    operator: Arc<O>,
+    options: Arc<RunOptions>,
+}
+
+type Ended = Result<(), arqon_sdk::Error>;
+
+impl<L: Lease, O: Handler<L>> TaskSource<Ended, arqon_sdk::Error> for Batches<L, O> {
+    async fn next(&mut self, stop: watch::Receiver<Stop>) -> Result<Option<Task<Ended>>, arqon_sdk::Error> {
+        let batch = self.batches.next().await.transpose()?;
+        Ok(batch.map(|leases| run_jobs(self.operator.clone(), self.options.clone(), leases, stop).boxed()))
     }
-    failure
-}
 
-fn fatal(ended: Result<Result<(), arqon_sdk::Error>, JoinError>) -> Option<arqon_sdk::Error> {
-    match ended {
-        Ok(result) => result.err(),
-        Err(error) => {
+    fn ended(&mut self, output: Result<Ended, JoinError>) -> Ended {
+        output.unwrap_or_else(|error| {
             tracing::error!(%error, "a job's task died; the job is redelivered when its lease expires");
-            None
-        }
+            Ok(())
+        })
+    }
+
+    fn close(&mut self) -> Task<()> {
+        self.batches = stream::empty().boxed();
+        self.options.metrics.set_leasing(false);
+        Box::pin(async {})
     }
 }
 
@@ -160,15 +129,18 @@ struct Leasing<B, Q, O> {
 }
 
 impl<B: Bus, Q: Queue, O: Handler<Q::Lease>> Leasing<B, Q, O> {
-    /// The next job, once the operator is ready for one.
-    async fn next(&mut self) -> Result<Q::Lease, arqon_sdk::Error> {
+    /// The next batch, once the operator is ready for one.
+    async fn next(&mut self) -> Result<Vec<Q::Lease>, arqon_sdk::Error> {
         loop {
             {
                 let mut ready = pin!(self.operator.when_ready());
                 if ready.as_mut().now_or_never().is_none() {
                     self.options.metrics.set_leasing(false);
                     self.queue.pause();
-                    ready.await;
+                    tokio::select! {
+                        () = ready => {}
+                        never = self.queue.report_not_ready() => match never {},
+                    }
                 }
             }
             let leased = async {
@@ -177,9 +149,9 @@ impl<B: Bus, Q: Queue, O: Handler<Q::Lease>> Leasing<B, Q, O> {
                 self.queue.next().await
             };
             match leased.await {
-                Ok(lease) => {
+                Ok(batch) => {
                     self.pause = PAUSE_MIN;
-                    return Ok(lease);
+                    return Ok(batch);
                 }
                 Err(error) => {
                     self.options.metrics.set_leasing(false);

@@ -109,10 +109,10 @@ struct FakeQueue {
 impl Queue for FakeQueue {
     type Lease = FakeLease;
 
-    async fn next(&mut self) -> Result<FakeLease, Error> {
+    async fn next(&mut self) -> Result<Vec<FakeLease>, Error> {
         self.paused.store(false, Ordering::SeqCst);
         match self.script.recv().await {
-            Some(next) => next,
+            Some(next) => next.map(|lease| vec![lease]),
             None => std::future::pending().await,
         }
     }

@@ -382,6 +382,10 @@ impl Worker for GrpcWorker {
         Ok(GrpcRequest { headers, message: message?, codec: Codec::Described(method) })
     }
 
+    fn limit_responses(&mut self, size_max: usize) {
+        self.response_size_max = self.response_size_max.min(size_max);
+    }
+
     async fn call(&self, job: &Event, request: &GrpcRequest) -> Result<NewEvent, CallError> {
         let GrpcRequest { headers, message, codec } = request;
         let path = self.name.to_string();

@@ -43,6 +43,9 @@ struct Calls(Arc<AtomicU32>);
 /// Responds as selected by the job's `ask` field.
 async fn work(State(calls): State<Calls>, uri: Uri, headers: HeaderMap, body: Bytes) -> Response {
     calls.0.fetch_add(1, Ordering::SeqCst);
+    if headers["content-type"] == "application/octet-stream" {
+        return json!([headers["arqonbus-dtype"].to_str().unwrap(), body.to_vec()]).to_string().into_response();
+    }
     let job: Value = serde_json::from_slice(&body).unwrap();
     match job["ask"].as_str().unwrap_or_default() {
         "refuse" => (StatusCode::UNPROCESSABLE_ENTITY, r#"{"error":"not a checkerboard"}"#).into_response(),
@@ -172,6 +175,16 @@ async fn outage_statuses_pause_leasing_and_use_no_attempts() {
         ready.await;
         operator.dispatch(&job(&json!({"width": 1})), 1, None).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn arrays_and_empty_payloads_reach_the_worker() {
+    let worker = Worker::start().await;
+    let operator = operator(&worker.url, "");
+    operator.run(&Event { payload: Bytes::new(), ..job(&Value::Null) }, 1).await.unwrap();
+    let mut array = Event { payload: vec![0, 255].into(), ..job(&Value::Null) };
+    array.headers.insert("arqonbus-dtype".into(), "|u1".into());
+    assert!(operator.run(&array, 1).await.unwrap().payload.ends_with(br#"["|u1",[0,255]]}"#));
 }
 
 #[tokio::test]

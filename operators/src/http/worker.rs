@@ -7,7 +7,7 @@ use arqon_sdk::{Event, NewEvent, Replay};
 use bytes::BytesMut;
 use reqwest::{
     ClientBuilder, Response, StatusCode, Url,
-    header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderValue},
+    header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue},
     redirect,
 };
 use tokio::time::timeout;
@@ -19,7 +19,7 @@ use crate::{
         compression::decompress,
         config::ShimConfig,
         headers::Headers,
-        message::{json_result, members},
+        message::{json_payload, json_result, members},
         operator::{CallError, Worker},
         statuses::{FinalStatus, outage, without_query},
     },
@@ -29,6 +29,8 @@ use crate::{
 const REDIRECT_COUNT_MAX: usize = 5;
 /// Maximum bytes read from the body of an error response.
 const ERROR_BODY_SIZE_MAX: usize = 64 << 10;
+/// The headers that describe a numpy array, whose payload is its raw bytes.
+const ARRAY_HEADERS: [&str; 3] = ["arqonbus-dtype", "arqonbus-shape", "arqonbus-fields"];
 /// nginx answers 400 with one of these titles when the client certificate is missing or invalid.
 const NGINX_CERTIFICATE_ERRORS: [&str; 2] =
     ["400 No required SSL certificate was sent", "400 The SSL certificate error"];
@@ -83,10 +85,23 @@ impl Worker for HttpWorker {
     }
 
     async fn request(&self, job: &Event, attempt: u32, replay: Option<&Replay>) -> Result<HeaderMap, AttemptError> {
-        members(job)?;
         let mut headers = self.headers.of_job(job, attempt, replay)?;
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        let content_type = if is_array(job) {
+            for name in ARRAY_HEADERS {
+                let value = job.headers.get(name).and_then(|value| HeaderValue::from_bytes(value.as_bytes()).ok());
+                headers.extend(value.map(|value| (HeaderName::from_static(name), value)));
+            }
+            "application/octet-stream"
+        } else {
+            members(job)?;
+            "application/json"
+        };
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
         Ok(headers)
+    }
+
+    fn limit_responses(&mut self, size_max: usize) {
+        self.response_size_max = self.response_size_max.min(size_max);
     }
 
     async fn call(&self, job: &Event, headers: &HeaderMap) -> Result<NewEvent, CallError> {
@@ -99,7 +114,8 @@ impl Worker for HttpWorker {
 
 impl HttpWorker {
     async fn post(&self, job: &Event, headers: HeaderMap) -> Result<BytesMut, CallError> {
-        let request = self.client.get().post(self.url.clone()).headers(headers).body(job.payload.clone());
+        let body = if is_array(job) { &job.payload } else { json_payload(job) };
+        let request = self.client.get().post(self.url.clone()).headers(headers).body(body.clone());
         let response = request.send().await.map_err(|error| failed_send(&error))?;
         let status = response.status();
         // A 307 may lead to a login page on the worker's own origin, which has no POST method or is served as HTML.
@@ -134,6 +150,10 @@ impl HttpWorker {
         let may_be_empty = matches!(status, StatusCode::ACCEPTED | StatusCode::NO_CONTENT);
         Ok(if may_be_empty && body.is_empty() { BytesMut::from("null") } else { body })
     }
+}
+
+fn is_array(job: &Event) -> bool {
+    job.headers.contains_key(ARRAY_HEADERS[0]) && members(job).is_err()
 }
 
 fn is_certificate_error(status: StatusCode, body: &[u8]) -> bool {

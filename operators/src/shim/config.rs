@@ -85,7 +85,7 @@ pub struct ShimConfig {
     /// Timeout for the worker's response, including the whole body.
     #[serde(default = "timeout_ms", deserialize_with = "quantity::millis")]
     pub timeout_ms: u64,
-    /// Maximum response size.
+    /// Maximum response size. At most 1 MiB applies unless the queue has large payloads.
     #[serde(default = "max_response_bytes", deserialize_with = "quantity::bytes")]
     pub max_response_bytes: usize,
     /// Connection retries before a job returns to its queue.
@@ -165,7 +165,7 @@ fn timeout_ms() -> u64 {
     10_000
 }
 fn max_response_bytes() -> usize {
-    limits::PAYLOAD_SIZE_MAX
+    1 << 30
 }
 fn retries() -> u32 {
     3
@@ -251,7 +251,7 @@ impl ShimConfig {
             return invalid("replay_safe", "requires replays = \"also\" or \"only\"");
         }
         in_range("timeout_ms", self.timeout_ms, 1, TIMEOUT_MS_MAX)?;
-        in_range("max_response_bytes", self.max_response_bytes as u64, 1, limits::PAYLOAD_SIZE_MAX as u64)?;
+        in_range("max_response_bytes", self.max_response_bytes as u64, 1, max_response_bytes() as u64)?;
         in_range("retries", u64::from(self.retries), 0, u64::from(RETRIES_MAX))?;
         in_range("down_delay_ms", u64::from(self.down_delay_ms), 0, u64::from(limits::NACK_DELAY_MS_MAX))?;
         self.admin_keys().check()
@@ -478,7 +478,7 @@ url = "http://127.0.0.1:3000/distill"
             (with("lease_ms = 10"), "lease_ms"),
             (with("drain_ms = 600001"), "drain_ms"),
             (with("down_delay_ms = 86400001"), "down_delay_ms"),
-            (with("max_response_bytes = 2000000"), "max_response_bytes"),
+            (with("max_response_bytes = 2000000000"), "max_response_bytes"),
             (with("results_topic = \"genesis.jobs\""), "results_topic"),
             (with("group = \"\""), "group"),
             (with("job_schema = \"job\""), "job_schema"),

@@ -12,8 +12,8 @@
 
 use std::collections::HashSet;
 
-use arqon_proto::limits;
 use arqon_sdk::{Event, NewEvent};
+use bytes::Bytes;
 
 use crate::{
     JobError,
@@ -30,9 +30,15 @@ pub(crate) fn check_schema(job: &Event, schema: &str) -> Result<(), JobError> {
     Err(JobError::failed(format!("the job has schema {}, but this operator expects {schema}", job.schema)))
 }
 
+/// The job's payload as JSON. An empty one, the default of follow-ups and schedules, becomes an empty object.
+pub(crate) fn json_payload(job: &Event) -> &Bytes {
+    static EMPTY: Bytes = Bytes::from_static(b"{}");
+    if job.payload.is_empty() { &EMPTY } else { &job.payload }
+}
+
 /// The members of the job's payload, which is a JSON object.
 pub(crate) fn members(job: &Event) -> Result<Vec<(String, &str)>, JobError> {
-    match json::parse(&job.payload) {
+    match json::parse(json_payload(job)) {
         Ok(Document::Object(members)) => Ok(members),
         Ok(Document::Other(_)) => Err(JobError::failed("the job's payload is not a JSON object")),
         Err(error) => Err(JobError::failed(format!("the job's payload is not JSON: {error}"))),
@@ -61,10 +67,6 @@ fn result_payload(job: &Event, field: &str, response: &[u8]) -> Result<String, J
         _ => push(field, std::str::from_utf8(response).unwrap_or_default().trim_ascii()),
     }
     out.push('}');
-    if out.len() > limits::PAYLOAD_SIZE_MAX {
-        let (size, limit) = (out.len(), limits::PAYLOAD_SIZE_MAX);
-        return Err(JobError::failed(format!("the result would have {size} bytes, the limit is {limit}")));
-    }
     Ok(out)
 }
 
@@ -116,8 +118,6 @@ mod tests {
         let deep = format!("{{\"seed\":{}{}}}", "[".repeat(100_000), "]".repeat(100_000));
         // Deep nesting must not overflow the stack. It may be accepted or rejected.
         let _ = result(&deep);
-        let large = format!("\"{}\"", "x".repeat(limits::PAYLOAD_SIZE_MAX - 2));
-        assert!(result(&large).unwrap_err().contains("the limit is 1048576"));
     }
 
     #[test]

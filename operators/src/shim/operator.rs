@@ -91,6 +91,9 @@ pub trait Worker: Sized + Send + Sync + 'static {
     /// Names the first invalid key.
     fn new(config: &Self::Config) -> Result<Self, Error>;
 
+    /// Lowers the size limit of responses to `size_max`.
+    fn limit_responses(&mut self, size_max: usize);
+
     /// Checks at startup that the configuration matches the worker. An unreachable worker is not an error.
     ///
     /// # Errors

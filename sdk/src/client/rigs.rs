@@ -1,6 +1,6 @@
 //! Administration of hardware: budgets and operator stops.
 
-use std::time::Duration;
+use std::{convert::Infallible, time::Duration};
 
 use arqon_proto::wire::{self, frame::Body};
 use futures_util::{StreamExt, stream::FuturesUnordered};
@@ -10,6 +10,7 @@ use super::Client;
 use crate::{
     error::{Error, invalid_name},
     limits,
+    worker::{not_ready, options::WorkerOptions},
 };
 
 impl Client {
@@ -88,6 +89,13 @@ impl Client {
             }
             _ => Ok(Some(stop)),
         }
+    }
+
+    /// Reports why `worker` takes no jobs from `topic`, such as a missing device, until the future is dropped. Waiting
+    /// jobs show `reason` if no other worker can take them.
+    pub async fn report_not_ready(&self, topic: &str, worker: &WorkerOptions, reason: &str) -> Infallible {
+        let work = wire::Work { not_ready: reason.to_owned(), ..worker.request(topic, Vec::new()) };
+        not_ready::report(self.router().clone(), work).await
     }
 
     /// Lets this client confirm emergency stops for the process `worker` of an operator. A [`crate::Worker`] of an

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use arqon_proto::limits as wire_limits;
+use arqon_proto::{LARGE_PAYLOAD_LABEL, limits as wire_limits, wire};
 use uuid::Uuid;
 
 use super::second_group::DEFAULT_GROUP;
@@ -58,6 +58,20 @@ impl Default for WorkerOptions {
 }
 
 impl WorkerOptions {
+    /// A request for no jobs that identifies this worker.
+    pub(crate) fn request(&self, topic: &str, mut labels: Vec<String>) -> wire::Work {
+        labels.extend(cfg!(feature = "artifacts").then(|| LARGE_PAYLOAD_LABEL.to_owned()));
+        wire::Work {
+            topic: topic.to_owned(),
+            group: self.group.clone(),
+            worker: self.worker.clone(),
+            operator_id: self.operator_id.clone().unwrap_or_default(),
+            lease_ms: self.lease.as_millis() as u32,
+            labels,
+            ..Default::default()
+        }
+    }
+
     pub(super) fn check(&self) -> Result<(), Error> {
         arqon_proto::check_tenant("group", &self.group).map_err(invalid_name)?;
         arqon_proto::check_tenant("worker", &self.worker).map_err(invalid_name)?;

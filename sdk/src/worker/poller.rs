@@ -2,11 +2,11 @@
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
-    sync::{Arc, PoisonError, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
-use arqon_proto::{FORMAT_SCHEDULES, LARGE_PAYLOAD_LABEL, RetryLayer, WorkRequestId, limits as wire_limits, wire};
+use arqon_proto::{FORMAT_SCHEDULES, RetryLayer, WorkRequestId, limits as wire_limits, wire};
 use bytes::Bytes;
 use futures_util::{
     StreamExt,
@@ -23,7 +23,7 @@ use super::{
     expiry::Expiries,
     job::{Job, Replay},
     leases::{Grant, QueueName, QueuePartition},
-    options::{Replays, WorkerOptions},
+    options::Replays,
     shared::Shared,
     slots::Slots,
 };
@@ -73,7 +73,6 @@ pub(super) struct Poller {
     queue: Arc<QueueName>,
     topic: Arc<str>,
     group: Arc<str>,
-    options: WorkerOptions,
     replays: Replays,
     idle: VecDeque<PollState>,
     partition_count: usize,
@@ -94,7 +93,6 @@ impl Poller {
     pub(super) fn new(
         shared: Arc<Shared>,
         description: &wire::TopicDescription,
-        options: WorkerOptions,
         replays: Replays,
         slots: Slots,
         sender: mpsc::UnboundedSender<Result<Vec<Job>, Error>>,
@@ -105,7 +103,6 @@ impl Poller {
             topic: queue.topic.as_str().into(),
             group: queue.group.as_str().into(),
             queue,
-            options,
             replays,
             idle: description.partitions.iter().map(|known| PollState::new(known.partition)).collect(),
             partition_count: description.partitions.len(),
@@ -221,12 +218,12 @@ impl Poller {
         self.polling.insert(state.request.0, state.partition);
         let wait = if self.hot_count > 0 {
             SHORT_WAIT
-        } else if self.options.parallelism >= self.partition_count {
-            self.options.wait
+        } else if self.shared.options.parallelism >= self.partition_count {
+            self.shared.options.wait
         } else {
             // A slot tied up in one partition's long poll is unavailable to the others.
-            (self.options.wait * self.options.parallelism as u32 / self.partition_count as u32)
-                .clamp(SHORT_WAIT.min(self.options.wait), SHORT_WAIT * 4)
+            (self.shared.options.wait * self.shared.options.parallelism as u32 / self.partition_count as u32)
+                .clamp(SHORT_WAIT.min(self.shared.options.wait), SHORT_WAIT * 4)
         };
         let body = Body::Work(self.request(&state, requested, wait));
         let router = self.shared.session.router.clone();
@@ -242,17 +239,10 @@ impl Poller {
     }
 
     fn request(&self, state: &PollState, jobs_max: usize, wait: Duration) -> wire::Work {
-        let mut labels = self.shared.labels.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        labels.extend(cfg!(feature = "artifacts").then(|| LARGE_PAYLOAD_LABEL.to_owned()));
         wire::Work {
-            topic: self.queue.topic.clone(),
             partition: state.partition,
-            group: self.queue.group.clone(),
-            worker: self.options.worker.clone(),
-            operator_id: self.options.operator_id.clone().unwrap_or_default(),
             jobs_max: jobs_max as u32,
             wait_ms: wait.as_millis() as u32,
-            lease_ms: self.options.lease.as_millis() as u32,
             replays: match self.replays {
                 Replays::No => WorkReplays::None,
                 Replays::Also => WorkReplays::Also,
@@ -261,8 +251,7 @@ impl Poller {
             .into(),
             request: state.request.0,
             isolates: !self.shared.isolation.is_suspended(),
-            labels,
-            ..Default::default()
+            ..self.shared.request()
         }
     }
 
@@ -320,7 +309,7 @@ impl Poller {
         let since = *state.failing_since.get_or_insert_with(Instant::now);
         // A newly registered operator may not have reached every node, and a starting node knows no operators yet.
         let unregistered = matches!(&error, Error::Server { code: ErrorCode::TargetNotFound, field, .. }
-            if self.options.operator_id.as_ref() == Some(field));
+            if self.shared.options.operator_id.as_ref() == Some(field));
         let request_timeout = self.shared.session.router.options.request_timeout;
         let can_continue = error.is_transient() || (unregistered && since.elapsed() < request_timeout);
         if !can_continue || error.is_transient() {

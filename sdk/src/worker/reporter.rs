@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use arqon_proto::{
-    limits::{JOB_LOG_PART_SIZE_MAX, JOB_LOG_SIZE_MAX, PROGRESS_MESSAGE_SIZE_MAX},
+    limits::{JOB_LOG_PART_SIZE_MAX, PROGRESS_MESSAGE_SIZE_MAX},
     wire::{self, frame::Body},
 };
 use tokio::{
@@ -12,15 +12,16 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 
-use super::leases::{Grant, QueueName};
+use super::{
+    leases::{Grant, QueueName},
+    log::Log,
+};
 use crate::transport::router::Router;
 
 /// Minimum time between two requests for one job, except while it is being settled.
 const SEND_INTERVAL: Duration = Duration::from_millis(250);
 /// How long settling a job waits for its buffered reports.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
-/// One character more than the leader stores, so that it marks the log as truncated.
-const ACCEPTED_SIZE_MAX: usize = JOB_LOG_SIZE_MAX + 4;
 
 /// Reports the progress and writes the log of one attempt of a job, from any thread. Cheap to clone.
 ///
@@ -45,11 +46,7 @@ struct Attempt {
 
 #[derive(Default)]
 struct Buffer {
-    /// Log output that the leader has not confirmed.
-    log: String,
-    /// The size of the log before `log`.
-    log_start: usize,
-    is_log_full: bool,
+    log: Log,
     /// The latest progress, until the leader has confirmed it.
     progress: Option<wire::Progress>,
     has_sender: bool,
@@ -61,12 +58,12 @@ struct Buffer {
 
 impl Buffer {
     fn is_empty(&self) -> bool {
-        self.log.is_empty() && self.progress.is_none()
+        self.log.pending.is_empty() && self.progress.is_none()
     }
 
     fn confirm(&mut self, sent: &wire::ReportJob) {
-        self.log.drain(..sent.log.len());
-        self.log_start += sent.log.len();
+        self.log.pending.drain(..sent.log.len());
+        self.log.start += sent.log.len();
         self.progress.take_if(|latest| sent.progress.as_ref() == Some(latest));
         self.flush_deadline = self.flush_deadline.filter(|_| !self.is_empty());
     }
@@ -91,22 +88,23 @@ impl Reporter {
         self.add(|buffer| buffer.progress = Some(wire::Progress { done, total, message }));
     }
 
-    /// Appends `text` to the attempt's log, without adding a newline. Output beyond 1 MiB per attempt is dropped.
+    /// Appends `text` to the attempt's log, without adding a newline.
+    ///
+    /// Of more than 1 MiB, the middle is left out; the last 128 KiB are stored when the job is settled. Of a line that
+    /// is redrawn with `\r`, one state every 10 s and the last are stored.
     pub fn log(&self, text: &str) {
-        self.add(|buffer| {
-            if !buffer.is_log_full {
-                let kept = truncated(text, ACCEPTED_SIZE_MAX - buffer.log_start - buffer.log.len());
-                buffer.log.push_str(kept);
-                buffer.is_log_full = kept.len() < text.len();
-            }
-        });
+        self.add(|buffer| buffer.log.write(text));
     }
 
     fn add(&self, change: impl FnOnce(&mut Buffer)) {
-        let Attempt { destination, grant, index, buffer } = &*self.0;
-        if grant.has_ended(*index) || grant.is_lost(*index) {
-            return;
+        if !self.0.is_over() {
+            self.update(change);
         }
+    }
+
+    /// Changes the buffer, and starts a sender if it needs one.
+    fn update(&self, change: impl FnOnce(&mut Buffer)) {
+        let Attempt { destination, buffer, .. } = &*self.0;
         let mut needs_sender = false;
         buffer.send_if_modified(|buffer| {
             if !buffer.is_closed {
@@ -122,11 +120,13 @@ impl Reporter {
     }
 
     pub(super) fn is_flushed(&self) -> bool {
-        self.0.buffer.borrow().is_empty()
+        let buffer = self.0.buffer.borrow();
+        buffer.is_empty() && !buffer.log.has_withheld_output()
     }
 
     /// Sends what is buffered without pauses, and waits for it. Repeated calls share one timeout.
     pub(super) async fn flush(&self) {
+        self.update(|buffer| buffer.log.finish());
         let mut deadline = None;
         self.0.buffer.send_if_modified(|buffer| {
             if !buffer.is_empty() {
@@ -175,8 +175,8 @@ impl Attempt {
                 queue_id: queue_partition.queue_id,
                 lease: Some(self.grant.reference(self.index)),
                 progress: buffer.progress.clone(),
-                log: truncated(&buffer.log, JOB_LOG_PART_SIZE_MAX).to_owned(),
-                log_start: buffer.log_start as u32,
+                log: truncated(&buffer.log.pending, JOB_LOG_PART_SIZE_MAX).to_owned(),
+                log_start: buffer.log.start as u32,
             });
             false
         });
@@ -186,6 +186,5 @@ impl Attempt {
 
 /// The first `size_max` bytes of `text`, or fewer to end at a character boundary.
 pub(super) fn truncated(text: &str, size_max: usize) -> &str {
-    let end = (0..=size_max.min(text.len())).rev().find(|end| text.is_char_boundary(*end));
-    &text[..end.unwrap_or(0)]
+    &text[..text.floor_char_boundary(size_max)]
 }

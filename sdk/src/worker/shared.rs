@@ -2,10 +2,11 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex, atomic::AtomicBool},
+    sync::{Arc, Mutex, PoisonError, atomic::AtomicBool},
     time::Duration,
 };
 
+use arqon_proto::wire;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::{
@@ -14,6 +15,7 @@ use super::{
     isolation::Isolation,
     job::Job,
     leases::{Leases, QueueName, QueuePartition},
+    options::WorkerOptions,
     reporter::Destination,
     result_writer::PendingResult,
     second_group::SecondGroup,
@@ -29,6 +31,7 @@ const QUOTA_DELAY_MS: u32 = 5_000;
 /// State shared by a worker and its jobs.
 pub(crate) struct Shared {
     pub(super) session: Session,
+    pub(super) options: WorkerOptions,
     /// The default topic for results.
     pub(super) results_topic: String,
     pub(super) denial: Denial,
@@ -53,6 +56,11 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    /// See [`WorkerOptions::request`].
+    pub(super) fn request(&self) -> wire::Work {
+        self.options.request(&self.queue.topic, self.labels.lock().unwrap_or_else(PoisonError::into_inner).clone())
+    }
+
     /// See [`Leases::report_starts`].
     pub(super) async fn report_starts(&self, starting: &VecDeque<Job>, count: usize) -> Result<(), Error> {
         self.leases.report_starts(&self.session.router, &self.queue, starting.range(..count).map(Job::lease)).await

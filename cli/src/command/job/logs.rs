@@ -74,7 +74,7 @@ async fn print_text(report: JobReport) -> Result<(), Failure> {
         eprintln!("--- progress: {}", progress_text(progress));
     }
     if report.log_full {
-        eprintln!("--- the log of this attempt is full; further output was dropped");
+        eprintln!("--- the log of this attempt is full; some output was dropped");
     }
     Ok(())
 }

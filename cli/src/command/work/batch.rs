@@ -1,5 +1,6 @@
 //! `arqon work --batch`: one run of the command for several jobs, with a line of input and of output for each.
 
+use arqon_operators::tasks::Stop;
 use arqon_sdk::Job;
 use futures_util::future::join_all;
 use tokio::sync::watch;
@@ -8,7 +9,6 @@ use super::execution::Failed;
 use super::job::{JobSettings, Outcome, conclude, run_command, run_job};
 use super::lines::as_line;
 use super::operator;
-use super::stop::Stop;
 
 /// Runs the command once for all `jobs`. If that fails, runs it for each job alone, within the same attempt.
 pub(super) async fn run_jobs(jobs: Vec<Job>, settings: &JobSettings, mut stop: watch::Receiver<Stop>) -> Vec<Outcome> {

@@ -10,6 +10,7 @@ use std::os::fd::AsFd;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use arqon_operators::tasks::{Stop, stopped};
 use rustix::io::Errno;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::{ChildStderr, ChildStdout, Command};
@@ -18,7 +19,6 @@ use tokio::time::sleep;
 
 use super::process_group::ProcessGroup;
 use super::stderr::Stderr;
-use super::stop::{Stop, stopped};
 
 /// The bytes per read.
 const READ_SIZE: usize = 16 << 10;

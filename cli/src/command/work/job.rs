@@ -3,6 +3,7 @@
 use std::slice;
 use std::time::{Duration, Instant};
 
+use arqon_operators::tasks::{Stop, stopped};
 use arqon_operators::{failed_result, is_repeatable};
 use arqon_proto::{
     ARTIFACTS_HEADER, artifacts_topic_of, code_name,
@@ -18,7 +19,6 @@ use super::execution::{self, Failed, Streams};
 use super::idle::retry_delay_max;
 use super::result_artifacts::ResultArtifacts;
 use super::stderr::Stderr;
-use super::stop::{Stop, stopped};
 use super::{REQUEUE_TIMEOUT, WorkArgs, lines, operator, rig};
 
 /// How long a job waits after a quota has refused a request of its command.

@@ -51,14 +51,12 @@ struct KnownWorker {
 
 impl KnownWorkers {
     pub(super) fn record(&mut self, group: &str, request: &WorkRequest, replays: &Replays) {
-        let obstacle = (!request.accepts_live_jobs(replays)).then(|| {
-let (kind, version) = request.operator.clone().unwrap_or_default();
-match request.is_approved {
-false if kind.is_empty() => "the cluster requires approval, and the worker is not a registered operator".to_owned(),
-false => format!("the worker awaits approval: {kind}@{version} must be approved for production, and named in its token"),
-true if replays.stopped.contains(&kind) => format!("the operator is stopped; run `arqon operator resume {kind}`"),
-true => format!("{kind}@{version} is not promoted, so it takes only replays"),
-} });
+        let obstacle = match request.job_count_max {
+            // It only withdraws an earlier request.
+            0 if request.not_ready.is_empty() => return,
+            0 => Some(format!("the worker {} is not ready: {}", request.owner.worker, request.not_ready)),
+            _ => (!request.accepts_live_jobs(replays)).then(|| refusal(request, replays)),
+        };
         let worker =
             KnownWorker { labels: request.labels.clone(), asks_until: request.deadline + REPOLL_TIME, obstacle };
         let name = &request.owner.worker;
@@ -100,6 +98,21 @@ true => format!("{kind}@{version} is not promoted, so it takes only replays"),
         let leases = queue.into_iter().flat_map(|queue| queue.leases().iter());
         let busy = leases.map(|(.., lease)| workers?.get(&lease.owner.worker));
         asking.chain(busy).map(|known| Some(&known?.labels)).collect()
+    }
+}
+
+/// Why the cluster withholds live jobs from a worker.
+fn refusal(request: &WorkRequest, replays: &Replays) -> String {
+    let (kind, version) = request.operator.clone().unwrap_or_default();
+    match request.is_approved {
+        false if kind.is_empty() => "the cluster requires approval, and the worker is not a registered operator".into(),
+        false => format!(
+            "the worker awaits approval: {kind}@{version} must be approved for production, and named in its token"
+        ),
+        true if replays.stopped.contains(&kind) => {
+            format!("the operator is stopped; run `arqon operator resume {kind}`")
+        }
+        true => format!("{kind}@{version} is not promoted, so it takes only replays"),
     }
 }
 

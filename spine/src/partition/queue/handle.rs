@@ -123,6 +123,7 @@ impl QueueHandle {
             replays,
             isolates: request.isolates,
             labels: Labels::new(request.labels),
+            not_ready: truncated(&request.not_ready, REASON_SIZE_MAX).replace(char::is_control, " "),
             reply,
         };
         self.send(Request::Work { group: request.group, waiting })?;

@@ -254,11 +254,11 @@ impl<'a> QueueLeader<'a> {
             }
             Request::Work { group, mut waiting } => {
                 self.resent.add(&waiting.owner);
+                self.known_workers.record(&group, &waiting, &self.replica.replays.borrow());
                 if waiting.job_count_max == 0 {
                     waiting.respond_empty(self.replica);
                 } else {
                     waiting.other_groups = self.polling_groups.record(self.replica, &group, &waiting);
-                    self.known_workers.record(&group, &waiting, &self.replica.replays.borrow());
                     self.workers.join(group, waiting);
                 }
             }

@@ -56,6 +56,8 @@ pub(crate) struct WorkRequest {
     /// Whether the worker runs jobs from a crashed worker one at a time.
     pub(super) isolates: bool,
     pub(super) labels: Labels,
+    /// Why the worker asks for no jobs; usually empty.
+    pub(super) not_ready: String,
     pub(super) reply: oneshot::Sender<WorkReply>,
 }
 

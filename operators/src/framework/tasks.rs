@@ -1,0 +1,85 @@
+//! The worker loop of operators, shims and `arqon work`: one task for each batch of jobs, and a staged shutdown.
+
+use std::{pin::pin, time::Duration};
+
+use futures_util::{Stream, StreamExt, future::BoxFuture};
+use tokio::{
+    sync::watch,
+    task::{JoinError, JoinSet},
+    time::sleep,
+};
+
+/// The stage of a shutdown, as seen by running jobs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd)]
+pub enum Stop {
+    /// They may run to completion.
+    No,
+    /// They must end, and may clean up.
+    End,
+    /// They must end at once.
+    Kill,
+}
+
+/// Waits until the shutdown has reached at least the stage `least`, or the loop is gone.
+pub async fn stopped(stop: &mut watch::Receiver<Stop>, least: Stop) {
+    let _ = stop.wait_for(|stop| *stop >= least).await;
+}
+
+/// Runs and settles one batch. It must end within a bounded time after [`Stop::End`].
+pub type Task<T> = BoxFuture<'static, T>;
+
+/// Supplies the tasks of a worker. An error ends the worker.
+pub trait TaskSource<T, E> {
+    /// Leases the next batch; `None` ends the worker. Cancelled and called again whenever a task ends.
+    fn next(&mut self, stop: watch::Receiver<Stop>) -> impl Future<Output = Result<Option<Task<T>>, E>>;
+
+    /// Receives the output of a task.
+    ///
+    /// # Errors
+    /// No later job can succeed.
+    fn ended(&mut self, output: Result<T, JoinError>) -> Result<(), E>;
+
+    /// Stops leasing. The returned task runs during the drain.
+    fn close(&mut self) -> Task<()>;
+}
+
+/// Runs up to `parallelism` tasks at a time, until `source` ends or `signals` yields. Running tasks then have the `drain`
+/// time to finish, unless `signals` yields [`Stop::Kill`] meanwhile.
+///
+/// # Errors
+/// The first error of `source`.
+pub async fn run_tasks<T: Send + 'static, E>(
+    source: &mut impl TaskSource<T, E>,
+    parallelism: usize,
+    drain: Duration,
+    signals: impl Stream<Item = Stop>,
+) -> Result<(), E> {
+    let (mut tasks, stop, mut signals) = (JoinSet::new(), watch::Sender::new(Stop::No), pin!(signals.fuse()));
+    let mut result = Ok(());
+    while result.is_ok() {
+        tokio::select! {
+            biased;
+            Some(_) = signals.next() => break,
+            Some(output) = tasks.join_next() => result = source.ended(output),
+            task = source.next(stop.subscribe()), if tasks.len() < parallelism => match task {
+                Ok(Some(task)) => drop(tasks.spawn(task)),
+                Ok(None) => break,
+                Err(error) => result = Err(error),
+            },
+        }
+    }
+    let (mut closing, mut is_closed, mut drain) = (source.close(), false, pin!(sleep(drain)));
+    while !is_closed || !tasks.is_empty() {
+        let is_draining = *stop.borrow() == Stop::No;
+        tokio::select! {
+            Some(output) = tasks.join_next() => result = result.and(source.ended(output)),
+            () = &mut closing, if !is_closed => is_closed = true,
+            () = &mut drain, if is_draining => stop.send_modify(|stop| *stop = Stop::End),
+            Some(Stop::Kill) = signals.next() => {
+                is_closed = true;
+                stop.send_replace(Stop::Kill);
+            }
+        }
+    }
+    result
+}
