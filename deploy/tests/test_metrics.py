@@ -4,13 +4,11 @@ Needs Prometheus, and the binary in ARQON_PROGRAM.
 """
 
 import json
-import os
 import re
 import signal
 import socket
 import subprocess
 import time
-import tomllib
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.error import HTTPError, URLError
@@ -18,8 +16,8 @@ from urllib.parse import urlencode
 from urllib.request import urlopen
 
 import pytest
+from local_nodes import LocalNodes
 
-PROGRAM = os.environ["ARQON_PROGRAM"]
 PARTITIONS = 6
 BACKLOG = "/backlog?tenant=local&topic=a.jobs"
 
@@ -42,18 +40,10 @@ def get(url: str) -> tuple[int, str]:
         return 0, ""
 
 
-class Cluster:
+class Cluster(LocalNodes):
     def __init__(self, directory: Path):
-        prepare = [PROGRAM, "up", "--prepare", "--json", "--nodes", "5", "--data", directory]
-        ready = json.loads(subprocess.check_output(prepare))
-        self.environment = os.environ | {"ARQON_SERVER": ready["server"], "ARQON_TOKEN": ready["token"]}
-        configs = {node: directory / f"node-{node}.toml" for node in range(1, 6)}
-        self.admin = {node: tomllib.loads(path.read_text())["listen"]["admin"] for node, path in configs.items()}
-        self.processes = {node: subprocess.Popen([PROGRAM, "node", "--config", path]) for node, path in configs.items()}
-        self.up = set(configs)
-
-    def run(self, line: str, lines: str = "") -> None:
-        subprocess.run([PROGRAM, *line.split()], input=lines.encode(), env=self.environment, check=True, timeout=60)
+        super().__init__(directory, 5)
+        self.up = set(self.numbers)
 
     def get(self, path: str) -> dict[int, tuple[int, str]]:
         with ThreadPoolExecutor() as pool:
@@ -73,27 +63,23 @@ class Cluster:
         return {(status, json.loads(body).get("backlog")) for status, body in self.get(BACKLOG).values()}
 
     def signal(self, node: int, number: signal.Signals) -> None:
-        self.processes[node].send_signal(number)
+        self.nodes[node].send_signal(number)
         (self.up.add if number == signal.SIGCONT else self.up.discard)(node)
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    cluster = Cluster(tmp_path_factory.mktemp("metrics"))
-    try:
+    with Cluster(tmp_path_factory.mktemp("metrics")) as cluster:
+        cluster.start(*cluster.numbers)
         eventually(lambda: {status for status, _ in cluster.get("/readyz").values()}, {200})
-        cluster.run(f"topic create a.jobs --partitions {PARTITIONS}")
-        cluster.run("publish a.jobs", "job\n" * 100)
-        cluster.run(f"topic create b.events --partitions {PARTITIONS}")
+        cluster.run("topic", "create", "a.jobs", "--partitions", str(PARTITIONS))
+        cluster.run("publish", "a.jobs", stdin="job\n" * 100)
+        cluster.run("topic", "create", "b.events", "--partitions", str(PARTITIONS))
         for key in range(30):
-            cluster.run(f"publish b.events --key {key}", "event\n")
-        cluster.run("consume b.events --group billing --from earliest --limit 1")
-        cluster.run("group reset b.events billing --to earliest")
+            cluster.run("publish", "b.events", "--key", str(key), stdin="event\n")
+        cluster.run("consume", "b.events", "--group", "billing", "--from", "earliest", "--limit", "1")
+        cluster.run("group", "reset", "b.events", "billing", "--to", "earliest")
         yield cluster
-    finally:
-        for process in cluster.processes.values():
-            process.kill()
-            process.wait()
 
 
 def check_reported_once(cluster):

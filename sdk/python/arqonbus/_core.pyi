@@ -99,6 +99,8 @@ class Client:
         attempts_max: int | None,
         exclusive: bool,
         results_topic: str | None,
+        local_retention: float | None,
+        local_retention_size: int | None,
     ) -> Pending[Topic]: ...
     def offset_at(self, topic: str, partition: int, start: Start) -> Pending[int]: ...
     def renew_token(self, token: str) -> Pending[None]: ...
@@ -491,8 +493,8 @@ class ResultPublisher:
         shutdown: Shutdown,
         provenance: tuple[str | None, str | None, str | None],
     ) -> ResultPublisher: ...
-    def begin(self, job: Job, job_id: str) -> JobResult:
-        """Marks the start of the job's handler. `job_id` is JSON."""
+    def begin(self, job: Job, job_id: str, is_batched: bool) -> JobResult:
+        """Marks the start of the job's handler. `job_id` is JSON. A timeout requeues a job that `is_batched`."""
 
 @final
 class JobResult:
@@ -579,8 +581,8 @@ class Submitter:
     """Submits jobs in order and awaits their results, until it is dropped."""
 
     def __new__(cls, client: Client, producer: Producer, mailbox: Mailbox) -> Submitter: ...
-    def submit(self, number: int, job: NewEvent) -> None:
-        """The mailbox gets a pair: what `JobHandle.result` returns, and whether the job already existed."""
+    def submit(self, number: int, job: NewEvent, retry_of: tuple[str, int, int] | None) -> None:
+        """The mailbox gets what `JobHandle.result` returns, and the run's partition and offset if it existed."""
     def flush(self) -> None:
         """Passes the submitted jobs to the producer now, instead of within 5 ms."""
     def handles(self) -> Pending[list[JobHandle]]:
@@ -674,6 +676,12 @@ class JobState:
     @property
     def needs(self) -> list[str]:
         """The labels that a worker must have."""
+    @property
+    def latest_run(self) -> int | None:
+        """The offset of its last retry in the same partition, if it was retried."""
+    @property
+    def retry_of(self) -> int | None:
+        """The offset of the run that it retries."""
     @property
     def wait_reason(self) -> str | None:
         """Why the job is not running; `None` if it runs or has ended.

@@ -270,10 +270,13 @@ class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, Asyn
         attempts_max: int | None = None,
         exclusive: bool = False,
         results: str | None = None,
+        local_retention: Seconds | None = None,
+        local_retention_size: int | None = None,
     ) -> Topic:
         retention_seconds = None if retention is None else seconds(retention)
+        local = None if local_retention is None else seconds(local_retention), local_retention_size
         pending = self._core.create_topic(
-            topic, partitions, replication, retention_seconds, retention_size, attempts_max, exclusive, results
+            topic, partitions, replication, retention_seconds, retention_size, attempts_max, exclusive, results, *local
         )
         return await outcome(pending)
 

@@ -1,4 +1,4 @@
-"""Batched handlers: gathering jobs, and giving each its own result."""
+"""The worker loop: takes jobs, calls the handler and settles each job. A single job is a batch of one."""
 
 from __future__ import annotations
 
@@ -8,99 +8,124 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from . import _core
 from .connection import logger
-from .job import (
-    CANCEL_DELAY,
-    LAST_REQUEST_SECONDS,
-    AsyncJobMessage,
-    JobMessage,
-    Retry,
-    Task,
-    Wait,
-    blocking,
-    current_batch,
-)
+from .job import CANCEL_DELAY, LAST_REQUEST_SECONDS, AsyncJobMessage, JobMessage, Retry, Task, blocking, current
 from .process import exit_child
 from .running import Run, Subscription
 
+Ends = list[tuple[Task, object]]
+"""Jobs, each with what its handler returned or raised."""
 
-class Batcher:
-    """Runs one subscription's jobs in batches, in threads or in an event loop, depending on `wait`."""
 
-    def __init__(self, bus: object, run: Run, subscription: Subscription, worker: _core.Worker, wait: Wait) -> None:
-        self._bus, self._run, self._subscription, self._worker, self._wait = bus, run, subscription, worker, wait
+class WorkerLoop:
+    """Processes one subscription's jobs. `work` runs in one thread per handler slot, or in one asyncio task."""
 
-    async def gather(self) -> list[_core.Job]:
-        """Waits for a job, then up to the linger time for more. Empty once the worker has stopped.
+    def __init__(self, bus: object, run: Run, subscription: Subscription, worker: _core.Worker) -> None:
+        self._bus, self._run, self._subscription, self._worker = bus, run, subscription, worker
+        self._is_blocking = run.wait is blocking
+        self._take_lock = run.semaphore(1)
+        self._other_slots = asyncio.Semaphore(run.job_count_max - 1)
 
-        A batch never mixes live and replayed jobs, and a crash suspect forms a batch of its own.
-        """
-        while not (jobs := self._worker.take_batch()):
-            if not await self._wait(self._worker.ready(None, self._subscription.batch_size, self._subscription.linger)):
-                break
+    async def work(self) -> None:
+        """Returns once the worker has stopped."""
+        try:
+            while jobs := self._take() or await self._gather():
+                await (self._process(jobs) if self._is_blocking else self._spawn(jobs))
+        except (asyncio.CancelledError, GeneratorExit):
+            raise
+        except BaseException as problem:  # noqa: BLE001 - `run_forever` raises it
+            self._run.fail(problem)
+
+    async def _spawn(self, jobs: list[_core.Job]) -> None:
+        """Processes the jobs in a task of their own, and waits until a slot is free for the next ones."""
+        handler = asyncio.create_task(self._process(jobs))
+        self._run.handlers.add(handler)
+        handler.add_done_callback(self._on_handler_done)
+        await self._other_slots.acquire()
+
+    def _on_handler_done(self, handler: asyncio.Task[None]) -> None:
+        self._run.handlers.discard(handler)
+        self._other_slots.release()
+
+    def _take(self) -> list[_core.Job]:
+        if self._subscription.batch_size:
+            return self._worker.take_batch()
+        return [] if (job := self._worker.take()) is None else [job]
+
+    async def _gather(self) -> list[_core.Job]:
+        """Waits for a job, then up to the linger time for more. Empty once the worker has stopped."""
+        size, linger = self._subscription.batch_size or 1, self._subscription.linger
+        # One thread gathers at a time, so that batches fill up.
+        async with self._take_lock:
+            while not (jobs := self._take()):
+                if not await self._run.wait(self._worker.ready(None, size, linger)):
+                    break
         return jobs
 
-    async def process(self, jobs: Sequence[_core.Job]) -> None:
+    async def _process(self, jobs: list[_core.Job]) -> None:
         """Settles all jobs."""
-        singles = await self._attempt(jobs)
-        while singles and not (self._run.is_stopping or self._run.shutdown.has_begun):
-            await self._attempt([singles.pop(0)])
-        await self._end([(self._task(job), Unstarted(LAST_REQUEST_SECONDS)) for job in singles])
+        run = self._run
+        singles: list[_core.Job] = []
+        while jobs:
+            async with run.slots:
+                ends = await self._attempt(jobs, singles)
+            while singles and (run.is_stopping or run.shutdown.has_begun):
+                ends.append((Task(run, self._subscription, singles.pop()), Unstarted(LAST_REQUEST_SECONDS)))
+            if self._is_blocking or len(ends) == 1:
+                for task, returned in ends:
+                    await task.end(returned)
+            else:
+                await asyncio.gather(*(task.end(returned) for task, returned in ends))
+            jobs = [singles.pop(0)] if singles else []
 
-    def _task(self, job: _core.Job) -> Task:
-        return Task(self._run, self._subscription, job, self._wait)
-
-    async def _attempt(self, jobs: Sequence[_core.Job]) -> list[_core.Job]:
-        """Calls the handler once. Returns the jobs that must be retried singly, under the leases that they have."""
+    async def _attempt(self, jobs: Sequence[_core.Job], singles: list[_core.Job]) -> Ends:
+        """Calls the handler once. Adds to `singles` the jobs that must run alone, under the leases that they have."""
+        subscription, batch_id = self._subscription, id(jobs) if len(jobs) > 1 else 0
         tasks: list[Task] = []
-        ends: list[tuple[Task, object]] = []
-        for task in map(self._task, jobs):
-            if task.rejection or task.job.is_lost:
+        ends: Ends = []
+        for job in jobs:
+            task = Task(self._run, subscription, job, batch_id)
+            if task.rejection or job.is_lost:
                 ends.append((task, None if task.rejection else Unstarted(0.0)))
             else:
-                task.batch_id = id(jobs)
                 tasks.append(task)
         returned = await self._call(tasks) if tasks else []
         if os.getpid() != self._run.process:
             exit_child(returned)
-        singles = []
         if isinstance(returned, list):
-            ends += zip(tasks, returned, strict=True)
-        elif len(tasks) == 1 or tasks[0].has_timed_out or isinstance(returned, Stopped):
-            ends += [(task, returned) for task in tasks]
-        else:
-            # The message of the handler's own exception may contain job data.
-            why = str(returned) if isinstance(returned, BatchResultError) else type(returned).__name__
-            logger.warning("a batch of %s failed and its jobs are retried singly: %s", self._subscription.topic, why)
-            ends += [(task, None) for task in tasks if task.has_result]
-            singles = [task.detach() for task in tasks if not task.has_result]
-        await self._end(ends)
-        return singles
+            return [*ends, *zip(tasks, returned)]
+        is_retried = subscription.attempts_max > 1 and tasks[0].retries_on(returned)
+        if len(tasks) == 1 or is_retried or isinstance(returned, Stopped):
+            return ends + [(task, returned) for task in tasks]
+        # The message of the handler's own exception may contain job data.
+        why = str(returned) if isinstance(returned, BatchResultError) else type(returned).__name__
+        logger.warning("a batch of %s failed and its jobs are retried singly: %s", subscription.topic, why)
+        singles += [task.detach() for task in tasks if not task.has_result]
+        return ends + [(task, None) for task in tasks if task.has_result]
 
     async def _call(self, tasks: Sequence[Task]) -> list[object] | BaseException:
         """Returns one result per job, or what the handler raised."""
-        subscription, here = self._subscription, current_batch.set(tasks)
+        subscription, kind = self._subscription, JobMessage if self._is_blocking else AsyncJobMessage
+        given: object
+        if subscription.batch_size:
+            bus, given = self._bus, [kind._of(task) for task in tasks]
+        else:
+            # A copy of the client that is bound to the job. `copy.copy` takes ten times as long.
+            bus, given = object.__new__(type(self._bus)), kind._of(tasks[0])
+            bus.__dict__ = self._bus.__dict__ | {"_task": tasks[0]}
+        here = current.set(tasks)
         try:
-            if self._wait is blocking:
-                returned = subscription.handler(self._bus, [JobMessage._of(task) for task in tasks])
+            if self._is_blocking:
+                returned = subscription.handler(bus, given)
             else:
                 async with asyncio.timeout(subscription.job_timeout + CANCEL_DELAY):
-                    returned = await subscription.handler(self._bus, [AsyncJobMessage._of(task) for task in tasks])
-            return _results(returned, len(tasks))
+                    returned = await subscription.handler(bus, given)
+            return _results(returned, len(tasks)) if subscription.batch_size else [returned]
         except asyncio.CancelledError as problem:
-            if self._wait is blocking:
-                return problem
-            return Stopped(LAST_REQUEST_SECONDS, "its operator stopped")
+            return problem if self._is_blocking else Stopped(LAST_REQUEST_SECONDS, "its operator stopped")
         except BaseException as problem:  # noqa: BLE001 - user code may raise anything
             return problem
         finally:
-            current_batch.reset(here)
-
-    async def _end(self, ends: Sequence[tuple[Task, object]]) -> None:
-        if self._wait is blocking:
-            for task, returned in ends:
-                await task.end(returned)
-        else:
-            await asyncio.gather(*(task.end(returned) for task, returned in ends))
+            current.reset(here)
 
 
 class Unstarted(Retry):

@@ -115,16 +115,20 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         attempts_max: int | None = None,
         exclusive: bool = False,
         results: str | None = None,
+        local_retention: Seconds | None = None,
+        local_retention_size: int | None = None,
     ) -> Topic:
         """Creates a topic. An existing topic is left unchanged. A topic whose name ends in `.jobs` is a queue.
 
         Events are kept for `retention` (`None`: no limit), or up to `retention_size` bytes per partition. A job is
         attempted up to `attempts_max` times (default 5), and its result goes to the topic `results` (default:
         `X.results` for `X.jobs`). An `exclusive` queue runs one job at a time, and its jobs can `fire` hardware.
+        `local_retention` and `local_retention_size` limit the archived events that also stay on the nodes' disks.
         """
         retention_seconds = None if retention is None else seconds(retention)
+        local = None if local_retention is None else seconds(local_retention), local_retention_size
         return self._core.create_topic(
-            topic, partitions, replication, retention_seconds, retention_size, attempts_max, exclusive, results
+            topic, partitions, replication, retention_seconds, retention_size, attempts_max, exclusive, results, *local
         ).wait()
 
     def describe_topic(self, topic: str) -> Topic:
@@ -310,9 +314,9 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
     ) -> Sweep:
         """Submits one job per parameter set (a dict or dataclass) and returns a `Sweep` of the results.
 
-        Rerunning a sweep with the same `name` runs only the jobs that have no result yet; the bus remembers its
-        jobs for a day. At most `under_way` jobs are in flight. `progress` is `True` for a progress line on the
-        terminal, `False`, or `tqdm`.
+        Rerunning a sweep with the same `name` runs only the jobs that are missing or whose latest run failed; the bus
+        remembers its jobs for a day. At most `under_way` jobs are in flight. `progress` is `True` for a progress line
+        on the terminal, `False`, or `tqdm`.
 
         A sweep warns if its results come from several operator versions. With `operator_version`, stored results of
         any other version are recomputed.

@@ -86,7 +86,7 @@ class EventOptions(TypedDict, total=False):
 
 
 class JobOptions(EventOptions, total=False):
-    """Scheduling and deduplication options of a job."""
+    """The options of a job, for every way of submitting one."""
 
     delay: Seconds
     """The job is not delivered until this delay has passed."""
@@ -94,6 +94,8 @@ class JobOptions(EventOptions, total=False):
     """The job is not delivered before this time."""
     ttl: Seconds
     """If no worker starts the job within this time, it expires with an error result."""
+    expires: datetime
+    """As `ttl`, with a time instead of a duration."""
     priority: int
     """From -9 to 9, default 0. Higher priorities are delivered first."""
     job_id: str
@@ -127,6 +129,7 @@ def _plain(
     delay: Seconds | None = None,
     at: datetime | None = None,
     ttl: Seconds | None = None,
+    expires: datetime | None = None,
     hardware_profile: str | None = None,
     needs: Sequence[str] = (),
     **others: Any,
@@ -136,10 +139,11 @@ def _plain(
         others["key"] = key.encode() if isinstance(key, str) else _raw("key", key, "str or bytes")
     if delay is not None:
         others["delay"] = seconds(delay)
-    if at is not None:
-        if not isinstance(at, datetime):
-            raise Invalid(f"at must be a datetime, not {type(at).__name__}", "INVALID", field="at")
-        others["due_ms"] = millis(at)
+    for name, field, time in (("at", "due_ms", at), ("expires", "expires_ms", expires)):
+        if isinstance(time, datetime):
+            others[field] = millis(time)
+        elif time is not None:
+            raise Invalid(f"{name} must be a datetime, not {type(time).__name__}", "INVALID", field=name)
     if ttl is not None:
         others["time_to_live"] = seconds(ttl)
     if isinstance(needs, str):

@@ -90,7 +90,9 @@ def read(event: _core.Event, schema: str) -> dict[str, Any]:
     if schema and event.schema and event.schema != schema:
         raise ValueError(f"the job has schema {event.schema}, but this operator expects {schema}")
     try:
-        payload = DECODER.decode(event.payload.decode(json.detect_encoding(event.payload), "surrogatepass"))
+        content = event.payload
+        encoding = "utf-8" if content[:2] == b'{"' else json.detect_encoding(content)
+        payload = DECODER.decode(content.decode(encoding, "surrogatepass"))
     except (ValueError, RecursionError) as problem:
         reason = f"JSON: {problem}"
     else:
@@ -133,14 +135,13 @@ def _is_plain(job_id: str | float) -> bool:
 class Task:
     """The state of one job while its handler runs."""
 
-    batch_id = 0
-    """Equal for the jobs of one batch; 0 outside a batch."""
-
-    def __init__(self, run: Run, subscription: Subscription, job: _core.Job, wait: Wait) -> None:
+    def __init__(self, run: Run, subscription: Subscription, job: _core.Job, batch_id: int = 0) -> None:
         self.run = run
         self.subscription = subscription
         self.job = job
-        self._wait = wait
+        self.batch_id = batch_id
+        """Equal for the jobs of one batch; 0 for a job that runs alone."""
+        self._wait = run.wait
         self.payload: dict[str, Any] = {}
         self.rejection = ""
         """Why the job must not reach the handler, or empty."""
@@ -154,7 +155,7 @@ class Task:
         self._receipt: _core.Receipt | None = None
         self._deadline = time.monotonic() + subscription.job_timeout
         run.enter(self)
-        self._job_result = subscription.result_publisher.begin(job, json.dumps(self.id))
+        self._job_result = subscription.result_publisher.begin(job, json.dumps(self.id), batch_id != 0)
 
     def __repr__(self) -> str:
         event = self.job.event
@@ -168,6 +169,10 @@ class Task:
     @property
     def has_result(self) -> bool:
         return self._receipt is not None
+
+    def retries_on(self, problem: BaseException) -> bool:
+        """Whether the exception fails only this attempt."""
+        return not self.has_timed_out and isinstance(problem, self.subscription.options.get("retry_on", ()))
 
     def detach(self) -> _core.Job:
         """Stops the timeout and returns the job, still leased, for another call of the handler."""
@@ -190,7 +195,7 @@ class Task:
     async def end(self, returned: object) -> None:
         """Settles the job with what its handler returned or raised."""
         self._job_result.handler_ended()
-        pause = returned.retry_in if isinstance(returned, DeviceUnavailable | PulseRefused) else None
+        pause = returned.retry_in if isinstance(returned, (DeviceUnavailable, PulseRefused)) else None
         if isinstance(returned, PulseRefused) and returned.code == "EFFECT_UNKNOWN":
             logger.info("%s is skipped: %s", self, returned)
         elif pause is not None:
@@ -233,7 +238,7 @@ class Task:
         options = self.subscription.options
         if self.subscription.has_job_logs and options.get("tracebacks", True):
             self.job.log(_traceback_of(problem))
-        if self.has_timed_out or not isinstance(problem, options.get("retry_on", ())):
+        if not self.retries_on(problem):
             return problem
         first, longest = seconds(options.get("backoff", BACKOFF)), seconds(options.get("backoff_max", BACKOFF_MAX))
         delay = min(longest, first * 2 ** min(self.job.attempt - 1, 64)) * random.uniform(0.5, 1.0)
@@ -323,14 +328,8 @@ def _report(task: Task, problem: BaseException) -> None:
     logger.debug("%s", task, exc_info=problem)
 
 
-current: ContextVar[Task | None] = ContextVar("arqonbus_job", default=None)
-"""The job whose handler is running in this context."""
-current_batch: ContextVar[Sequence[Task]] = ContextVar("arqonbus_batch", default=())
-
-
-def handled_tasks() -> Sequence[Task]:
-    """The jobs whose handler is running in this context: none, one, or a batch."""
-    return current_batch.get() if (task := current.get()) is None else (task,)
+current: ContextVar[Sequence[Task]] = ContextVar("arqonbus_jobs", default=())
+"""The jobs whose handler is running in this context: none, one, or a batch."""
 
 
 class MessageBase(Reporting):

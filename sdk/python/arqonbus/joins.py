@@ -15,7 +15,7 @@ from .dispatcher import outcome
 from .errors import BusError, Invalid, JobFailed, NoResult
 from .event import JobOptions, Payload, Seconds, new_event, seconds
 from .handles import AsyncJobHandle, JobHandle, result_of
-from .job import MessageBase, Task, handled_tasks
+from .job import MessageBase, Task, current
 from .worker import JobBase, Replay
 
 T = TypeVar("T")
@@ -106,7 +106,7 @@ class JoinBase:
         join_timeout: Seconds | None,
         options: JobOptions,
     ) -> _core.Pending[tuple[list[_core.JobHandle], _core.JobHandle]]:
-        tasks = handled_tasks() if self._task is None else (self._task,)
+        tasks = current.get() if self._task is None else (self._task,)
         if any(task.job.replay and not Replay(*task.job.replay).effects for task in tasks):
             message = "a replayed job cannot submit a join, because the replay allows no effects; check job.has_effects"
             raise Invalid(message, "INVALID", field="replay")

@@ -59,6 +59,10 @@ class ListedJob:
     operator_version: str
     error: str
     """Why it failed, shortened to 256 bytes."""
+    latest_run: int | None = None
+    """The offset of its last retry in the same partition, if it was retried."""
+    retry_of: int | None = None
+    """The offset of the run that it retries."""
 
 
 class JobPage(NamedTuple):
@@ -80,7 +84,7 @@ class FailedJobsBase:
 
     @property
     def count(self) -> int:
-        """The number of selected jobs. It includes jobs with a failed result that were retried before."""
+        """The number of selected jobs."""
         return self._core.count
 
     def __repr__(self) -> str:
@@ -93,7 +97,7 @@ class FailedJobs(FailedJobsBase):
     def retry(self) -> int:
         """Submits each job again, without its delay, expiry and id, and returns the number of new jobs.
 
-        A job that was already retried is skipped, for as long as the queue remembers job ids.
+        Each run is retried only once.
         """
         return self._core.retry().wait()
 
@@ -195,7 +199,7 @@ class ListingMixin:
         return JobHandle(_found(_core.job_by_id(self._connection.core, topic, job_id).wait(), topic, job_id))
 
     def failed_jobs(self, topic: str, **options: Unpack[JobFilter]) -> FailedJobs:
-        """Selects the failed and dead-lettered jobs that match a `JobFilter`. Nothing changes until `retry()`."""
+        """Selects the jobs that match a `JobFilter` and whose latest run failed or was dead-lettered, for `retry()`."""
         return FailedJobs(_core.failed_jobs(self._connection.core, topic, _plain(options)).wait())
 
 

@@ -83,7 +83,7 @@ class LocalBus:
         """`options` are further arguments for `arqon up`."""
         self.program = find_program()
         self._options = [] if data is None else ["--data", os.path.abspath(os.path.expanduser(data))]
-        self._options += map(os.fspath, options)
+        self._options += [os.fspath(option) for option in options]
         self._pidfds: list[int] = []
         self.start()
 

@@ -6,7 +6,7 @@ from copy import copy
 from functools import cache
 from typing import Any
 
-from .job import handled_tasks
+from .job import current
 from .reports import encodable
 
 FORMATTER = logging.Formatter("%(levelname)s %(name)s: %(message)s")
@@ -23,7 +23,7 @@ def capture_logging() -> None:
 
     def create_and_copy(*arguments: Any, **keywords: Any) -> logging.LogRecord:
         record = create(*arguments, **keywords)
-        tasks = handled_tasks()
+        tasks = current.get()
         if tasks and tasks[0].subscription.captures_logging and record.name not in (None, "arqonbus"):
             # `logging` reports a malformed record itself, and a forked child has no job.
             with suppress(Exception):

@@ -11,31 +11,15 @@ from datetime import timedelta
 from functools import cached_property
 from inspect import iscoroutinefunction
 from numbers import Real
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, Self, TypedDict, Unpack, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, TypedDict, Unpack, overload
 
 from . import _core, background
-from .batch import Batcher
+from .batch import WorkerLoop
 from .connection import Connection, logger
 from .errors import BusError, Invalid
 from .event import Seconds, seconds
-from .job import (
-    BACKOFF,
-    BACKOFF_MAX,
-    CANCEL_DELAY,
-    LAST_REQUEST_SECONDS,
-    AsyncJobMessage,
-    JobMessage,
-    NoJob,
-    Retry,
-    Task,
-    Wait,
-    blocking,
-    current,
-    handled_tasks,
-    run_blocking,
-)
+from .job import BACKOFF, BACKOFF_MAX, AsyncJobMessage, JobMessage, NoJob, Task, Wait, blocking, current, run_blocking
 from .log_capture import capture_logging
-from .process import exit_child
 from .running import Run, Subscription
 from .signals import is_main_task, stop_handlers
 from .worker import labels_of
@@ -300,7 +284,7 @@ class Operator:
             if subscription.batch_size and not subscription.is_exclusive:
                 # The next batch is leased while the handlers run and their results are written.
                 worker.prefetch(subscription.batch_size)
-        self.run = Run(presence, workers, job_count_max, drain, self._wakeup, wait is blocking)
+        self.run = Run(presence, workers, job_count_max, drain, self._wakeup, wait)
         return self.run
 
     def restart(self, runs: Sequence[Run]) -> Run | None:
@@ -361,6 +345,7 @@ class Operator:
             group=group,
             result_schema=options.get("result_schema", f"arqonbus.{operator_type}.result.v1"),
             job_timeout=seconds(options.get("job_timeout", HOUR)),
+            attempts_max=queue.attempts_max,
             is_exclusive=queue.exclusive,
             provenance=self._provenance,
             batch_size=min(batch_size, 1) if queue.exclusive else batch_size,
@@ -420,8 +405,8 @@ class OperatorBase:
     def _task_completed_by(self, topic: str) -> Task | None:
         """Returns the job that a publish to `topic` would complete, or `None` for an ordinary event."""
         task, here = self._task, current.get()
-        if task is None and here is not None and here.run is self._operator.run:
-            task = here
+        if task is None and here and here[0].run is self._operator.run and not here[0].subscription.batch_size:
+            task = here[0]
         return task if task is not None and task.subscription.results_topic == topic else None
 
     def _check_ordinary(self, topic: str) -> None:
@@ -430,12 +415,8 @@ class OperatorBase:
             advice = "publish them with `publish` or `job.complete`, in the handler of the job"
             raise NoJob(f"{topic} only accepts job results: {advice}", "NO_JOB", field="topic")
 
-    def _task_for(self, run: Run, subscription: Subscription, job: _core.Job, wait: Wait) -> tuple[Self, Task]:
-        """Returns a client copy bound to the job, and the job's `Task`."""
-        bound, task = object.__new__(type(self)), Task(run, subscription, job, wait)
-        # Equivalent to `copy.copy`, but ten times faster.
-        bound.__dict__ = self.__dict__ | {"_task": task}
-        return bound, task
+    def _loops(self, run: Run) -> list[WorkerLoop]:
+        return [WorkerLoop(self, run, subscription, worker) for subscription, worker in run.workers]
 
 
 class OperatorMixin(OperatorBase):
@@ -478,7 +459,8 @@ class OperatorMixin(OperatorBase):
 
         With `batch_size`, the handler gets a list of up to that many jobs: those that arrive within `linger` (default
         10 ms) of the first. It returns one result per job, in order; an exception in that list fails only its job. If
-        the handler raises, it is called again with each job alone, which uses no attempt.
+        the handler raises, it is called again with each job alone, which uses no attempt. If it raises a `retry_on`
+        error or is stuck past `job_timeout`, each job uses an attempt and is retried alone.
         """
         if iscoroutinefunction(handler):
             raise Invalid("handler: an `async def` handler needs an AsyncBusClient", "INVALID", field="handler")
@@ -520,7 +502,7 @@ class OperatorMixin(OperatorBase):
         if run is None:
             return
         self._operator.stop()
-        if run.supervisor is not None and not handled_tasks():
+        if run.supervisor is not None and not current.get():
             run.supervisor.join()
             last, self._operator.ended = self._operator.ended or run, None
             last.check()
@@ -557,61 +539,12 @@ class OperatorMixin(OperatorBase):
             run_blocking(self._operator.close(blocking))
 
     def _run_handlers(self, run: Run) -> None:
-        for subscription, worker in run.workers:
-            take_lock, work = threading.Lock(), self._work_in_batches if subscription.batch_size else self._work
-            for _ in range(run.job_count_max):
-                # Daemon threads, because the interpreter would wait for an executor's threads at exit.
-                arguments = run, subscription, worker, take_lock
-                threading.Thread(target=work, args=arguments, name="arqonbus-job", daemon=True).start()
+        for loop in self._loops(run) * run.job_count_max:
+            # Daemon threads, because the interpreter would wait for an executor's threads at exit.
+            threading.Thread(target=run_blocking, args=(loop.work(),), name="arqonbus-job", daemon=True).start()
         run.shutdown.wait().wait()
         if (fatal_error := run.shutdown.fatal_error) is not None:
             run.fail(fatal_error)
-
-    def _work(self, run: Run, subscription: Subscription, worker: _core.Worker, take_lock: threading.Lock) -> None:
-        """Processes jobs one at a time."""
-        try:
-            while True:
-                if (job := worker.take()) is None:
-                    # Only one thread waits for the next job, to avoid contention.
-                    with take_lock:
-                        while (job := worker.take()) is None:
-                            if not worker.ready().wait():
-                                return
-                with run.slots:
-                    self._run_job(run, subscription, job)
-        except BaseException as problem:  # noqa: BLE001 - the main thread raises it
-            run.fail(problem)
-
-    def _work_in_batches(
-        self, run: Run, subscription: Subscription, worker: _core.Worker, take_lock: threading.Lock
-    ) -> None:
-        batcher = Batcher(self, run, subscription, worker, blocking)
-        try:
-            while True:
-                # One thread gathers at a time, so that batches fill up.
-                with take_lock:
-                    jobs = run_blocking(batcher.gather())
-                if not jobs:
-                    return
-                with run.slots:
-                    run_blocking(batcher.process(jobs))
-        except BaseException as problem:  # noqa: BLE001 - the main thread raises it
-            run.fail(problem)
-
-    def _run_job(self, run: Run, subscription: Subscription, job: _core.Job) -> None:
-        bus, task = self._task_for(run, subscription, job, blocking)
-        returned: object = None
-        here = current.set(task)
-        try:
-            if not task.rejection:
-                returned = subscription.handler(bus, JobMessage._of(task))
-        except BaseException as problem:  # noqa: BLE001 - user code may raise anything
-            returned = problem
-        finally:
-            current.reset(here)
-        if os.getpid() != run.process:
-            exit_child(returned)
-        run_blocking(task.end(returned))
 
 
 class AsyncOperatorMixin(OperatorBase):
@@ -655,11 +588,7 @@ class AsyncOperatorMixin(OperatorBase):
         """
         signals_before = stop_handlers.total
         run = await self._operator.open(self._wait, seconds(drain))
-        handlers: set[asyncio.Task[None]] = set()
-        takers = [
-            asyncio.create_task((self._take_batches if one.batch_size else self._take)(run, one, worker, handlers))
-            for one, worker in run.workers
-        ]
+        loops = [asyncio.create_task(loop.work()) for loop in self._loops(run)]
         try:
             with run.signals(is_main_task() if signals is None else signals, signals_before):
                 if on_ready is not None:
@@ -670,70 +599,15 @@ class AsyncOperatorMixin(OperatorBase):
                 worker.stop()
             # Also after a cancellation: a batch must not go on with its remaining jobs.
             run.is_stopping = True
-            for (subscription, _), taker in zip(run.workers, takers, strict=True):
-                if subscription.batch_size:
-                    # It may be waiting for a free handler.
-                    taker.cancel()
-            await asyncio.wait(takers)
-            for handler in handlers:
+            for loop in loops:
+                loop.cancel()
+            await asyncio.wait(loops)
+            for handler in run.handlers:
                 handler.cancel()
-            await asyncio.gather(*handlers, return_exceptions=True)
+            await asyncio.gather(*run.handlers, return_exceptions=True)
             await self._operator.close(self._wait)
         run.check()
 
     def stop(self) -> None:
         """Stops `run_forever`. Running jobs may finish."""
         self._operator.stop()
-
-    async def _take(
-        self, run: Run, subscription: Subscription, worker: _core.Worker, handlers: set[asyncio.Task[None]]
-    ) -> None:
-        """Starts a handler task for each leased job."""
-        try:
-            is_open: bool | None = True
-            while is_open:
-                if (job := worker.take()) is None:
-                    is_open = await self._wait(worker.ready())
-                    continue
-                handler = asyncio.create_task(self._run_job(run, subscription, job))
-                handlers.add(handler)
-                handler.add_done_callback(handlers.discard)
-        except Exception as problem:  # noqa: BLE001 - `run_forever` raises it
-            run.fail(problem)
-
-    async def _take_batches(
-        self, run: Run, subscription: Subscription, worker: _core.Worker, handlers: set[asyncio.Task[None]]
-    ) -> None:
-        """Starts a handler task for each batch. Gathers the next one only when a handler is free to run it."""
-        batcher, free = Batcher(self, run, subscription, worker, self._wait), asyncio.Semaphore(run.job_count_max)
-
-        async def process(jobs: list[_core.Job]) -> None:
-            try:
-                async with run.async_slots:
-                    await batcher.process(jobs)
-            finally:
-                free.release()
-
-        try:
-            while await free.acquire() and (jobs := await batcher.gather()):
-                handler = asyncio.create_task(process(jobs))
-                handlers.add(handler)
-                handler.add_done_callback(handlers.discard)
-        except Exception as problem:  # noqa: BLE001 - `run_forever` raises it
-            run.fail(problem)
-
-    async def _run_job(self, run: Run, subscription: Subscription, job: _core.Job) -> None:
-        bus, task = self._task_for(run, subscription, job, self._wait)
-        current.set(task)
-        returned: object = None
-        try:
-            async with run.async_slots, asyncio.timeout(subscription.job_timeout + CANCEL_DELAY):
-                if not task.rejection:
-                    returned = await subscription.handler(bus, AsyncJobMessage._of(task))
-        except asyncio.CancelledError:
-            returned = Retry(LAST_REQUEST_SECONDS, "its operator stopped")
-        except BaseException as problem:  # noqa: BLE001 - user code may raise anything
-            returned = problem
-        if os.getpid() != run.process:
-            exit_child(returned)
-        await task.end(returned)

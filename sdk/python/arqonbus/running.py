@@ -13,7 +13,7 @@ from typing import Any
 from . import _core
 from .connection import logger
 from .errors import TimedOut
-from .job import Task, Wait
+from .job import Task, Wait, blocking
 from .signals import is_main_thread, stop_handlers
 
 
@@ -31,6 +31,7 @@ class Subscription:
     group: str
     result_schema: str
     job_timeout: float
+    attempts_max: int
     is_exclusive: bool
     provenance: tuple[str | None, str | None, str | None]
     """The default calibration, instrument and commit of results."""
@@ -45,6 +46,19 @@ class Subscription:
     result_publisher: _core.ResultPublisher = field(init=False)
 
 
+class BlockingSemaphore:
+    """A semaphore for coroutines that block their thread instead of suspending."""
+
+    def __init__(self, count: int) -> None:
+        self._permits = threading.Lock() if count == 1 else threading.Semaphore(count)
+
+    async def __aenter__(self) -> None:
+        self._permits.acquire()
+
+    async def __aexit__(self, *_: object) -> None:
+        self._permits.release()
+
+
 class Run:
     """A set of workers and their shutdown state."""
 
@@ -55,9 +69,10 @@ class Run:
         job_count_max: int,
         drain: float,
         wakeup: threading.Event,
-        prefetches: bool,
+        wait: Wait,
     ) -> None:
-        """`wakeup` is set when a timed-out handler returns. `prefetches` enables prefetching of jobs."""
+        """`wakeup` is set when a timed-out handler returns."""
+        self.wait = wait
         self.process = os.getpid()
         self.workers = workers
         self.drain = drain
@@ -70,16 +85,16 @@ class Run:
                 subscription.group,
                 subscription.result_schema,
                 subscription.job_timeout,
-                prefetches and not subscription.is_exclusive and not subscription.batch_size,
+                wait is blocking and not subscription.is_exclusive and not subscription.batch_size,
                 self.shutdown,
                 subscription.provenance,
             )
-        is_shared = len(workers) > 1
-        self.slots = threading.Semaphore(job_count_max) if is_shared else nullcontext()
+        self.semaphore = BlockingSemaphore if wait is blocking else asyncio.Semaphore
+        self.slots = self.semaphore(job_count_max) if len(workers) > 1 else nullcontext()
         """Limits concurrent handlers across topics. A single worker enforces the limit itself."""
-        self.async_slots = asyncio.Semaphore(job_count_max) if is_shared else nullcontext()
         self.supervisor: threading.Thread | None = None
         """The thread that waits for shutdown when the operator runs in the background."""
+        self.handlers: set[asyncio.Task[None]] = set()
         self.is_stopping = False
         """Whether `async` handlers are being cancelled, which can happen without a shutdown."""
         self._presence = presence

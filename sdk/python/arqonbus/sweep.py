@@ -24,6 +24,7 @@ from .errors import BusError, Invalid, JobFailed, NoResult
 from .event import JobOptions, new_event
 from .handles import result_of
 from .job import run_blocking
+from .listing import Pager
 from .signals import DeferredInterrupts
 from .wakeup import watch
 
@@ -152,7 +153,7 @@ class SweepJob:
     parameters: Mapping[str, Any]
     job_id: str = ""
     repeats: int = 0
-    """Jobs of earlier sweeps that had this id, and failed or ran on another operator version."""
+    """The last part of its id. Clients up to 0.3.0 retry a point under the next number, without a link."""
 
 
 class CancelCounts(NamedTuple):
@@ -201,6 +202,9 @@ class SweepBase(ABC):
         self._parameters: Iterator[Parameters] | None = iter(parameters)
         self._waiting: dict[int, SweepJob] = {}
         self._occurrences: Counter[str] = Counter()
+        self._client, self._listing = core, Pager(topic, None, {})
+        self._listed: dict[str, int] = {}
+        """The partitions of the jobs of this name, and of unlinked retries, by id, as far as they are listed."""
         self._in_flight_max = under_way
         self._mailbox = _core.Mailbox()
         self._submitter = _core.Submitter(core, producer, self._mailbox)
@@ -246,7 +250,7 @@ class SweepBase(ABC):
             try:
                 if self._name is not None:
                     job.job_id = self._job_id(self._name, parameters)
-                self._submit(job)
+                self._submit(job, job.job_id and f"{job.job_id}/0")
             except Invalid as problem:
                 self._end(job, None, problem)
 
@@ -257,17 +261,17 @@ class SweepBase(ABC):
         self._occurrences[digest] += 1
         return f"{name}/{digest}/{self._occurrences[digest]}"
 
-    def _submit(self, job: SweepJob) -> None:
+    def _submit(self, job: SweepJob, job_id: str = "", retry_of: tuple[str, int, int] | None = None) -> None:
         options = self._options.copy()
-        if job.job_id:
-            options["job_id"] = f"{job.job_id}/{job.repeats}"
-        self._submitter.submit(job.number, new_event(job.parameters, **options))
+        if job_id:
+            options["job_id"] = job_id
+        self._submitter.submit(job.number, new_event(job.parameters, **options), retry_of)
         self._waiting[job.number] = job
 
-    def _on_outcome(self, job: SweepJob, outcome: _core.Outcome) -> None:
-        """Ends a job, or submits it again if an earlier sweep left an outdated result."""
+    async def _on_outcome(self, job: SweepJob, outcome: _core.Outcome) -> None:
+        """Ends a job, or retries it if its latest run is not from this sweep and has an outdated result."""
         try:
-            ended, is_from_earlier_sweep = cast("tuple[_core.Event | str, bool]", outcome.get())
+            ended, earlier_run = cast("tuple[_core.Event | str, tuple[int, int] | None]", outcome.get())
         except Invalid as problem:
             self._end(job, None, problem)
             return
@@ -277,11 +281,42 @@ class SweepBase(ABC):
             is_outdated = self._operator_version not in (None, version)
         except (JobFailed, NoResult) as problem:
             error, is_outdated = problem, problem.code != "SETTLED"
-        if job.job_id and is_from_earlier_sweep and is_outdated and not self._is_cancelled:
+        try:
+            if job.job_id and earlier_run and is_outdated and not self._is_cancelled:
+                await self._retry(job, *earlier_run)
+        finally:
+            if job.number not in self._waiting:
+                self._end(job, ended if isinstance(ended, _core.Event) else None, error)
+
+    async def _retry(self, job: SweepJob, partition: int, offset: int) -> None:
+        """Retries a run. If an older client has done so without a link, submits that job's id to get its outcome."""
+        can_list = await self._list_back_to(f"{job.job_id}/0")
+        if self._is_cancelled:
+            return
+        retry_id, repeat_id = f"retry-{partition}-{offset}", f"{job.job_id}/{job.repeats + 1}"
+        if self._listed.get(retry_id, partition) != partition:
+            self._submit(job, retry_id)
+        elif retry_id not in self._listed and (repeat_id in self._listed or not can_list):
             job.repeats += 1
-            self._submit(job)
+            self._submit(job, repeat_id)
         else:
-            self._end(job, ended if isinstance(ended, _core.Event) else None, error)
+            self._submit(job, retry_of=(self.topic, partition, offset))
+
+    async def _list_back_to(self, job_id: str) -> bool:
+        """Continues the listing, newest first, to this job. Returns `False` if the cluster is too old to list jobs."""
+        while job_id not in self._listed and not self._listing.is_finished:
+            try:
+                (page,) = await self._all([self._listing.request(self._client)])
+            except BusError as problem:
+                if problem.code == "UPGRADE_UNFINISHED":
+                    return False
+                if problem.retryable:
+                    continue
+                raise
+            for listed in self._listing.advance(page).jobs:
+                if listed.retry_of is None and listed.job_id.startswith((f"{self._name}/", "retry-")):
+                    self._listed[listed.job_id] = listed.partition
+        return True
 
     def _count_version(self, version: str) -> None:
         """Warns once for each operator version that differs from the expected one, or from those of earlier results."""
@@ -330,7 +365,7 @@ class SweepBase(ABC):
         while self._ready:
             number, outcome = self._ready.popleft()
             try:
-                self._on_outcome(self._waiting.pop(number), outcome)
+                await self._on_outcome(self._waiting.pop(number), outcome)
             except BusError as problem:
                 if self._name is None:
                     problem.add_note(REPEAT_NOTE)

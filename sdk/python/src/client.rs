@@ -154,12 +154,16 @@ impl Client {
         attempts_max: Option<u32>,
         exclusive: bool,
         results_topic: Option<String>,
+        local_retention: Option<f64>,
+        local_retention_size: Option<u64>,
     ) -> PyResult<Pending> {
         let client = self.0.get()?.clone();
         let retention = retention.map(|seconds| seconds_of("retention", seconds)).transpose()?;
         let options = TopicOptions { partitions, replication, retention, retention_size, attempts_max };
         let queue = QueueOptions { exclusive, results_topic };
-        Ok(Pending::new(async move { client.create_queue(&topic, options, queue).await.map(Topic::from) }))
+        let local_retention = local_retention.map(|seconds| seconds_of("local_retention", seconds)).transpose()?;
+        let local = crate::topic::LocalRetention { time: local_retention, size: local_retention_size };
+        Ok(Pending::new(Topic::create(client, topic, options, queue, local)))
     }
 
     fn offset_at(&self, topic: String, partition: u32, start: &Bound<'_, PyAny>) -> PyResult<Pending> {

@@ -125,6 +125,8 @@ pub struct JobState {
     needs: Vec<String>,
     wait_reason: Option<String>,
     wait_message: Option<String>,
+    latest_run: Option<u64>,
+    retry_of: Option<u64>,
 }
 
 impl From<wire::JobDescription> for JobState {
@@ -147,6 +149,8 @@ impl From<wire::JobDescription> for JobState {
             needs: known.needs,
             wait_reason: known.wait.as_ref().map(reason),
             wait_message: known.wait.map(|wait| wait.message),
+            latest_run: known.latest_run,
+            retry_of: known.retry_of,
         }
     }
 }

@@ -1,8 +1,11 @@
 //! One leased job, which any thread may settle.
 
-use std::sync::{
-    Arc, Mutex, MutexGuard, Once, PoisonError,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    sync::{
+        Arc, Mutex, MutexGuard, Once, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
 use arqon_sdk::Error;
@@ -54,6 +57,15 @@ impl Held {
         self.was_lost.store(self.is_lost(), Ordering::Relaxed);
         self.job().take();
         self.running.lock().unwrap_or_else(PoisonError::into_inner).take();
+    }
+
+    /// Takes the job from its handler, fails the attempt, and has the job redelivered at once.
+    pub fn requeue(&self, reason: String) {
+        self.was_lost.store(true, Ordering::Relaxed);
+        if let Some(job) = self.job().take() {
+            // If the request fails, the job is redelivered when its lease expires.
+            tokio::spawn(async move { job.retry(Duration::ZERO, reason).await });
+        }
     }
 
     /// Records the outcome of an attempt to settle the job.

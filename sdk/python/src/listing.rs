@@ -54,6 +54,8 @@ struct ListedJob {
     ended_ms: Option<u64>,
     operator_version: String,
     error: String,
+    latest_run: Option<u64>,
+    retry_of: Option<u64>,
 }
 
 impl From<wire::JobSummary> for ListedJob {
@@ -73,6 +75,8 @@ impl From<wire::JobSummary> for ListedJob {
             ended_ms,
             operator_version: result.operator_version,
             error: result.error,
+            latest_run: job.latest_run,
+            retry_of: job.retry_of,
         }
     }
 }

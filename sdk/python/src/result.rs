@@ -38,6 +38,8 @@ use crate::{
 
 /// Grace period for a timed-out handler to return before the process is shut down.
 const TIMEOUT_GRACE: Duration = Duration::from_secs(5);
+/// Time for Python to cancel a timed-out batch and run its jobs singly, before they are requeued.
+const BATCH_GRACE: Duration = Duration::from_secs(1);
 /// Results that arrive within this time are published together.
 const LINGER: Duration = Duration::from_millis(4);
 /// Maximum results to take from the queue at once.
@@ -75,6 +77,8 @@ struct Shared {
     subscription: Arc<Subscription>,
     /// Encoded as JSON.
     job_id: String,
+    /// Whether the handler got other jobs in the same call.
+    is_batched: bool,
     started: Instant,
     state: Mutex<State>,
     handler: StdMutex<Handler>,
@@ -269,13 +273,17 @@ fn check_timeouts(subscription: &Subscription) -> Option<Instant> {
     }
 }
 
-/// Publishes an error result for a timed-out handler. If the handler keeps running, shuts the process down so that
-/// another one can take over.
+/// Publishes an error result for a timed-out handler. In a batch any job may be the cause, so only the attempt fails. If
+/// the handler keeps running, shuts the process down so that another one can take over.
 async fn fail_timed_out(job_result: Arc<Shared>) {
-    let seconds = job_result.subscription.limit.as_secs_f64();
+    let late = format!("the handler did not end within {} s", job_result.subscription.limit.as_secs_f64());
+    if job_result.is_batched {
+        sleep(BATCH_GRACE).await;
+    }
     tracing::warn!(job = ?*job_result.held.job(), "handler timed out; failing its job");
-    let late = job_result.failure(&format!("the handler did not end within {seconds} s"));
-    if let Err(error) = job_result.publish(late).await {
+    if job_result.is_batched && job_result.state.lock().await.sent.is_none() {
+        job_result.held.requeue(format!("{late} for its batch"));
+    } else if let Err(error) = job_result.publish(job_result.failure(&late)).await {
         tracing::warn!(%error, "cannot publish the result of a timed-out job");
     }
     sleep(TIMEOUT_GRACE.min(job_result.subscription.limit)).await;
@@ -338,12 +346,13 @@ impl ResultPublisher {
         Ok(Self(ProcessLocal::new(subscription)))
     }
 
-    fn begin(&self, job: &Job, job_id: String) -> PyResult<JobResult> {
+    fn begin(&self, job: &Job, job_id: String, is_batched: bool) -> PyResult<JobResult> {
         let subscription = self.0.get()?;
         let job_result = Arc::new(Shared {
             held: job.held.get()?.clone(),
             subscription: subscription.clone(),
             job_id,
+            is_batched,
             started: Instant::now(),
             state: Mutex::default(),
             handler: StdMutex::new(Handler::Running),

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::limits::PAYLOAD_SIZE_MAX;
+use arqon_proto::{limits::PAYLOAD_SIZE_MAX, retry_headers};
 use arqon_sdk::{Error, NewEvent, Receipt};
 use futures_util::{
     FutureExt, StreamExt,
@@ -85,10 +85,14 @@ impl Submitter {
         Ok(Self(ProcessLocal::new(Arc::new(shared))))
     }
 
-    fn submit(&self, number: u64, job: &event::NewEvent) -> PyResult<()> {
-        let shared = self.0.get()?;
+    fn submit(&self, number: u64, job: &event::NewEvent, retry_of: Option<(String, u32, u64)>) -> PyResult<()> {
+        let (shared, mut job) = (self.0.get()?, job.event().clone());
+        if let Some((topic, partition, offset)) = retry_of {
+            // `NewEvent::retry_of` would remove the delay and expiry time, but here they are meant for the new run.
+            job.headers.extend(retry_headers(&topic, partition, offset));
+        }
         let mut unsent = shared.unsent.lock().unwrap_or_else(PoisonError::into_inner);
-        unsent.push((number, job.event().clone()));
+        unsent.push((number, job));
         if unsent.len() == 1 {
             let shared = shared.clone();
             Process::current().runtime.spawn(async move {
@@ -149,9 +153,10 @@ async fn await_results(client: arqon_sdk::Client, mailbox: Poster, mut requests:
             }
             Some((number, receipt)) = storing.next() => match receipt {
                 Ok(receipt) => {
-                    let (job, is_duplicate) = (client.job(&receipt), receipt.is_duplicate());
+                    let job = client.job(&receipt);
+                    let earlier_run = receipt.is_duplicate().then_some((receipt.partition, receipt.offset));
                     handles.insert(number, job.clone());
-                    let outcome = move |ended| (Ended::from(ended), is_duplicate);
+                    let outcome = move |ended| (Ended::from(ended), earlier_run);
                     awaiting.push(async move { (number, job.result().await.map(outcome)) });
                     None
                 }

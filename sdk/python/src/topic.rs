@@ -1,6 +1,11 @@
 //! A topic, as a server describes it.
 
-use arqon_sdk::wire::TopicDescription;
+use std::time::Duration;
+
+use arqon_sdk::{
+    Client, Error, QueueOptions, TopicOptions,
+    wire::{CreateTopic, TopicConfig, TopicDescription, frame::Body},
+};
 use pyo3::prelude::*;
 
 #[pyclass(frozen, get_all, module = "arqonbus._core")]
@@ -13,6 +18,43 @@ pub struct Topic {
     attempts_max: u32,
     exclusive: bool,
     format: u32,
+}
+
+/// How much of the archived events also stays on the disks.
+pub struct LocalRetention {
+    pub time: Option<Duration>,
+    pub size: Option<u64>,
+}
+
+impl Topic {
+    pub async fn create(
+        client: Client,
+        name: String,
+        options: TopicOptions,
+        queue: QueueOptions,
+        local: LocalRetention,
+    ) -> Result<Self, Error> {
+        // `create_queue` cannot set a local retention. It still refuses a 0, and checks the topic that exists by then.
+        let has_zero = [Some(options.partitions), options.replication, options.attempts_max].contains(&Some(0));
+        if (local.time.is_some() || local.size.is_some()) && !has_zero {
+            let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+            let config = TopicConfig {
+                name: name.clone(),
+                partitions: options.partitions,
+                replication: options.replication.unwrap_or(0),
+                retention_ms: options.retention.map_or(0, millis),
+                retention_bytes: options.retention_size.unwrap_or(0),
+                attempts_max: options.attempts_max.unwrap_or(0),
+                results_topic: queue.results_topic.clone().unwrap_or_default(),
+                exclusive: queue.exclusive,
+                local_retention_ms: local.time.map_or(0, millis),
+                local_retention_bytes: local.size.unwrap_or(0),
+                ..Default::default()
+            };
+            client.request(Body::CreateTopic(CreateTopic { config: Some(config) }), Vec::new()).await?;
+        }
+        client.create_queue(&name, options, queue).await.map(Self::from)
+    }
 }
 
 impl From<TopicDescription> for Topic {

@@ -134,11 +134,13 @@ impl Worker {
         next.map(|job| shared.hold(py, job)).transpose()
     }
 
-    /// Takes the jobs that `ready` has gathered, and no others.
+    /// Takes the jobs that `ready` has gathered, and no others. A job with a failed attempt is taken alone, so that it
+    /// cannot use up the attempts of other jobs.
     fn take_batch(&self, py: Python<'_>) -> PyResult<Vec<Job>> {
         let shared = self.0.get()?;
         let Some(mut taking) = shared.taking.try_lock().filter(|_| !shared.is_closed()) else { return Ok(Vec::new()) };
-        taking.next.drain(..).map(|job| shared.hold(py, job)).collect()
+        let count = taking.next.iter().take_while(|job| job.attempt == 1).count().max(1).min(taking.next.len());
+        taking.next.drain(..count).map(|job| shared.hold(py, job)).collect()
     }
 
     fn prefetch(&self, count: usize) -> PyResult<()> {

@@ -1,31 +1,23 @@
 """Listing, inspecting and retrying jobs, on a node and through a Shield."""
 
 import asyncio
-import json
-import subprocess
 from collections.abc import Iterator
 from datetime import timedelta
 
 import pytest
 
 from arqonbus import AsyncBusClient, BusClient, Invalid, JobFailed, LocalBus, NotFound
-from arqonbus.local import find_program
 
 
 @pytest.fixture
 def shield() -> Iterator[BusClient]:
     """A client of a Shield, on a bus with the queue `a.jobs`."""
-    with subprocess.Popen([find_program(), "up", "--nodes", "1", "--json"], stdout=subprocess.PIPE) as process:
-        try:
-            assert process.stdout is not None
-            cluster = json.loads(process.stdout.readline())
-            with BusClient.connect(cluster["server"], token=cluster["token"]) as node:
-                node.create_topic("a.jobs", partitions=2)
-            assert cluster["shield"].startswith("ws://")
-            with BusClient.connect(cluster["shield"], token=cluster["token"]) as client:
-                yield client
-        finally:
-            process.terminate()
+    with LocalBus() as local:
+        with local.connect() as node:
+            node.create_topic("a.jobs", partitions=2)
+        assert local.info["shield"].startswith("ws://")
+        with BusClient.connect(local.info["shield"], token=local.token) as client:
+            yield client
 
 
 def test_a_job_is_routed_listed_followed_and_cancelled_through_a_shield(shield: BusClient) -> None:

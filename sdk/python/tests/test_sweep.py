@@ -7,7 +7,7 @@ import signal
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from itertools import islice
+from itertools import islice, permutations
 from subprocess import Popen
 from threading import Event, Thread
 from typing import Any
@@ -81,6 +81,73 @@ def test_repeated_sweep_runs_only_jobs_without_a_result(bus: BusClient, jobs: st
         worked.clear()
         assert [point.error for point in bus.map(jobs, numbers(10), name="squares")] == [None] * 10
         assert worked == []
+
+
+@pytest.mark.parametrize("order", list(permutations(["sweep", "job retry", "dead retry"])), ids=", ".join)
+def test_the_latest_run_decides_whoever_retried_it(bus: BusClient, jobs: str, order: tuple[str, ...]) -> None:
+    jobs = bus.create_topic(f"linked-{jobs}", partitions=3, attempts_max=1).name
+    sweep = bus.map(jobs, numbers(6), name="squares")
+    with bus.worker(jobs) as worker:
+        for job in islice(worker, 6):
+            if job.json()["number"] % 2:
+                job.complete({"error": "bad"})
+            else:
+                job.fail("bad")
+    assert all(point.error for point in sweep)
+    retries: dict[str, Callable[[], object]] = {
+        "sweep": lambda: [point.json() for point in bus.map(jobs, numbers(6), name="squares")],
+        "job retry": lambda: bus.failed_jobs(jobs).retry(),
+        "dead retry": lambda: bus.retry_dead_letters(jobs, bus.dead_letters(jobs)),
+    }
+    with squares(bus, jobs):
+        for way in (*order, "sweep"):
+            retries[way]()
+    runs = list(bus.list_jobs(jobs))
+    links = {(run.partition, run.retry_of, run.offset) for run in runs if run.retry_of is not None}
+    assert (len(runs), len(links)) == (12, 6)
+    assert links == {(run.partition, run.offset, run.latest_run) for run in runs if run.retry_of is None}
+    partition, first, latest = links.pop()
+    assert bus.job_at(jobs, partition, first).status().latest_run == latest
+    assert bus.job_at(jobs, partition, latest).status().retry_of == first
+
+
+@pytest.mark.parametrize("retry_id", ["{point}/1", "retry-{run.partition}-{run.offset}"])
+def test_unlinked_retries_of_older_clients_count(bus: BusClient, jobs: str, retry_id: str) -> None:
+    jobs = bus.create_topic(f"unlinked-{jobs}", partitions=3).name
+    points = [{"number": 3}] * 6
+    with squares(bus, jobs, bad=3):
+        bus.map(jobs, points, name="old").rows()
+    worked: list[int] = []
+    with squares(bus, jobs, worked):
+        for run in list(bus.list_jobs(jobs)):
+            bus.submit(jobs, points[0], job_id=retry_id.format(point=run.job_id.removesuffix("/0"), run=run))
+        assert [point.json() for point in bus.map(jobs, points, name="old")] == [{"square": 9}] * 6
+    assert len(worked) == len(list(bus.list_jobs(jobs))) - 6 == 6
+
+
+def test_each_rerun_retries_once_with_its_own_options(bus: BusClient, jobs: str) -> None:
+    with squares(bus, jobs, bad=0):
+        for _ in range(3):
+            assert bus.map(jobs, numbers(1), name="bad", delay=0.05).rows() == [{"number": 0, "error": "bad"}]
+    third, second, first = bus.list_jobs(jobs)
+    assert (third.retry_of, second.retry_of) == (second.offset, first.offset)
+    with bus.consume(jobs, stop_at_end=True) as stored:
+        assert all("arqonbus-delay-ms" in job.headers for job in stored)
+
+
+def test_a_point_ends_at_its_first_result_or_when_all_groups_have_settled_it(bus: BusClient, jobs: str) -> None:
+    sweep = bus.map(jobs, numbers(3), name="groups")
+    with bus.worker(jobs, group="audit") as audit, bus.worker(jobs) as worker:
+        audited, worked = list(islice(audit, 3)), list(islice(worker, 3))
+        for job in audited[1], audited[2], worked[2]:
+            job.ack()
+        worked[0].complete({})
+        completed = sweep.as_completed()
+        assert {point.number for point in islice(completed, 2)} == {0, 2}
+        worked[1].complete({})
+        for run in sweep, bus.map(jobs, numbers(3), name="groups"):
+            assert [point.error and point.error.code for point in run] == [None, None, "SETTLED"]
+    assert len(list(bus.list_jobs(jobs))) == 3
 
 
 def test_thousands_of_jobs_in_flight_each_get_their_result(bus: BusClient, jobs: str) -> None:

@@ -2,7 +2,9 @@
 
 import asyncio
 import threading
+import time
 from collections.abc import Callable
+from contextvars import ContextVar
 from subprocess import Popen
 from typing import Any
 
@@ -175,3 +177,92 @@ def test_replayed_jobs_are_batched(local_bus: LocalBus, bus: BusClient, jobs: st
     assert [ending(handle) for handle in submit(bus, jobs, 3)] == [{"n": n} for n in range(3)]
     local_bus.run("replay", "start", "--source", jobs, "--operator", "replayed@1", "--wait", timeout=30)
     assert effects == [[True] * 3, [False] * 3]
+
+
+def test_a_hanging_job_fails_alone(bus: BusClient, jobs: str) -> None:
+    release = threading.Event()
+
+    def handle(_: BusClient, batch: list[JobMessage]) -> object:
+        if any(job.payload["n"] == 0 for job in batch):
+            release.wait(60)
+        return [job.payload for job in batch]
+
+    handles = submit(bus, jobs, 3)
+    bus.register_operator("batch-1")
+    bus.subscribe(jobs, handle, batch_size=3, linger=0.2, job_timeout=1)
+    bus.start()
+    try:
+        assert [ending(handle) for handle in handles] == ["the handler did not end within 1 s", {"n": 1}, {"n": 2}]
+    finally:
+        release.set()
+
+
+def test_the_jobs_of_a_stuck_batch_run_alone_in_the_next_process(
+    bus: BusClient, jobs: str, start: Callable[..., "Popen[str]"]
+) -> None:
+    program = """
+import sys, time, arqonbus
+bus = arqonbus.BusClient.connect()
+bus.register_operator("batch-0", "embedder", resource_limits={"max_parallel_jobs": 1})
+bus.subscribe(sys.argv[1], lambda *_: time.sleep(60), batch_size=3, linger=60, job_timeout=0.2)
+bus.run_forever()
+"""
+    handles = submit(bus, jobs, 3)
+    assert start(program, jobs).wait(30) == 1
+    serve(bus, jobs, lambda _, batch: [[len(batch), job.attempt] for job in batch], batch_size=3)
+    assert [ending(handle) for handle in handles] == [[1, 2]] * 3
+
+
+def test_a_hanging_job_of_an_async_batch_fails_alone(local_bus: LocalBus, bus: BusClient, jobs: str) -> None:
+    has_run = ContextVar("has_run", default=False)
+
+    async def handle(_: AsyncBusClient, batch: list[AsyncJobMessage]) -> object:
+        if "n" not in batch[0].payload:
+            return [[has_run.get()]]
+        has_run.set(True)
+        if any(job.payload["n"] == 1 for job in batch):
+            await asyncio.Event().wait()
+        return [job.payload for job in batch]
+
+    async def main() -> list[Any]:
+        async with await AsyncBusClient.connect(local_bus.url, token=local_bus.token) as own:
+            await own.register_operator("batch-1", resource_limits={"max_parallel_jobs": 1})
+            own.subscribe(jobs, handle, batch_size=3, linger=0.2, job_timeout=1, retry_on=TimeoutError)
+            serving = asyncio.create_task(own.run_forever())
+            endings = await asyncio.to_thread(lambda: [*map(ending, handles), ending(bus.submit(jobs, {}))])
+            own.stop()
+            await serving
+            return endings
+
+    handles = submit(bus, jobs, 3)
+    first, hanging, last, later = asyncio.run(main())
+    assert (first, last) == ({"n": 0}, {"n": 2}) and isinstance(hanging, str)
+    assert later == [False], "context variables do not reach a later batch"
+
+
+def test_a_batch_backs_off_after_a_chosen_exception(bus: BusClient, jobs: str) -> None:
+    times = []
+
+    def handle(_: BusClient, batch: list[JobMessage]) -> object:
+        times.append(time.monotonic())
+        if len(times) == 1:
+            raise ConnectionError
+        return [[len(batch), job.attempt] for job in batch]
+
+    handles = submit(bus, jobs, 3)
+    serve(bus, jobs, handle, batch_size=3, linger=60, retry_on=ConnectionError, backoff=0.5)
+    assert [ending(handle) for handle in handles] == [[1, 2]] * 3
+    assert times[1] - times[0] > 0.2
+
+
+def test_large_arrays_and_a_follow_up_survive_a_failed_batch(bus: BusClient, jobs: str) -> None:
+    def handle(own: BusClient, batch: list[JobMessage]) -> object:
+        [job] = batch
+        if "array" in job.payload:
+            return [job.payload["array"] * 2]
+        return [[joined.result and joined.result.array().sum() for joined in own.joined_jobs(job)]]
+
+    bus.configure_queue(jobs, large_payloads=True)
+    join = bus.submit_join(jobs, [numpy.full(200_000, n, "int64") for n in (1, 2)], then=jobs)
+    serve(bus, jobs, handle, batch_size=2, linger=0.5)
+    assert ending(join.follow_up) == [400_000, 800_000]

@@ -23,12 +23,8 @@ model = logging.getLogger("model")
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[dict[str, str]]:
     """The addresses of a node and its Shield."""
-    with subprocess.Popen([find_program(), "up", "--nodes", "1", "--json"], stdout=subprocess.PIPE) as process:
-        try:
-            assert process.stdout is not None
-            yield json.loads(process.stdout.readline())
-        finally:
-            process.terminate()
+    with LocalBus() as local:
+        yield local.info
 
 
 @pytest.fixture
