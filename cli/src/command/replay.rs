@@ -8,11 +8,8 @@ mod promote;
 mod run;
 mod start;
 mod status;
-mod wait;
 
-use arqon_admin::replay::Replay;
 use arqon_proto::wire;
-use serde_json::{Value, json};
 
 use self::change::ChangeArgs;
 use self::diff::DiffArgs;
@@ -93,31 +90,4 @@ pub async fn replay(command: ReplayCommand) -> Result<(), Failure> {
         ReplayCommand::Promote(args) => promote::promote(args).await,
         ReplayCommand::Run(args) => run::run(args).await,
     }
-}
-
-/// A replay as `--json` shows it.
-fn document(replay: &Replay) -> Value {
-    let (jobs, done) = replay.completion();
-    let ranges = replay.spec.ranges.iter();
-    let ranges = ranges.map(|range| json!({ "partition": range.partition, "first": range.first, "end": range.end }));
-    json!({
-        "name": replay.spec.name,
-        "id": replay.id(),
-        "phase": replay.phase(),
-        "source": replay.spec.source,
-        "results": replay.spec.results,
-        "operator": replay.operator(),
-        "filter": replay.spec.filter,
-        "sample": if replay.spec.sample == 0 { 1.0 } else { f64::from(replay.spec.sample) / 1e6 },
-        "ranges": ranges.collect::<Vec<_>>(),
-        "jobs": jobs,
-        "jobs_total": replay.job_count(),
-        "done": done,
-        "unknown_partitions": replay.unknown_partitions(),
-        "cut_short": replay.has_trimmed_jobs(),
-        "created_ms": replay.state.created_ms,
-        "ended_ms": replay.state.ended_ms,
-        "live_operators": replay.worker_count.map_or(replay.operators.len(), |count| count as usize),
-        "workers": replay.worker_count,
-    })
 }

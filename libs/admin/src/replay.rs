@@ -1,4 +1,4 @@
-//! Compares the results of a replay with the original results, and promotes the replayed version.
+//! Starts a replay, compares its results with the original results, and promotes the replayed version.
 //!
 //! ```text
 //!   diff      results.rs reads the replay's results, original.rs the original ones; arqon-compare compares them;
@@ -19,6 +19,9 @@ mod original;
 mod promote;
 mod results;
 mod retire;
+mod start;
+mod status;
+mod wait;
 
 pub use description::Replay;
 pub use diff::{Diff, DiffOptions, diff};
@@ -28,3 +31,6 @@ pub(crate) use operator::listed as listed_operators;
 pub use operator::{list_operators, live_versions, resolve_operator, split_operator, waiting_reason};
 pub use promote::{PromoteOptions, Promoted, promote, promotion_blocker, undo_promotion};
 pub use results::publish_times;
+pub use start::{Rate, StartOptions, parse_filter, parse_rate, start};
+pub use status::{Throughput, document, promotion_document, retired_operators, status, status_document};
+pub use wait::until_done;

@@ -16,7 +16,7 @@ from html import escape
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, Unpack
 
-from ._cli import Cli
+from ._admin import Admin
 from .connection import logger
 from .errors import AccessDenied, BusError, Invalid, TimedOut
 from .event import Seconds, millis, seconds
@@ -27,7 +27,6 @@ if TYPE_CHECKING:
 
 SHOWN_ROW_COUNT = 10
 BAR_WIDTH = 30
-EXIT_CODE_DIFFERENCES = 3
 # The order of `arqon replay diff`, worst first.
 _KINDS = ("newly_failing", "only_new_failing", "changed", "missing", "newly_fixed", "both_failed", "only_new", "equal")
 _MEASURES = ("structure", "cosine_distance", "bit_error_rate", "absolute", "content", None)
@@ -51,14 +50,14 @@ class CompareOptions(TypedDict, total=False):
 
 
 class Replays:
-    """Manages the replays of a client's tenant. Needs the `arqon` binary.
+    """Manages the replays of a client's tenant.
 
     A replay is identified by its name. `control` is the address of the nodes' control plane, if it is not their port
     plus 5 or if the client is connected to a Shield.
     """
 
     def __init__(self, bus: BusClient, *, control: str | None = None) -> None:
-        self._cli = Cli(bus._connection, control)
+        self._admin = Admin(bus._connection, control)
 
     def start(
         self,
@@ -83,24 +82,25 @@ class Replays:
         """
         if sample is not None and not 0 < sample <= 1:
             raise Invalid(f"sample is {sample!r}, it must be above 0 and at most 1", "INVALID", field="sample")
-        options = {
-            "source": topic,
-            "operator": operator,
-            "name": name,
-            "from": _point(start),
-            "to": _point(end),
-            "filter": filter,
-            "sample": None if sample is None else f"{sample * 100}%",
-            "limit-jobs": limit,
-            "rate": rate,
-            "baseline": baseline,
-            "allow-effects": bool(allow_effects),
-        }
-        return str(self._cli.one("replay start", options=options)["name"])
+        replay = self._admin.run(
+            "start_replay",
+            topic=topic,
+            operator=operator,
+            name=name or "",
+            start=_point(start),
+            end=_point(end),
+            filter=filter or "",
+            sample=None if sample is None else float(sample),
+            limit=limit,
+            rate=str(rate),
+            baseline=bool(baseline) if isinstance(baseline, bool | None) else str(baseline),
+            allow_effects=bool(allow_effects),
+        )
+        return str(replay["name"])
 
     def status(self, name: str) -> dict[str, Any]:
         """Returns the `phase`, the `jobs` delivered, `jobs_total`, the fraction `done`, `seconds_left` and more."""
-        return self._cli.one("replay status", name)
+        return dict(self._admin.run("replay_status", name=name, wait=False))
 
     def wait(self, name: str, *, timeout: Seconds | None = None, progress: Progress = True) -> dict[str, Any]:
         """Waits for a replay and its baseline, and returns the final status. Raises `BusError` if it is cancelled.
@@ -123,19 +123,18 @@ class Replays:
             if deadline is not None and time.monotonic() >= deadline:
                 raise TimedOut(f"replay {name} did not finish in time; it is still running", "TIMED_OUT", True)
             if bar is not None or line._shows:
-                # The waiting command rides out an outage, and reports any other error.
+                # The wait itself rides out an outage, and reports any other error.
                 with suppress(BusError):
                     show(self.status(name))
 
         try:
             while True:
                 try:
-                    with self._cli.run("replay status", [name], {"wait": True, "json": True}, tick=tick) as output:
-                        status = next(output.documents)
+                    status = dict(self._admin.run("replay_status", name=name, wait=True, tick=tick))
                 except AccessDenied as denied:
                     if denied.code != "AUTHENTICATION_FAILED":
                         raise
-                    # The token expired. This raises too, unless a token function returns a new one.
+                    # The token expired. This raises too, unless the token file or function has a new one.
                     self.status(name)
                 else:
                     show(status)
@@ -147,29 +146,21 @@ class Replays:
 
     def cancel(self, name: str) -> dict[str, Any]:
         """Cancels a replay and returns its status. Its results so far are kept."""
-        return self._cli.one("replay cancel", name)
+        return dict(self._admin.run("cancel_replay", name=name))
 
     def diff(self, name: str, *, rows_max: int = 100_000, **options: Unpack[CompareOptions]) -> Diff:
         """Compares a replay's results with the old ones. Differences are returned, not raised.
 
-        The table keeps the worst `rows_max` jobs; the summary covers all. The results are read once for each, so
-        `rows_max=0` is faster.
+        The table keeps the worst `rows_max` jobs; the summary covers all. `rows_max=0` is faster, because it does
+        not read the input of every job.
         """
         rows = []
-        with _comparison(options) as flags:
-            with self._cli.run("replay diff", [name], flags | {"json": True}, check=False) as first:
-                report = next(first.documents, None)
-            if report is None:
-                raise first.error or BusError("arqon replay diff printed no report", "COMMAND_FAILED")
-            if rows_max > 0:
-                flags["json-lines"] = True
-                with self._cli.run("replay diff", [name], flags, check=False, warns=False) as jobs:
-                    # An inconclusive comparison ends both runs with the same error. Any other means missing rows.
-                    if jobs.error and jobs.exit_code != EXIT_CODE_DIFFERENCES and str(jobs.error) != str(first.error):
-                        raise jobs.error
-                    rows = heapq.nsmallest(rows_max, map(_row, jobs.documents), key=_rank)
-        if first.error and first.exit_code != EXIT_CODE_DIFFERENCES:
-            report["about"].setdefault("warnings", []).append(str(first.error))
+        with _comparison(options) as compare, tempfile.TemporaryDirectory(prefix="arqonbus-") as directory:
+            file = os.path.join(directory, "rows") if rows_max > 0 else None
+            report = self._admin.run("diff", name=name, compare=compare, rows_file=file)
+            if file is not None:
+                with open(file, "rb") as jobs:
+                    rows = heapq.nsmallest(rows_max, (_row(json.loads(job)) for job in jobs), key=_rank)
         if 0 < rows_max < (count := report["summary"]["counts"]["jobs"]):
             logger.warning("the table of replay %s has the worst %d of %d jobs; see rows_max", name, rows_max, count)
         return Diff(report["about"], report["summary"], rows)
@@ -188,14 +179,16 @@ class Replays:
         Raises `BusError` if any result differs or, given a CEL `condition` such as `data.changed_rate < 0.01`, if that
         is false. At least `min_jobs` jobs must have succeeded in both versions.
         """
-        versions = [retire] if isinstance(retire, str | int) else list(retire)
-        with _comparison(options) as flags:
-            flags |= {"retire": versions, "if": condition, "min-jobs": min_jobs}
-            return self._cli.one("replay promote", name, options=flags)
+        versions = [str(retire)] if isinstance(retire, str | int) else list(map(str, retire))
+        if not versions:
+            raise Invalid("retire needs at least one version", "INVALID", field="retire")
+        with _comparison(options) as compare:
+            gate: dict[str, Any] = {"condition": condition, "min_jobs": min_jobs}
+            return dict(self._admin.run("promote", name=name, compare=compare, retire=versions, **gate))
 
     def undo(self, name: str) -> dict[str, Any]:
         """Undoes the last promotion of the replay's operator on its topic, and returns that promotion."""
-        return self._cli.one("replay promote", name, options={"undo": True})
+        return dict(self._admin.run("undo", name=name))
 
 
 @dataclass(frozen=True, repr=False)
@@ -291,15 +284,15 @@ def _rank(row: Mapping[str, Any]) -> tuple[int, int, float, int]:
     return _KINDS.index(kind), _MEASURES.index(row["measure"]), -(row["value"] or 0), -row["changed_paths"]
 
 
-def _point(point: datetime | timedelta | int | None) -> str | int | None:
+def _point(point: datetime | timedelta | int | None) -> str | None:
     if isinstance(point, timedelta):
         return f"{round(point.total_seconds() * 1_000)}ms"
-    return millis(point) if isinstance(point, datetime) else point
+    return None if point is None else str(millis(point) if isinstance(point, datetime) else point)
 
 
 @contextmanager
-def _comparison(options: CompareOptions) -> Iterator[dict[str, object]]:
-    """Yields the options of `diff` and `promote`, with a temporary rules file if one is needed."""
+def _comparison(options: CompareOptions) -> Iterator[tuple[str | None, str | None]]:
+    """Yields the rules file, which may be temporary, and the group for `diff` and `promote`."""
     if unknown := options.keys() - CompareOptions.__optional_keys__:
         raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
     rule = _rule(options)
@@ -310,7 +303,7 @@ def _comparison(options: CompareOptions) -> Iterator[dict[str, object]]:
         if rule:
             file = os.path.join(directory, "rules.toml")
             Path(file).write_text(f'[[rule]]\nschema = "*"\n{rule}', encoding="utf-8")
-        yield {"rules": file, "group": options.get("group")}
+        yield file, options.get("group")
 
 
 def _rule(options: Mapping[str, Any]) -> str:

@@ -26,6 +26,10 @@ pub fn exception_for(py: Python<'_>, error: &Error) -> PyErr {
     exception(py, &error.to_string(), code, error.is_transient(), field, retry_after)
 }
 
+pub fn admin_exception(py: Python<'_>, error: &arqon_admin::Error) -> PyErr {
+    exception(py, &error.to_string(), error.code(), matches!(error.code(), "UNREACHABLE" | "NOT_LEADER"), "", None)
+}
+
 /// The exception for an invalid argument.
 pub fn invalid(field: &str, reason: &str) -> PyErr {
     Python::attach(|py| exception(py, &format!("{field} {reason}"), "INVALID", false, field, None))

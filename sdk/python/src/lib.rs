@@ -10,6 +10,7 @@
 //! Rust threads never call into the interpreter. A thread that waits for the GIL could not renew leases, nor exit with
 //! the interpreter. Rust puts its output in queues instead, and Python threads poll them.
 
+mod admin;
 mod artifacts;
 mod client;
 mod consumer;
@@ -54,6 +55,7 @@ use pyo3::prelude::*;
 mod _core {
     #[pymodule_export]
     use crate::{
+        admin::AdminCall,
         artifacts::{ArtifactWriter, find_artifact, get_artifact, put_artifact, read_artifact, write_artifact},
         client::{Client, connect},
         consumer::Consumer,

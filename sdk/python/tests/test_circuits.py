@@ -1,4 +1,4 @@
-"""Circuits from Python, and how the `arqon` binary gets a client's settings."""
+"""Circuits from Python, and how they get a client's settings."""
 
 import random
 import socket
@@ -83,7 +83,7 @@ def test_the_settings_come_from_the_client_and_not_the_environment(
         file.write_text(local.token)
         by_file = BusClient.connect(local.url, token=file)
         by_function = BusClient.connect(local.url, token=lambda: local.token)
-        for name in ("ARQON_SERVER", "ARQON_CONTROL", "ARQON_TOKEN", "ARQONBUS_TOKEN", "ARQON_CA"):
+        for name in ("ARQON_SERVER", "ARQON_CONTROL", "ARQON_TOKEN", "ARQONBUS_TOKEN", "ARQON_CA", "ARQON_PROGRAM"):
             monkeypatch.setenv(name, "of another cluster")
         assert Circuits(by_file).list() == Circuits(by_function).list() == []
         file.write_text("wrong")

@@ -1,9 +1,8 @@
 //! `arqon replay pause`, `resume`, `cancel` and `delete`.
 
-use arqon_admin::replay::Replay;
+use arqon_admin::replay::{Replay, document};
 use arqon_proto::wire::ReplayChange;
 
-use super::document;
 use crate::connect::ConnectControl;
 use crate::progress::warn;
 use crate::{Failure, output};

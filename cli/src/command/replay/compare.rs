@@ -28,11 +28,7 @@ impl CompareArgs {
     /// # Errors
     /// The rules file is unreadable or invalid.
     pub(super) fn options(&self) -> Result<DiffOptions, Failure> {
-        let rules = self.rules.as_deref().map(read_text).transpose()?.unwrap_or_default();
-        let rules_origin = self.rules.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
-        let options = DiffOptions { rules, rules_origin, group: self.group.clone() };
-        options.parse_rules()?;
-        Ok(options)
+        Ok(DiffOptions::read(self.rules.as_deref(), self.group.clone())?)
     }
 }
 

@@ -1,10 +1,9 @@
 //! `arqon replay list`.
 
-use arqon_admin::replay::Replay;
+use arqon_admin::replay::{Replay, document, promotion_document, retired_operators};
 use arqon_proto::wire;
 use serde_json::json;
 
-use super::document;
 use crate::connect::ConnectControl;
 use crate::progress::warn;
 use crate::{Failure, output};
@@ -53,25 +52,9 @@ pub async fn list(args: ListArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(super) fn promotion_document(promotion: &wire::Promotion) -> serde_json::Value {
-    json!({
-        "topic": promotion.topic,
-        "operator": format!("{}@{}", promotion.operator_type, promotion.version),
-        "retires": promotion.retires,
-        "retired_operators": retired_operators(promotion),
-        "replay": promotion.replay,
-        "manifest": promotion.manifest,
-        "time_ms": promotion.time_ms,
-    })
-}
-
 pub(super) fn promotion_text(promotion: &wire::Promotion) -> String {
     let wire::Promotion { topic, operator_type, version, retires, .. } = promotion;
     let others = retired_operators(promotion);
     let others = if others.is_empty() { String::new() } else { format!(" ({})", others.join(", ")) };
     format!("{operator_type}@{version} is promoted on {topic}; retired version {}{others}", retires.join(", "))
-}
-
-fn retired_operators(promotion: &wire::Promotion) -> Vec<String> {
-    promotion.retired_operators.iter().map(|one| format!("{}@{}", one.operator_id, one.version)).collect()
 }

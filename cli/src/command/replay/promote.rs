@@ -1,9 +1,9 @@
 //! `arqon replay promote`.
 
-use arqon_admin::replay::{self, PromoteOptions, Promoted};
+use arqon_admin::replay::{self, PromoteOptions, Promoted, promotion_document};
 
 use super::compare::CompareArgs;
-use super::list::{promotion_document, promotion_text};
+use super::list::promotion_text;
 use crate::progress::warn;
 use crate::{Failure, change, output};
 

@@ -12,8 +12,7 @@ use serde_json::json;
 
 use super::compare::{read_text, warn_about_rules};
 use super::diff::EXIT_CODE_DIFFERENCES;
-use super::start::{print_started, start_all};
-use super::wait::until_done;
+use super::start::print_started;
 use crate::connect::ConnectControl;
 use crate::progress::warn;
 use crate::{Failure, confirm, output};
@@ -75,11 +74,11 @@ pub async fn run(args: RunArgs) -> Result<(), Failure> {
         _ => None,
     };
     let started = |replay: &_| if args.json && args.wait { Ok(()) } else { print_started(replay, args.json) };
-    let replays = start_all(&args.connect, manifest.request()?, baseline, started).await?;
+    let replays = replay::start(&args.connect, manifest.request()?, baseline, started, &warn).await?;
     if !args.wait {
         return Ok(());
     }
-    until_done(&args.connect, &replays).await?;
+    replay::until_done(&args.connect, &replays, &warn).await?;
     let (mut control, client) = (args.connect.control().await?, args.connect.client().await?);
     let compared = replay::diff(&client, &mut control, &replays[0].spec.name, options, &warn).await?;
     let now = Manifest::of(&client, &compared).await?;

@@ -1,23 +1,13 @@
 //! `arqon replay start`.
 
-use std::time::Duration;
-
-use arqon_admin::CLOCK_SKEW_MS;
-use arqon_admin::replay::{Replay, list_operators, live_versions, publish_times, resolve_operator, waiting_reason};
-use arqon_expressions::{Expression, ResultType};
+use arqon_admin::replay::{self, Rate, Replay, StartOptions, document, parse_filter, parse_rate, until_done};
 use arqon_proto::quantity::parse_size;
-use arqon_proto::wire::{self};
-use arqon_sdk::{Client, From};
-use tokio::time::sleep;
 
-use super::wait::until_done;
-use super::{document, status};
+use super::status;
 use crate::connect::ConnectControl;
-use crate::time::{Point, format_time, parse_point};
+use crate::progress::warn;
+use crate::time::{Point, parse_point};
 use crate::{Failure, output};
-
-/// How long a node may take to learn of a worker that has just registered.
-const REGISTRATION_LAG: Duration = Duration::from_millis(500);
 
 /// Arguments of `arqon replay start`.
 #[derive(Clone, Debug, clap::Args)]
@@ -70,13 +60,6 @@ pub struct StartArgs {
     json: bool,
 }
 
-fn parse_filter(text: &str) -> Result<String, String> {
-    if !text.is_empty() {
-        Expression::compile(text, ResultType::Bool).map_err(|error| error.to_string())?;
-    }
-    Ok(text.to_owned())
-}
-
 /// Parses a percentage into jobs per million.
 fn parse_sample(text: &str) -> Result<u32, String> {
     let percent = text.trim().trim_end_matches('%').trim_end().parse::<f64>().ok();
@@ -89,157 +72,38 @@ fn parse_sample(text: &str) -> Result<u32, String> {
         .ok_or_else(|| "expected a percentage above 0 and up to 100, such as 5%".to_owned())
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Rate {
-    Max,
-    Original,
-    PerSecond(u32),
-}
-
-fn parse_rate(text: &str) -> Result<Rate, String> {
-    match text {
-        "max" => Ok(Rate::Max),
-        "original" => Ok(Rate::Original),
-        number => match number.parse() {
-            Ok(rate) if rate > 0 => Ok(Rate::PerSecond(rate)),
-            _ => Err("expected a whole number of jobs per second, `original` or `max`".to_owned()),
-        },
-    }
-}
-
 /// Starts a replay, and its baseline if requested.
 ///
 /// # Errors
 /// The control plane rejects the request.
 pub async fn start(args: StartArgs) -> Result<(), Failure> {
-    let known = list_operators(&mut *args.connect.control().await?).await?;
-    let (operator_type, version) = resolve_operator(&args.operator, &known)?;
-    let rate = match args.rate {
-        Rate::Max => 0,
-        Rate::PerSecond(rate) => rate,
-        Rate::Original => original_rate(&args).await?,
-    };
-    let baseline = match args.baseline {
-        Some(None) => Some(other_version(&known, &operator_type, &version)?),
-        named => named.flatten(),
-    };
-    let spec = wire::ReplaySpec {
-        name: args.name,
-        source: args.source,
-        operator_type,
-        version,
-        filter: args.filter,
-        sample: args.sample.filter(|sample| *sample < 1_000_000).unwrap_or(0),
+    let StartArgs { source, operator, from, to, name, filter, sample, rate, .. } = args;
+    let StartArgs { limit_jobs, hold_bytes, allow_effects, baseline, .. } = args;
+    let options = StartOptions {
+        source,
+        operator,
+        from,
+        to,
+        name,
+        filter,
+        sample,
         rate,
-        job_count_max: args.limit_jobs.unwrap_or(0),
-        hold_bytes: args.hold_bytes,
-        effects: args.allow_effects,
-        ..Default::default()
+        limit_jobs,
+        hold_bytes,
+        allow_effects,
+        baseline,
     };
-    let request =
-        wire::StartReplayRequest { spec: Some(spec), from: args.from.map(Into::into), to: args.to.map(Into::into) };
+    let (request, baseline) = options.resolve(&args.connect).await?;
     // With `--wait`, JSON is only printed at the end.
-    let replays = start_all(&args.connect, request, baseline, |replay| match (args.json, args.wait) {
-        (true, true) => Ok(()),
-        (json, _) => print_started(replay, json),
-    });
-    let replays = replays.await?;
-    if let (Some(Point::Time(from_ms)), true) = (args.from, replays[0].trimmed.is_empty()) {
-        warn_about_retention(&args.connect, &replays[0], from_ms).await;
-    }
-    if !replays[0].spec.filter.is_empty() {
-        warn_about_large_jobs(&args.connect, &replays[0].spec).await;
-    }
+    let started = |replay: &_| if args.json && args.wait { Ok(()) } else { print_started(replay, args.json) };
+    let replays = replay::start(&args.connect, request, baseline, started, &warn).await?;
     if !args.wait {
         return Ok(());
     }
-    until_done(&args.connect, &replays).await?.iter().try_for_each(|replay| status::print(replay, None, args.json))
-}
-
-/// The only other version of an operator that has live workers.
-fn other_version(known: &[wire::OperatorStatus], operator_type: &str, version: &str) -> Result<String, Failure> {
-    let mut others = live_versions(known, operator_type);
-    others.remove(version);
-    let found = match others.len() {
-        0 => format!("no other running version of {operator_type} was found"),
-        1 => return Ok(others.pop_first().unwrap_or_default()),
-        _ => format!("versions {:?} of {operator_type} are running", Vec::from_iter(others)),
-    };
-    Err(Failure::usage(format!("--baseline needs the old version, such as --baseline 1: {found}")))
-}
-
-/// Starts the replay and then its baseline, and passes each to `started`.
-pub(super) async fn start_all(
-    connect: &ConnectControl,
-    request: wire::StartReplayRequest,
-    baseline: Option<String>,
-    started: impl Fn(&Replay) -> Result<(), Failure>,
-) -> Result<Vec<Replay>, Failure> {
-    let mut control = connect.control().await?;
-    let mut start = async |request| {
-        let request = control.request(request);
-        let mut replay: Replay = control.client().start_replay(request).await?.into_inner().into();
-        if !replay.has_workers() && !replay.has_ended() {
-            sleep(REGISTRATION_LAG).await;
-            if let Ok(refreshed) = Replay::describe(&mut control, &replay.spec.name).await {
-                replay = Replay { trimmed: replay.trimmed, ..refreshed };
-            }
-        }
-        if !replay.has_workers()
-            && let Some(reason) = waiting_reason(&replay, &list_operators(&mut control).await.unwrap_or_default())
-        {
-            eprintln!("arqon: replay {} is waiting: {reason}", replay.spec.name);
-        }
-        if !replay.trimmed.is_empty() {
-            eprintln!("arqon: {}", incomplete_range(connect, &replay).await);
-        }
-        started(&replay).map(|()| replay)
-    };
-    let replay = start(request).await?;
-    let Some(version) = baseline else { return Ok(vec![replay]) };
-    let baseline = start(replay.baseline_request(version)).await;
-    let context =
-        |error: Failure| error.at(format_args!("replay {} started, but its baseline did not", replay.spec.name));
-    let baseline = baseline.map_err(context)?;
-    Ok(vec![replay, baseline])
-}
-
-/// This reads the whole range, so it is limited to queues that allow large payloads. A diff always checks.
-async fn warn_about_large_jobs(connect: &ConnectControl, spec: &wire::ReplaySpec) {
-    let Ok(client) = connect.client().await else { return };
-    if client.queue_settings(&spec.source).await.is_ok_and(|settings| settings.large_payloads) {
-        match arqon_admin::replay::skipped_large_jobs(&client, spec).await {
-            Ok(skipped) => skipped.iter().for_each(|skipped| eprintln!("arqon: {skipped}")),
-            Err(error) => eprintln!("arqon: cannot count the large jobs that the filter skips: {error}"),
-        }
-    }
-}
-
-/// Points out a `--from` that the topic will not be able to serve once retention removes its first jobs.
-async fn warn_about_retention(connect: &ConnectControl, replay: &Replay, from_ms: u64) {
-    let source = &replay.spec.source;
-    let Some(topic) = async { connect.client().await.ok()?.describe_topic(source).await.ok() }.await else { return };
-    if topic.retention_ms > 0
-        && replay.state.created_ms.saturating_sub(from_ms) > topic.retention_ms.saturating_add(CLOCK_SKEW_MS)
-    {
-        let kept_from = format_time(replay.state.created_ms - topic.retention_ms);
-        eprintln!(
-            "arqon: --from is beyond the retention of {source}, which reaches back to {kept_from}; no job has been \
-             removed yet"
-        );
-    }
-}
-
-/// The warning for a range that starts before the oldest retained job.
-async fn incomplete_range(connect: &ConnectControl, replay: &Replay) -> String {
-    // Reading the topic needs a permission that starting a replay does not.
-    let oldest = async { publish_times(&connect.client().await.ok()?, &replay.spec).await.ok()?[0] }.await;
-    let start = oldest.map_or_else(|| "the oldest retained job".to_owned(), format_time);
-    let (source, partitions) = (&replay.spec.source, &replay.trimmed);
-    format!(
-        "the range may be incomplete: retention has removed older jobs of {source} (partitions {partitions:?}); the \
-         replay starts at {start}"
-    )
+    until_done(&args.connect, &replays, &warn)
+        .await?
+        .iter()
+        .try_for_each(|replay| status::print(replay, None, args.json))
 }
 
 pub(super) fn print_started(replay: &Replay, json: bool) -> Result<(), Failure> {
@@ -261,39 +125,6 @@ pub(super) fn print_started(replay: &Replay, json: bool) -> Result<(), Failure> 
         replay.spec.source,
         replay.operator()
     ))
-}
-
-/// The mean rate, in jobs per second, at which the jobs in the range were published.
-async fn original_rate(args: &StartArgs) -> Result<u32, Failure> {
-    let client = args.connect.client().await?;
-    let mut spec = wire::ReplaySpec { source: args.source.clone(), ..Default::default() };
-    for partition in 0..client.describe_topic(&args.source).await?.partitions.len() as u32 {
-        let first = offset(&client, &args.source, partition, args.from, From::Earliest).await?;
-        let end = offset(&client, &args.source, partition, args.to, From::Latest).await?;
-        spec.ranges.push(wire::ReplayRange { partition, first, end: end.max(first) });
-    }
-    let count: u64 = spec.ranges.iter().map(|range| range.end - range.first).sum();
-    let [first_ms, last_ms] = publish_times(&client, &spec).await?.map(Option::unwrap_or_default);
-    let seconds = (last_ms.saturating_sub(first_ms) as f64 / 1e3).max(1.0);
-    Ok((count as f64 / seconds).ceil().clamp(1.0, f64::from(u32::MAX)) as u32)
-}
-
-async fn offset(
-    client: &Client,
-    topic: &str,
-    partition: u32,
-    point: Option<Point>,
-    default: From,
-) -> Result<u64, Failure> {
-    let from = match point {
-        Some(Point::Offset(offset)) => {
-            let first = client.list_offsets(topic, partition, From::Earliest).await?;
-            return Ok(offset.max(first).min(client.list_offsets(topic, partition, From::Latest).await?));
-        }
-        Some(Point::Time(time_ms)) => From::Time(time_ms),
-        None => default,
-    };
-    Ok(client.list_offsets(topic, partition, from).await?)
 }
 
 #[cfg(test)]

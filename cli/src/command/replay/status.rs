@@ -1,22 +1,13 @@
 //! `arqon replay status`.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
-use arqon_admin::replay::{Replay, waiting_reason};
-use arqon_proto::wire::ReplayPhase;
-use serde_json::json;
-use tokio::time::{Instant, sleep};
+use arqon_admin::replay::{self, Replay, Throughput, status_document, waiting_reason};
 
-use super::{document, wait::until_done};
 use crate::connect::ConnectControl;
 use crate::progress::warn;
 use crate::time::format_duration;
 use crate::{Failure, output};
-
-/// How long a running replay is observed to measure its rate.
-const SAMPLE_TIME: Duration = Duration::from_secs(1);
-/// With fewer jobs in that time, the measured rate is too imprecise.
-const SAMPLE_JOB_COUNT_MIN: u64 = 10;
 
 /// Arguments of `arqon replay status`.
 #[derive(Clone, Debug, clap::Args)]
@@ -38,60 +29,8 @@ pub struct StatusArgs {
 /// # Errors
 /// The replay does not exist, or the control plane is unreachable.
 pub async fn status(args: StatusArgs) -> Result<(), Failure> {
-    let mut control = args.connect.control().await?;
-    let first = Replay::describe(&mut control, &args.name).await?;
-    if args.wait {
-        let baseline = first.baseline(&Replay::list(&mut control, &warn).await?).cloned();
-        let replays: Vec<_> = [first].into_iter().chain(baseline).collect();
-        return print(&until_done(&args.connect, &replays).await?[0], None, args.json);
-    }
-    if first.state.phase() != ReplayPhase::Running || !first.has_workers() {
-        return print(&first, None, args.json);
-    }
-    let began = Instant::now();
-    sleep(SAMPLE_TIME).await;
-    let replay = Replay::describe(&mut control, &args.name).await?;
-    print(&replay, Throughput::between(&first, &replay, began.elapsed()), args.json)
-}
-
-/// The throughput of a replay.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Throughput {
-    jobs_per_second: f64,
-    /// The fraction of the whole replay that is completed per second.
-    fraction_per_second: f64,
-}
-
-impl Throughput {
-    /// The current rate. It predicts the remaining time better than the mean, which includes pauses and time without
-    /// workers.
-    fn between(before: &Replay, now: &Replay, time: Duration) -> Option<Self> {
-        let ((jobs_before, done_before), (jobs, done)) = (before.completion(), now.completion());
-        let (count, seconds) = (jobs.saturating_sub(jobs_before), time.as_secs_f64());
-        let is_known = before.unknown_partitions().is_empty() && now.unknown_partitions().is_empty();
-        let is_measurable = is_known && count >= SAMPLE_JOB_COUNT_MIN && done > done_before && !now.has_ended();
-        is_measurable.then(|| Self {
-            jobs_per_second: count as f64 / seconds,
-            fraction_per_second: (done - done_before) / seconds,
-        })
-    }
-
-    fn mean(replay: &Replay, now: SystemTime) -> Self {
-        let now_ms = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-        let until_ms = if replay.has_ended() { replay.state.ended_ms } else { now_ms };
-        let seconds = until_ms.saturating_sub(replay.state.created_ms).max(1) as f64 / 1e3;
-        let (jobs, done) = replay.completion();
-        Self { jobs_per_second: jobs as f64 / seconds, fraction_per_second: done / seconds }
-    }
-
-    /// `None` if the replay is not making progress.
-    fn seconds_left(self, replay: &Replay) -> Option<u64> {
-        let is_advancing = replay.state.phase() == ReplayPhase::Running
-            && replay.has_workers()
-            && replay.unknown_partitions().is_empty();
-        let left = || ((1.0 - replay.completion().1) / self.fraction_per_second).ceil() as u64;
-        (is_advancing && self.fraction_per_second > 0.0).then(left)
-    }
+    let (replay, current) = replay::status(&args.connect, &args.name, args.wait, &warn).await?;
+    print(&replay, current, args.json)
 }
 
 /// Prints the status, with the current rate if that is known and otherwise the mean rate.
@@ -99,11 +38,7 @@ pub(super) fn print(replay: &Replay, current: Option<Throughput>, json: bool) ->
     if !json {
         return output::line(text(replay, current, SystemTime::now()));
     }
-    let throughput = current.unwrap_or_else(|| Throughput::mean(replay, SystemTime::now()));
-    let mut document = document(replay);
-    document["jobs_per_second"] = json!(throughput.jobs_per_second);
-    document["seconds_left"] = json!(throughput.seconds_left(replay));
-    output::json(&document)
+    output::json(&status_document(replay, current))
 }
 
 fn text(replay: &Replay, current: Option<Throughput>, now: SystemTime) -> String {
@@ -151,6 +86,8 @@ fn text(replay: &Replay, current: Option<Throughput>, now: SystemTime) -> String
 
 #[cfg(test)]
 mod tests {
+    use std::time::UNIX_EPOCH;
+
     use arqon_proto::wire::{self, ReplayPart, ReplayProgress, ReplayRange, ReplaySpec, ReplayState};
 
     use super::*;

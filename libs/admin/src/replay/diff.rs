@@ -1,6 +1,7 @@
 //! Compares a replay's results with the original results of the same jobs.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use arqon_compare::{About, Comparison, JobDifference, Jobs, Rules, Summary};
 use arqon_proto::wire::{OperatorStatus, ReplayPhase};
@@ -10,7 +11,7 @@ use super::inputs::{Inputs, skipped_large_jobs};
 use super::original::{OriginalResults, OriginalsInfo};
 use super::results::{Replayed, Side, add_replayed};
 use super::{Replay, list_operators, publish_times};
-use crate::{Control, Error, Progress, ProgressFn, format_time};
+use crate::{Control, Error, Progress, ProgressFn, format_time, read_text};
 
 /// The most operator IDs that a warning lists.
 const ID_COUNT_MAX: usize = 5;
@@ -28,12 +29,23 @@ pub struct DiffOptions {
 }
 
 impl DiffOptions {
+    /// Options with the rules in `file`, if any.
+    ///
+    /// # Errors
+    /// The file is unreadable or invalid.
+    pub fn read(file: Option<&Path>, group: Option<String>) -> Result<Self, Error> {
+        let rules = file.map(read_text).transpose()?.unwrap_or_default();
+        let rules_origin = file.map(|path| path.display().to_string()).unwrap_or_default();
+        let options = Self { rules, rules_origin, group };
+        options.parse_rules().map(|_| options)
+    }
+
     /// Parses the rules.
     ///
     /// # Errors
     /// The rules are invalid.
     pub fn parse_rules(&self) -> Result<Rules, Error> {
-        Rules::parse(&self.rules, &self.rules_origin).map_err(Error::failed)
+        Rules::parse(&self.rules, &self.rules_origin).map_err(|error| Error::failed(error).with_code("INVALID"))
     }
 }
 

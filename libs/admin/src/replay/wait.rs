@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use arqon_admin::replay::{Replay, waiting_reason};
 use arqon_proto::wire;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
-use crate::Failure;
-use crate::connect::ConnectControl;
+use super::{Replay, waiting_reason};
+use crate::{Connector, Error, Progress, ProgressFn};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often to warn that no worker accepts the jobs.
@@ -18,19 +17,23 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// A replay is cancelled or deleted, or the token is rejected.
-pub(super) async fn until_done(connect: &ConnectControl, replays: &[Replay]) -> Result<Vec<Replay>, Failure> {
+pub async fn until_done(
+    connect: &dyn Connector,
+    replays: &[Replay],
+    progress: ProgressFn<'_>,
+) -> Result<Vec<Replay>, Error> {
     let mut done = Vec::new();
     for replay in replays {
-        let (ended, name) = (until_ended(connect, replay).await?, &replay.spec.name);
+        let (ended, name) = (until_ended(connect, replay, progress).await?, &replay.spec.name);
         if ended.state.phase() == wire::ReplayPhase::Cancelled {
-            return Err(Failure::failed(format!("replay {name} was cancelled")));
+            return Err(Error::failed(format!("replay {name} was cancelled")));
         }
         done.push(ended);
     }
     Ok(done)
 }
 
-async fn until_ended(connect: &ConnectControl, replay: &Replay) -> Result<Replay, Failure> {
+async fn until_ended(connect: &dyn Connector, replay: &Replay, progress: ProgressFn<'_>) -> Result<Replay, Error> {
     let (name, mut is_reported) = (&replay.spec.name, false);
     let mut control = connect.control().await?;
     let (mut is_new_connection, mut warn_at) = (true, Instant::now() + WARNING_INTERVAL);
@@ -38,13 +41,13 @@ async fn until_ended(connect: &ConnectControl, replay: &Replay) -> Result<Replay
         let request = control.request(wire::DescribeReplayRequest { name: name.clone() });
         match control.client().describe_replay(request).await.map(|response| Replay::from(response.into_inner())) {
             Ok(now) if now.state.number != replay.state.number => {
-                return Err(Failure::failed(format!("replay {name} was deleted, and another replay now has its name")));
+                return Err(Error::failed(format!("replay {name} was deleted, and another replay now has its name")));
             }
             Ok(now) if now.has_ended() => return Ok(now),
             Ok(now) => {
                 (is_new_connection, is_reported) = (false, false);
                 if let Some(reason) = waiting_reason(&now, &[]).filter(|_| warn_at <= Instant::now()) {
-                    eprintln!("arqon: replay {name} is waiting: {reason}");
+                    progress(Progress::Notice(format!("replay {name} is waiting: {reason}")));
                     warn_at = Instant::now() + WARNING_INTERVAL;
                 }
             }
@@ -57,7 +60,7 @@ async fn until_ended(connect: &ConnectControl, replay: &Replay) -> Result<Replay
                 Ok(other) => (control, is_new_connection) = (other, true),
                 Err(error) if status.code() == Code::Unauthenticated => return Err(error),
                 Err(connect_error) if !std::mem::replace(&mut is_reported, true) => {
-                    eprintln!("arqon: {connect_error}; retrying")
+                    progress(Progress::Notice(format!("{connect_error}; retrying")))
                 }
                 Err(_) => {}
             },

@@ -1,0 +1,84 @@
+//! Runs an operation of `arqon_admin`. Requests and results cross as JSON.
+
+mod request;
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use arqon_admin::{Connector, Control, Error, Progress, control_addresses};
+use futures_util::future::{BoxFuture, FutureExt, Shared};
+use pyo3::prelude::*;
+
+use self::request::Request;
+use crate::{client::Client, error, pending, process::ProcessLocal};
+
+struct Cluster {
+    client: arqon_sdk::Client,
+    target: Target,
+    warnings: Arc<Mutex<Vec<String>>>,
+}
+
+/// How to reach the control plane.
+#[derive(FromPyObject)]
+#[pyo3(from_item_all)]
+struct Target {
+    servers: String,
+    control: Option<String>,
+    token: String,
+    ca: Option<Vec<u8>>,
+}
+
+impl Cluster {
+    fn report(&self, progress: Progress) {
+        if let Progress::Warning(text) | Progress::Notice(text) = progress {
+            self.warnings.lock().unwrap_or_else(PoisonError::into_inner).push(text);
+        }
+    }
+}
+
+impl Connector for Cluster {
+    fn client(&self) -> BoxFuture<'_, Result<arqon_sdk::Client, Error>> {
+        Box::pin(async { Ok(self.client.clone()) })
+    }
+
+    fn control(&self) -> BoxFuture<'_, Result<Control, Error>> {
+        Box::pin(async {
+            let Target { servers, control, token, ca } = &self.target;
+            let addresses = control_addresses(servers, control.as_deref())?;
+            Control::connect(&addresses, ca.as_deref(), token.trim(), &|progress| self.report(progress)).await
+        })
+    }
+}
+
+/// An operation that advances only while a thread waits for it, so an exception in that thread ends it.
+#[pyclass(frozen, module = "arqonbus._core")]
+pub struct AdminCall {
+    work: ProcessLocal<Shared<BoxFuture<'static, Result<String, Error>>>>,
+    warnings: Arc<Mutex<Vec<String>>>,
+}
+
+#[pymethods]
+impl AdminCall {
+    #[new]
+    fn new(client: &Client, target: Target, request: &str) -> PyResult<Self> {
+        // By way of a value, so that an error has no position in a text that the caller never sees.
+        let request = serde_json::from_str(request).and_then(serde_json::from_value::<Request>);
+        let request = request.map_err(|problem| error::invalid("argument", &format!("is invalid: {problem}")))?;
+        let cluster = Cluster { client: client.inner()?.clone(), target, warnings: Arc::default() };
+        let warnings = cluster.warnings.clone();
+        let work = async move { Ok(request.run(&cluster, &|progress| cluster.report(progress)).await?.to_string()) };
+        Ok(Self { work: ProcessLocal::new(work.boxed().shared()), warnings })
+    }
+
+    /// The result, or `None` if there is none after `seconds`.
+    fn wait(&self, py: Python<'_>, seconds: f64) -> PyResult<Option<String>> {
+        let work = self.work.get()?.clone();
+        // The first poll holds the GIL, which a comparison would keep for long.
+        let work = tokio::task::yield_now().then(|()| work);
+        let outcome = pending::wait(py, work, Some(pending::seconds_of("seconds", seconds)?))?;
+        outcome.transpose().map_err(|failed| error::admin_exception(py, &failed))
+    }
+
+    fn take_warnings(&self) -> Vec<String> {
+        std::mem::take(&mut self.warnings.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}

@@ -1,0 +1,180 @@
+//! The operations of `Circuits` and `Replays`. Each returns what its `arqon` command prints with `--json`.
+
+use std::{
+    fs::File,
+    io::{BufWriter, Write},
+    num::NonZeroU64,
+    path::PathBuf,
+};
+
+use arqon_admin::circuit::{self, Source, circuit_document};
+use arqon_admin::replay::{self, DiffOptions, PromoteOptions, Replay, StartOptions};
+use arqon_admin::{Connector, Error, Progress, ProgressFn, STALE_WARNING, is_stale, parse_point};
+use arqon_proto::wire;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Request {
+    ApplyCircuits { file: Option<PathBuf>, text: String, dry_run: bool },
+    ListCircuits {},
+    DescribeCircuit { name: String },
+    PauseCircuit { name: String, edge: String },
+    ResumeCircuit { name: String, edge: String, start: String },
+    DeleteCircuit { name: String },
+    StartReplay(Box<Start>),
+    ReplayStatus { name: String, wait: bool },
+    CancelReplay { name: String },
+    Diff { name: String, compare: Compare, rows_file: Option<PathBuf> },
+    Promote { name: String, compare: Compare, retire: Vec<String>, condition: Option<String>, min_jobs: Option<u64> },
+    Undo { name: String },
+}
+
+/// A rules file and a worker group.
+type Compare = (Option<PathBuf>, Option<String>);
+
+#[derive(Deserialize)]
+pub struct Start {
+    topic: String,
+    operator: String,
+    name: String,
+    start: Option<String>,
+    end: Option<String>,
+    filter: String,
+    sample: Option<f64>,
+    limit: Option<NonZeroU64>,
+    rate: String,
+    /// A version, or whether to use the other running one.
+    baseline: Value,
+    allow_effects: bool,
+}
+
+impl Request {
+    pub async fn run(self, cluster: &dyn Connector, progress: ProgressFn<'_>) -> Result<Value, Error> {
+        // Connects only when it is awaited, after the arguments are checked.
+        let control = cluster.control();
+        Ok(match self {
+            Self::ApplyCircuits { file, text, dry_run } => {
+                let (mut files, mut documents) = (circuit::Files::default(), Vec::new());
+                let inline = Source { name: "standard input".into(), text, lines_before: 0 };
+                files.add(&file.as_deref().map_or(Ok(inline), Source::read)?)?;
+                let control = &mut control.await?;
+                for plan in files.plans(control).await? {
+                    documents.push(plan.document(if dry_run {
+                        None
+                    } else {
+                        Some(files.apply(control, &plan).await?)
+                    }));
+                }
+                documents.into()
+            }
+            Self::ListCircuits {} => {
+                let mut control = control.await?;
+                let request = control.request(wire::ListCircuitsRequest {});
+                let response = control.client().list_circuits(request).await?;
+                if is_stale(&response) {
+                    progress(Progress::Warning(STALE_WARNING.to_owned()));
+                }
+                circuit::list_document(&response.get_ref().circuits, is_stale(&response))
+            }
+            Self::DescribeCircuit { name } => {
+                let (circuit, edges) = circuit::describe(&mut control.await?, &name).await?;
+                circuit::status_document(&circuit, &edges)
+            }
+            Self::PauseCircuit { name, edge } => {
+                let (circuit, is_changed) = circuit::pause(&mut control.await?, name, edge).await?;
+                changed(circuit_document(&circuit), is_changed)
+            }
+            Self::ResumeCircuit { name, edge, start } => {
+                let from = wire::EdgeStart::from_str_name(&format!("EDGE_START_{}", start.to_uppercase()));
+                let from = named("start", from.ok_or("expected cursor, earliest or latest".to_owned()))?;
+                let resumed = circuit::resume(&mut control.await?, name, edge, from).await?;
+                changed(circuit_document(&resumed.circuit), resumed.is_changed)
+            }
+            Self::DeleteCircuit { name } => {
+                let mut control = control.await?;
+                let request = control.request(wire::DeleteCircuitRequest { name });
+                control.client().delete_circuit(request).await.map(|_| json!({}))?
+            }
+            Self::StartReplay(start) => {
+                let (request, baseline) = start.options()?.resolve(cluster).await?;
+                replay::document(&replay::start::<Error>(cluster, request, baseline, |_| Ok(()), progress).await?[0])
+            }
+            Self::ReplayStatus { name, wait } => {
+                let (replay, current) = replay::status(cluster, &name, wait, progress).await?;
+                replay::status_document(&replay, current)
+            }
+            Self::CancelReplay { name } => {
+                let (replay, is_changed) =
+                    Replay::change(&mut control.await?, &name, wire::ReplayChange::Cancel, progress).await?;
+                changed(replay::document(&replay), is_changed)
+            }
+            Self::Diff { name, compare, rows_file } => diff(cluster, &name, compare, rows_file, progress).await?,
+            Self::Promote { name, compare: (rules, group), retire, condition, min_jobs } => {
+                let options =
+                    PromoteOptions { diff: DiffOptions::read(rules.as_deref(), group)?, retire, condition, min_jobs };
+                let promoted =
+                    replay::promote(&cluster.client().await?, &mut control.await?, &name, options, progress).await?;
+                let mut document = replay::promotion_document(&promoted.promotion);
+                document["rule_warnings"] = json!(promoted.rule_warnings);
+                changed(document, promoted.is_new)
+            }
+            Self::Undo { name } => {
+                replay::promotion_document(&replay::undo_promotion(&mut control.await?, &name).await?)
+            }
+        })
+    }
+}
+
+impl Start {
+    fn options(self) -> Result<StartOptions, Error> {
+        Ok(StartOptions {
+            source: self.topic,
+            operator: self.operator,
+            from: named("start", self.start.as_deref().map(parse_point).transpose())?,
+            to: named("end", self.end.as_deref().map(parse_point).transpose())?,
+            name: self.name,
+            filter: named("filter", replay::parse_filter(&self.filter))?,
+            sample: self.sample.map(|share| ((share * 1e6).round() as u32).max(1)),
+            rate: named("rate", replay::parse_rate(&self.rate))?,
+            limit_jobs: self.limit.map(NonZeroU64::get),
+            hold_bytes: 0,
+            allow_effects: self.allow_effects,
+            baseline: self.baseline.as_bool().unwrap_or(true).then(|| self.baseline.as_str().map(str::to_owned)),
+        })
+    }
+}
+
+/// Compares a replay, and writes a line of JSON for each job to `rows_file`, because they may not fit in memory.
+async fn diff(
+    cluster: &dyn Connector,
+    name: &str,
+    (rules, group): Compare,
+    rows_file: Option<PathBuf>,
+    progress: ProgressFn<'_>,
+) -> Result<Value, Error> {
+    let (options, client) = (DiffOptions::read(rules.as_deref(), group)?, cluster.client().await?);
+    let mut diff = replay::diff(&client, &mut cluster.control().await?, name, options, progress).await?;
+    diff.summary.rule_warnings.iter().for_each(|warning| progress(Progress::Warning(warning.to_string())));
+    if let Some(path) = rows_file {
+        let mut rows = BufWriter::new(File::create(path).map_err(Error::failed)?);
+        let write =
+            |job| writeln!(rows, "{}", serde_json::to_string(&job).map_err(Error::failed)?).map_err(Error::failed);
+        diff.for_each_job(&client, write).await?;
+        rows.flush().map_err(Error::failed)?;
+    }
+    if diff.summary.counts.differing() == 0 {
+        diff.about.warnings.extend(diff.summary.counts.inconclusive().or_else(|| diff.about.incomplete.clone()));
+    }
+    Ok(json!({ "about": diff.about, "summary": diff.summary }))
+}
+
+fn changed(mut document: Value, is_changed: bool) -> Value {
+    document["changed"] = is_changed.into();
+    document
+}
+
+fn named<T>(argument: &str, parsed: Result<T, String>) -> Result<T, Error> {
+    parsed.map_err(|problem| Error::invalid_argument(format!("{argument}: {problem}")))
+}
