@@ -15,7 +15,7 @@ use roaring::RoaringTreemap;
 use super::{RestoreError, cut::Tail, failed, partition::Restoring};
 use crate::{
     metadata::dead_topic,
-    state::{PartitionState, Queue, REPLAY_GROUP, ranges_of, to_offsets},
+    state::{PartitionState, Queue, REPLAY_GROUP, ranges_of, to_bytes, to_offsets},
 };
 
 const REASON: &str = "the cluster was restored from a backup";
@@ -90,6 +90,18 @@ pub(super) fn settle(
          `arqon queue resume {}`",
         tail.backup.name, config.name
     )))
+}
+
+/// Records that every job before `end` may have fired. The checkpoint lacks the later pulses, even of jobs whose result
+/// is restored, so a new group would fire those jobs again.
+pub(super) fn mark_fired(state: &mut wire::PartitionState, end: u64) {
+    let mut offsets = RoaringTreemap::new();
+    offsets.insert_range(state.log_start.map_or(0, |start| start.offset)..end);
+    if !offsets.is_empty() {
+        let fired = &mut state.rig.get_or_insert_default().fired;
+        fired.retain(|jobs| !jobs.scope.is_empty());
+        fired.insert(0, wire::FiredJobs { scope: String::new(), offsets: to_bytes(&offsets) });
+    }
 }
 
 fn leases(queue: &Queue) -> impl Iterator<Item = (u64, u32)> {
@@ -194,5 +206,21 @@ impl Results<'_> {
             dead.extend(own.filter(|stamp| stamp.outcome == wire::Outcome::DeadLettered).map(|stamp| stamp.offset));
         }
         Ok(dead - self.of_group(&dead_topic(&config.name), group, from)?.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+
+    use super::*;
+
+    #[test]
+    fn no_group_may_fire_a_restored_job_but_a_replay_may() {
+        let mut state = wire::PartitionState::default();
+        mark_fired(&mut state, 2);
+        let state = PartitionState::restore(&state.encode_to_vec()).expect("a valid state");
+        assert_eq!([0, 1, 2].map(|job| state.rig().has_fired("new", job)), [true, true, false]);
+        assert!(!state.rig().has_fired(&format!("{REPLAY_GROUP}again"), 0));
     }
 }

@@ -61,6 +61,9 @@ impl<'a> Restoring<'a> {
             let mut state = PartitionState::restore(&self.states[key].encode_to_vec()).map_err(failed)?;
             warnings.extend(jobs::settle(&self, tail, &mut state)?);
             let mut state = encode(&state)?;
+            if tail.topic.config.exclusive {
+                jobs::mark_fired(&mut state, tail.next_offset());
+            }
             self.carry_over(tail, &mut state);
             let (partition, checkpoint) = self.seal(tail, state);
             if tail.backup.stale {
