@@ -378,6 +378,8 @@ fn deleting_a_queue_keeps_the_artifacts_that_another_queue_references() {
     site.declare(&[queue("z.jobs")]);
     let error = fail(&mut site.arqon("apply -f bus --prune --yes"), b"", 1);
     assert!(error.contains("\"z.jobs\" references") && error.contains("artifacts are kept"), "{error}");
+    succeed(&mut site.arqon("export out"), b"");
+    assert!(!site.path("out/topics/a.artifacts.yaml").exists(), "no cluster could create it without its queue");
     work("z.jobs --limit 2", "wc -c");
     let sizes = succeed(&mut site.arqon("consume z.results --from earliest --limit 2"), b"");
     assert_eq!(Vec::from_iter(sizes.split_whitespace()), ["1500000"; 2]);
