@@ -1,7 +1,7 @@
 //! The name and meaning of every anomaly.
 
 /// Names and meanings, as shown by `list` and on the results page.
-pub const ANOMALIES: [(&str, &str); 78] = [
+pub const ANOMALIES: [(&str, &str); 79] = [
     ("lost-write", "an acknowledged or previously read value, at or below the highest offset read, is missing"),
     ("unseen", "an acknowledged value lies past the end of the final read"),
     ("lost-on-node-prefix", "one replica is missing a value at the start of its log"),
@@ -54,6 +54,7 @@ pub const ANOMALIES: [(&str, &str); 78] = [
     ("firing-missed", "a schedule that catches up left out a firing"),
     ("log-differs", "the stored log of an attempt is not the one that was acknowledged"),
     ("log-after-lease", "a job's log was accepted from a lease that had ended"),
+    ("job-starved", "a ready job kept waiting while newer jobs were leased"),
     ("pulses-overlap", "two pulses used the hardware of an exclusive queue at the same time"),
     ("fired-twice", "a job that is not repeatable fired under two leases"),
     ("unknown-but-unfired", "a job ended with EFFECT_UNKNOWN although it is repeatable or cannot have fired"),

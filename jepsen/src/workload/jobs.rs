@@ -55,6 +55,7 @@ pub(super) async fn start(
     };
     let setup = arqon_queue_checks::Setup {
         kind: shared_kind,
+        mix: None,
         name: topic.trim_end_matches(".jobs").to_owned(),
         partitions: given.partition_count,
         replication: given.replication,

@@ -8,7 +8,9 @@ mod one_result;
 mod order;
 mod paused;
 mod replays;
+mod restored;
 mod rig;
+mod starvation;
 mod times;
 
 use crate::{
@@ -19,6 +21,7 @@ use crate::{
 pub(crate) use composed::FIRING_INTERVAL_MS;
 pub(crate) use replays::REPLAYED_VERSION;
 pub use rig::{cut_pulse_count, stop_delays_ms};
+pub(crate) use starvation::OVERTAKE_COUNT_MAX;
 
 /// A violated guarantee.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,7 +44,7 @@ impl Violation {
 }
 
 /// Name and meaning of each rule.
-pub const RULES: [(&str, &str); 35] = [
+pub const RULES: [(&str, &str); 36] = [
     ("lost-write", "an acknowledged job is not in the log"),
     ("duplicate", "a job is stored twice, as two separate jobs"),
     ("phantom-read", "a worker received a different job than the one stored at its offset"),
@@ -76,12 +79,13 @@ pub const RULES: [(&str, &str); 35] = [
     ("firing-missed", "a schedule that catches up left out a firing"),
     ("log-differs", "the stored log of an attempt is not the one that was acknowledged"),
     ("log-after-lease", "a job's log was accepted from a lease that had ended"),
+    ("job-starved", "a ready job kept waiting while newer jobs were leased"),
     ("no-convergence", "the final read of jobs and results did not complete"),
 ];
 
 type Check = fn(&History<'_>) -> Vec<Violation>;
 
-const CHECKS: [Check; 10] = [
+const CHECKS: [Check; 11] = [
     one_result::check,
     times::check,
     cancelled::check,
@@ -92,6 +96,7 @@ const CHECKS: [Check; 10] = [
     replays::check,
     rig::check,
     composed::check,
+    starvation::check,
 ];
 
 /// Returns the violations in one queue's history. `events` must be in time order.
@@ -101,7 +106,8 @@ pub fn check(events: &[Event]) -> Vec<Violation> {
         let what = "the final read of jobs and results timed out".to_owned();
         return vec![Violation { rule: "no-convergence", partition: 0, offset: None, what }];
     }
-    let history = History::new(events);
+    let events = restored::surviving(events);
+    let history = History::new(&events);
     CHECKS.iter().flat_map(|check| check(&history)).collect()
 }
 
@@ -135,6 +141,17 @@ mod tests {
     pub(super) fn result(first: u64, end: Outcome) -> Event {
         let (job, replay) = (Some(100 + first), String::new());
         at(901, 1, Fact::Result { first, job, end, replay, topic_is_live: true })
+    }
+
+    /// The job at offset 0 is dead-lettered, and its retry at `offset` succeeds.
+    pub(super) fn retried(second: u64, offset: u64) -> Vec<Event> {
+        let (job, replay) = (Some(100), String::new());
+        vec![
+            result(0, Outcome::Dead),
+            at(second, 9, Fact::Handled { letters: vec![0], retry: true }),
+            at(900, 1, Fact::Stands { offset, job, first: offset, letter: Some(0) }),
+            at(901, 1, Fact::Result { first: offset, job, end: Outcome::Done, replay, topic_is_live: true }),
+        ]
     }
 
     /// A worker requests and leases the job at `offset`.

@@ -3,6 +3,7 @@
 //! | module | clients |
 //! |---|---|
 //! | `submit` | submit jobs with delays, TTLs, priorities, keys and ids, and cancel some |
+//! | `backlog` | submit a backlog, and then jobs with ever new fairness keys |
 //! | `work` | workers that sometimes abandon, crash on, overrun or nack a job |
 //! | `admin` | pause the queue and retry dead letters |
 //! | `compose` | set limits and a schedule |
@@ -10,14 +11,17 @@
 //! | `gateway` | workers of an exclusive queue, which the harness runs as separate processes |
 //! | `rig_admin` | raise the budget, and stop and resume the gateways |
 //! | `registration` | keep the operators registered |
+//! | `restore` | continue on a restored cluster |
 //! | `final_read` | wait until every job has finished, then read all jobs and results |
 
 mod admin;
+mod backlog;
 mod compose;
 mod final_read;
 mod gateway;
 mod registration;
 mod replay;
+mod restore;
 mod rig_admin;
 mod submit;
 mod work;
@@ -25,7 +29,7 @@ mod work;
 use std::{
     collections::BTreeSet,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -44,7 +48,7 @@ use tonic::{
 };
 
 pub use self::gateway::Gateway;
-use crate::Fact;
+use crate::{Event, Fact, Mix, Usage};
 
 /// Timeout of a control plane call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -71,6 +75,8 @@ pub enum Kind {
     /// An exclusive queue with a budget, stops, and either cancellations or a second group. It needs one partition, and
     /// the harness must run its [`Gateway`]s.
     Rig,
+    /// One worker, and a backlog that competes with ever new fairness keys.
+    Backlog,
 }
 
 /// Configuration of one topic's clients.
@@ -78,6 +84,8 @@ pub enum Kind {
 pub struct Setup {
     /// The workload.
     pub kind: Kind,
+    /// Replaces the workload's usual job options and queue settings.
+    pub mix: Option<Mix>,
     /// The topic is `NAME.jobs`.
     pub name: String,
     /// Partitions per topic.
@@ -107,7 +115,7 @@ impl Setup {
     }
 
     fn has_cancellations(&self) -> bool {
-        self.kind != Kind::Replay && !self.has_second_group()
+        !matches!(self.kind, Kind::Replay | Kind::Backlog) && !self.has_second_group()
     }
 }
 
@@ -140,12 +148,22 @@ struct Shared {
     next_id: AtomicU64,
     /// Offsets of jobs to cancel, by partition.
     to_cancel: Vec<Mutex<Vec<u64>>>,
-    /// Partition and offset of jobs that a worker tried to acknowledge without a result.
-    acked_without_result: Mutex<BTreeSet<(u32, u64)>>,
+    /// Partition, offset and value of jobs that a worker tried to acknowledge without a result.
+    acked_without_result: Mutex<BTreeSet<(u32, u64, Option<u64>)>>,
+    /// The values of the jobs that a worker has received.
+    leased: Mutex<BTreeSet<u64>>,
     /// Partition and original offset of recent jobs that a join may wait for.
     to_join: Mutex<Vec<(u32, u64)>>,
     /// A replay was started, so its results topic exists.
     has_replays: AtomicBool,
+    /// How many replays a restored cluster may have already.
+    earlier_replay_count: u64,
+    /// Later budgets of the exclusive queue are no lower.
+    first_budget: Usage,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 type Control = ControlClient<Channel>;
@@ -159,8 +177,8 @@ impl Shared {
         self.next_client.fetch_add(1, Relaxed)
     }
 
-    fn to_cancel(&self, partition: u32) -> std::sync::MutexGuard<'_, Vec<u64>> {
-        self.to_cancel[partition as usize].lock().unwrap_or_else(PoisonError::into_inner)
+    fn to_cancel(&self, partition: u32) -> MutexGuard<'_, Vec<u64>> {
+        lock(&self.to_cancel[partition as usize])
     }
 
     /// Creates a client, or returns `None` if the SDK rejects the options.
@@ -222,21 +240,35 @@ pub async fn set_up(setup: &Setup) {
         }
         sleep(RETRY_DELAY).await;
     }
+    compose::set_settings(&shared).await;
     match setup.kind {
         Kind::Rig => rig_admin::set_up(&shared).await,
-        Kind::Composed => compose::set_up(&shared).await,
-        Kind::Jobs | Kind::Replay => {}
+        Kind::Composed => compose::set_schedule(&shared).await,
+        Kind::Jobs | Kind::Replay | Kind::Backlog => {}
     }
 }
 
 /// Runs all clients until `stop_flag` is set, waits until every job has finished, and reads all jobs and results.
 pub async fn run(setup: Setup, stop_flag: StopFlag) {
-    let shared = Arc::new(Shared::new(setup, stop_flag));
-    let mut random = StdRng::seed_from_u64(shared.setup.seed);
+    let random = StdRng::seed_from_u64(setup.seed);
+    run_clients(Arc::new(Shared::new(setup, stop_flag)), random).await;
+}
+
+/// Like [`run`], on a restored cluster. `earlier` is the history so far, up to [`Fact::Restored`].
+pub async fn run_restored(setup: Setup, stop_flag: StopFlag, earlier: &[Event]) {
+    let mut random = StdRng::seed_from_u64(setup.seed.wrapping_add(1));
+    let mut shared = Shared::new(setup, stop_flag);
+    restore::recall(&mut shared, earlier);
+    restore::resume(&shared, &mut random).await;
+    run_clients(Arc::new(shared), random).await;
+}
+
+async fn run_clients(shared: Arc<Shared>, mut random: StdRng) {
     let mut fork = || StdRng::seed_from_u64(random.random());
     let (mut producers, mut workers) = (JoinSet::new(), JoinSet::new());
     for partition in 0..shared.setup.partitions {
-        for _ in 0..SUBMITTER_COUNT {
+        let submitter_count = if shared.setup.kind == Kind::Backlog { 0 } else { SUBMITTER_COUNT };
+        for _ in 0..submitter_count {
             producers.spawn(submit::submit(shared.clone(), partition, fork()));
         }
         if shared.setup.has_cancellations() {
@@ -246,6 +278,10 @@ pub async fn run(setup: Setup, stop_flag: StopFlag) {
         }
         match shared.setup.kind {
             Kind::Rig => {}
+            Kind::Backlog => {
+                producers.spawn(backlog::submit(shared.clone(), partition, fork()));
+                workers.spawn(work::work(shared.clone(), partition, work::Role::PLAIN, fork()));
+            }
             Kind::Jobs => {
                 for _ in 0..WORKER_COUNT {
                     workers.spawn(work::work(shared.clone(), partition, work::Role::PLAIN, fork()));
@@ -269,6 +305,7 @@ pub async fn run(setup: Setup, stop_flag: StopFlag) {
         }
     }
     match shared.setup.kind {
+        Kind::Backlog => {}
         Kind::Jobs | Kind::Composed => {
             if shared.setup.kind == Kind::Composed {
                 producers.spawn(compose::change_limits(shared.clone(), fork()));
@@ -322,6 +359,9 @@ impl Shared {
             acked_without_result: Mutex::default(),
             to_join: Mutex::default(),
             has_replays: AtomicBool::new(false),
+            leased: Mutex::default(),
+            earlier_replay_count: 0,
+            first_budget: rig_admin::FIRST_BUDGET,
         }
     }
 }

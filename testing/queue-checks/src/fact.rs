@@ -19,6 +19,9 @@ pub struct JobOptions {
     /// A key that only limits apply to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limited_key: Option<String>,
+    /// Jobs with different fairness keys take turns.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fairness_key: Option<String>,
     /// Labels that its worker must have.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub needs: Vec<String>,
@@ -76,19 +79,21 @@ pub enum Fact {
         #[serde(rename = "wish")]
         options: JobOptions,
     },
-    /// The job was stored at `offset`. `known` is the offset of an earlier job with the same id.
+    /// The job was stored at `offset`. `known` is the latest run of an earlier job with the same id.
     Published { job: u64, offset: u64, known: Option<u64> },
     /// A worker of `version` requests jobs. A `candidate` accepts only replayed jobs.
     Asks { version: u32, candidate: bool },
     /// The worker leased a job. `replay` is the replay's id, or empty for a live job.
     Takes { job: Option<u64>, offset: u64, attempt: u32, replay: String },
+    /// The worker starts to write a job's result.
+    Completes { offset: u64 },
     /// The worker starts to acknowledge a job; `alone` means without a result.
     Settles { offset: u64, attempt: u32, alone: bool },
     /// The worker starts to return a job to the queue.
     Nacks { offset: u64, attempt: u32 },
     /// The labels of a worker.
     Offers { labels: Vec<String> },
-    /// The partition has had these limits from the start.
+    /// The partition has had these limits from the start; 0 is unlimited.
     Limits { concurrency: u32, key_concurrency: u32 },
     /// The whole log of an attempt was acknowledged.
     Logged { offset: u64, attempt: u32, text: String },
@@ -100,7 +105,7 @@ pub enum Fact {
     Firings { times_ms: Vec<u64>, is_current: bool },
     /// A client requests cancellation of the job published at `offset`.
     Cancels { offset: u64 },
-    /// The response: the job was cancelled, or was already done.
+    /// The response: the run published at `offset` was cancelled, or was already done.
     Cancelled { offset: u64, cancelled: bool },
     /// A client requests to pause or resume the queue.
     Pauses { paused: bool },
@@ -128,6 +133,8 @@ pub enum Fact {
     Stopped { silent: Vec<u64> },
     /// A client requests to lift the stop.
     Resumes,
+    /// The cluster was lost, and restored with everything that was acknowledged before `complete_ns`.
+    Restored { complete_ns: u64 },
     /// The final read found a job. `first` is its original offset, and `letter` the dead letter that it retries.
     Stands { offset: u64, job: Option<u64>, first: u64, letter: Option<u64> },
     /// The final read found a result for the job published at `first`.

@@ -1,6 +1,9 @@
 //! The history of each job of one topic, reconstructed from the clients' events.
 
-use std::collections::{BTreeMap, HashMap};
+use std::{
+    collections::{BTreeMap, HashMap},
+    ops::Range,
+};
 
 use crate::{Event, Fact, JobOptions, Outcome};
 
@@ -11,6 +14,14 @@ pub(crate) const NANOS_PER_MS: u64 = 1_000_000;
 
 /// Partition and offset.
 pub(crate) type JobRef = (u32, u64);
+
+/// The time from the backup to the restore, if there was one.
+pub(crate) fn restore_window_ns(events: &[Event]) -> Option<Range<u64>> {
+    events.iter().find_map(|event| match event.fact {
+        Fact::Restored { complete_ns } => Some(complete_ns..event.at_ns),
+        _ => None,
+    })
+}
 
 /// A result of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +50,11 @@ pub(crate) struct Job {
     pub offsets: Vec<u64>,
     /// The original offset of an earlier job with the same id.
     pub other: Option<u64>,
+    /// The original offset of its retry.
+    pub retry: Option<u64>,
     pub results: Vec<JobResult>,
+    /// The earliest time at which a worker sent a result.
+    pub completed_ns: Option<u64>,
     /// The earliest time at which it was acknowledged or a cancellation was requested.
     pub done_ns: Option<u64>,
     /// A worker may have acknowledged it without a result.
@@ -77,6 +92,7 @@ impl<'a> History<'a> {
         let mut history =
             Self { events, jobs: BTreeMap::new(), deliveries: Vec::new(), first: HashMap::new(), orphans: Vec::new() };
         history.find_jobs();
+        history.link_retries();
         history.find_results();
         history.apply_events();
         history
@@ -91,6 +107,12 @@ impl<'a> History<'a> {
     pub fn resolve_duplicate(&self, job_ref: JobRef) -> JobRef {
         let other = self.jobs.get(&job_ref).and_then(|job| job.other);
         other.map_or(job_ref, |other| (job_ref.0, other))
+    }
+
+    /// The run that was published at `job_ref`, and its retries in order.
+    pub fn runs(&self, job_ref: JobRef) -> impl Iterator<Item = (&JobRef, &Job)> {
+        let first = self.jobs.get_key_value(&job_ref);
+        std::iter::successors(first, move |(_, run)| self.jobs.get_key_value(&(job_ref.0, run.retry?)))
     }
 
     fn at_mut(&mut self, job_ref: JobRef) -> Option<&mut Job> {
@@ -142,6 +164,14 @@ impl<'a> History<'a> {
         }
     }
 
+    fn link_retries(&mut self) {
+        let mut next_retries = HashMap::new();
+        for ((partition, first), job) in self.jobs.iter_mut().rev() {
+            job.retry = next_retries.remove(&(*partition, job.value));
+            next_retries.extend(job.letter.map(|_| ((*partition, job.value), *first)));
+        }
+    }
+
     fn find_results(&mut self) {
         for event in self.events {
             let Fact::Result { first, job, end, replay, topic_is_live } = &event.fact else { continue };
@@ -188,9 +218,17 @@ impl<'a> History<'a> {
                         job.is_acked_without_result |= alone;
                     }
                 }
+                Fact::Completes { offset } => {
+                    if let Some(job) = self.at_mut((partition, *offset)) {
+                        job.completed_ns.get_or_insert(at_ns);
+                    }
+                }
                 Fact::Cancels { offset } => {
-                    let job_ref = self.resolve_duplicate((partition, *offset));
-                    if let Some(job) = self.at_mut(job_ref) {
+                    // Cancelling a duplicate cancels whichever run is the latest by then.
+                    let first = self.resolve_duplicate((partition, *offset));
+                    let count = if first.1 == *offset { 1 } else { usize::MAX };
+                    for run in self.runs(first).take(count).map(|(run, _)| *run).collect::<Vec<_>>() {
+                        let Some(job) = self.at_mut(run) else { continue };
                         job.done_ns.get_or_insert(at_ns);
                         job.is_cancelled = true;
                     }

@@ -14,9 +14,11 @@ mod client;
 mod deadline;
 mod fact;
 mod history;
+mod mix;
 mod payload;
 
 pub use check::{RULES, Violation, check, cut_pulse_count, stop_delays_ms};
-pub use client::{Gateway, Kind, Setup, StopFlag, run, set_up};
+pub use client::{Gateway, Kind, Setup, StopFlag, run, run_restored, set_up};
 pub use deadline::ProgressDeadline;
 pub use fact::{Event, Fact, JobOptions, Outcome, PulseEnd, Usage};
+pub use mix::Mix;

@@ -24,6 +24,11 @@ pub(crate) fn outcome_of(payload: &[u8]) -> Outcome {
     }
 }
 
+/// Whether a result says that a restore has ended its job.
+pub(crate) fn is_of_restore(payload: &[u8]) -> bool {
+    String::from_utf8_lossy(payload).contains("restored from a backup")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -59,17 +59,20 @@ struct RunOptions {
     /// Positive control: make the disks ignore fsync.
     #[arg(long)]
     lying_disks: bool,
-    /// Always run the job option and replay workloads, with little other load.
+    /// Draw no backlog, exclusive queue, archive, restore, quotas, job options or queue settings.
+    #[arg(long)]
+    basic: bool,
+    /// Always run the job option, replay and backlog workloads, with little other load.
     #[arg(long)]
     queues: bool,
-    /// Run an exclusive queue with gateways, a budget and stops, with little other load.
+    /// Always run an exclusive queue with gateways, a budget and stops, with little other load.
     #[arg(long)]
     rigs: bool,
-    /// Archive to a faulty object store, with a short local retention.
+    /// Always archive to a faulty object store, with a short local retention.
     #[arg(long)]
     archive: bool,
     /// As --archive, but first destroy all nodes under load and restore the cluster.
-    #[arg(long, conflicts_with_all = ["archive", "queues", "rigs"])]
+    #[arg(long)]
     restore: bool,
 }
 
@@ -188,6 +191,7 @@ fn run_one(one: &OneArgs) -> ExitCode {
         node_count: one.options.nodes,
         kinds,
         lying_disks: one.options.lying_disks,
+        basic: one.options.basic,
         queues: one.options.queues,
         rigs: one.options.rigs,
         archive: one.options.archive,
@@ -208,6 +212,7 @@ fn option_arguments(options: &RunOptions) -> Vec<String> {
     out.extend(options.nodes.map(|count| format!("--nodes={count}")));
     let flags = [
         ("--lying-disks", options.lying_disks),
+        ("--basic", options.basic),
         ("--queues", options.queues),
         ("--rigs", options.rigs),
         ("--archive", options.archive),
@@ -307,6 +312,7 @@ fn print_report(report: &Report, as_json: bool, arguments: &[String]) {
         }
     } else if !report.violation.is_empty() {
         println!("seed {} failed:", report.seed);
+        println!("  features: {}", report.features.join(", "));
         for (name, what) in report.violation.iter().take(5) {
             println!("  {name}: {what}");
         }

@@ -27,6 +27,9 @@ pub struct Found {
     /// Whether `--rigs` was given.
     #[serde(default)]
     pub rigs: bool,
+    /// Whether `--restore` was given.
+    #[serde(default)]
+    pub restore: bool,
     /// The violated invariants.
     pub found: Vec<String>,
     /// Description of the bug.
@@ -43,12 +46,8 @@ impl Found {
     pub fn arguments(&self) -> Vec<String> {
         let mut out: Vec<String> = self.length.iter().map(|length| format!("--length={length}")).collect();
         out.extend(self.nodes.map(|count| format!("--nodes={count}")));
-        if self.queues {
-            out.push("--queues".to_owned());
-        }
-        if self.rigs {
-            out.push("--rigs".to_owned());
-        }
+        let flags = [("--queues", self.queues), ("--rigs", self.rigs), ("--restore", self.restore)];
+        out.extend(flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_owned()));
         if !self.faults.is_empty() {
             out.push(format!("--faults={}", self.faults.join(",")));
         }

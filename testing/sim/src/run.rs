@@ -1,6 +1,7 @@
 //! One run: starts a cluster, runs the workload while injecting faults, heals them and checks the invariants.
 
 mod archive;
+mod features;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,6 +17,7 @@ use arqon_queue_checks::Kind as QueueKind;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use self::features::Features;
 use crate::{
     cluster::{Access, Cluster},
     faults::{Faults, Kind},
@@ -38,6 +40,7 @@ use crate::{
         no_retry,
         queue::{self, JOBS, RESULTS},
         queue_checks,
+        quotas::Quotas,
         resend::{self, ResendPool},
         tail,
     },
@@ -83,6 +86,8 @@ pub struct Settings {
     pub kinds: Option<Vec<Kind>>,
     /// Makes the disks ignore syncs. A positive control: the checks must then find lost writes.
     pub lying_disks: bool,
+    /// Draws no [`Features`], job options or queue settings.
+    pub basic: bool,
     /// Always runs the queue checks, with little other load.
     pub queues: bool,
     /// Runs the exclusive queue, with little other load.
@@ -98,6 +103,9 @@ pub struct Settings {
 pub struct Report {
     /// The seed.
     pub seed: u64,
+    /// The features that were drawn or forced.
+    #[serde(default)]
+    pub features: Vec<String>,
     /// Hash of the event trace. Identical runs have equal hashes.
     pub hash: u64,
     /// Number of trace events.
@@ -161,6 +169,7 @@ impl Worker {
 }
 
 struct Run {
+    features: Features,
     world: World,
     cluster: Cluster,
     faults: Faults,
@@ -206,18 +215,23 @@ pub fn run(settings: &Settings) -> Report {
     let capacity = cluster.machines.len();
     let mut faults = Faults::new(usize::from(node_count), capacity, settings.kinds.as_deref(), random.fork());
     trace::event(&format!("seed {}, {} nodes, faults {:?}", settings.seed, node_count, faults.kinds()));
+    let features = Features::draw(settings);
     let mut queues = Vec::new();
     let jobs = if settings.seed.is_multiple_of(2) { QueueKind::Composed } else { QueueKind::Jobs };
     for (kind, percent) in [(jobs, JOB_OPTIONS_PERCENT), (QueueKind::Replay, REPLAY_PERCENT)] {
-        if (random.percent(percent) && !settings.rigs && !settings.restore) || settings.queues {
+        if random.percent(percent) || settings.queues {
             queues.push(queue_checks::Queue::new(kind, &cluster.access, &mut random));
         }
     }
-    if settings.rigs {
-        queues.push(queue_checks::Queue::new(QueueKind::Rig, &cluster.access, &mut random));
+    for (kind, is_on) in [(QueueKind::Rig, features.rig), (QueueKind::Backlog, features.backlog)] {
+        queues.extend(is_on.then(|| queue_checks::Queue::new(kind, &cluster.access, &mut random)));
+    }
+    if !settings.basic {
+        queues.iter_mut().for_each(queue_checks::Queue::draw_mix);
     }
     faults.skew_one_clock_only = !queues.is_empty();
     let mut run = Run {
+        features,
         world: World::default(),
         clients: cluster.clients(),
         workers: (0..WORKER_COUNT).map(|number| Worker::new(cluster.worker(number))).collect(),
@@ -242,11 +256,12 @@ pub fn run(settings: &Settings) -> Report {
     if settings.queues || settings.rigs {
         (run.has_circuit, run.seen, run.load) = (false, None, LoadLevel::Light);
     }
-    run.has_circuit |= settings.restore;
-    if settings.archive || settings.restore {
+    run.has_circuit |= features.restore;
+    if features.archive {
         run.enable_archive();
     }
-    if run.set_up() && (!settings.restore || run.destroy_and_restore(settings)) {
+    trace::event(&format!("features: {}", run.feature_names().join(", ")));
+    if run.set_up() && (!features.restore || run.destroy_and_restore(settings)) {
         run.work(settings.length);
         run.read_logs();
     }
@@ -347,6 +362,10 @@ impl Run {
         let end_ns = now_ns() + length.as_nanos() as u64;
         self.faults.plan(now_ns(), end_ns);
         self.start_archive(producers, end_ns);
+        if self.features.quotas != Quotas::default() {
+            let program = self.features.quotas.administer(self.cluster.access.clone(), end_ns, self.random.fork());
+            self.world.spawn(self.clients, program);
+        }
         while now_ns() < end_ns {
             let deaths = self.workers.iter().map(|worker| worker.dies_ns);
             let next_ns = deaths.chain(self.faults.next_ns()).min().unwrap_or(end_ns);
@@ -709,6 +728,7 @@ impl Run {
         let (hash, event_count) = trace::summary();
         Report {
             seed,
+            features: self.feature_names(),
             hash,
             event_count,
             simulated_ms: now_ns() / 1_000_000,

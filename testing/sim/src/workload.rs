@@ -10,6 +10,7 @@ pub mod metadata;
 pub mod no_retry;
 pub mod queue;
 pub mod queue_checks;
+pub mod quotas;
 pub mod resend;
 pub mod service;
 pub mod tail;

@@ -89,6 +89,12 @@ impl World {
         self.supervisors.insert(host, Supervisor { start: Box::new(start), has_died });
     }
 
+    /// Stops a machine, and no longer restarts its process.
+    pub fn destroy(&mut self, host: HostId) {
+        self.supervisors.remove(&host);
+        self.stop(host, HostState::Dead);
+    }
+
     fn restart_if_dead(&mut self, host: HostId) {
         let Some(supervisor) = self.supervisors.get_mut(&host) else { return };
         if supervisor.has_died.swap(false, Relaxed) {

@@ -5,7 +5,12 @@ use std::process::Command;
 
 use arqon_sim::Report;
 
+/// Runs without the drawn features, which are slow in an unoptimised build.
 fn run(seed: u64, arguments: &[&str]) -> Report {
+    run_with_drawn_features(seed, &[arguments, &["--basic"]].concat())
+}
+
+fn run_with_drawn_features(seed: u64, arguments: &[&str]) -> Report {
     let mut command = Command::new(env!("CARGO_BIN_EXE_arqon-sim"));
     let length = arguments.iter().find(|argument| argument.starts_with("--length")).unwrap_or(&"--length=6s");
     let rest = arguments.iter().filter(|argument| !argument.starts_with("--length"));
@@ -83,6 +88,18 @@ fn a_cluster_that_is_destroyed_under_load_is_restored() {
     let report = run(18, &["--restore", "--faults", "Kill"]);
     assert!(report.remote_count > 0 && report.completed_count > 0, "{report:?}");
     assert!(report.violation.is_empty(), "{:?}", report.violation);
+}
+
+#[test]
+#[ignore = "slow, or tests the harness; ./test --full runs it"]
+fn all_queues_run_across_a_restore_under_a_quota() {
+    let arguments = ["--queues", "--rigs", "--restore", "--length=15s"];
+    let report = run_with_drawn_features(4, &arguments);
+    for name in ["archive", "restore", "running-jobs-quota", "composed(", "replay(", "rig(", "backlog("] {
+        assert!(report.features.iter().any(|feature| feature.starts_with(name)), "{name}: {report:?}");
+    }
+    assert!(report.pulse_count > 0 && report.violation.is_empty(), "{report:?}");
+    assert_eq!(fingerprint(&report), fingerprint(&run_with_drawn_features(4, &arguments)));
 }
 
 /// Clients do not notice a replica that fails to open, because the others keep serving. The readiness check at the end

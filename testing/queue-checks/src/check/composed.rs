@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use super::{Violation, order};
 use crate::{
     Fact,
-    history::{Delivery, History, NANOS_PER_MS},
+    history::{Delivery, History, Job, JobRef, NANOS_PER_MS, restore_window_ns},
 };
 
 /// The schedule of the workload fires this often.
@@ -58,7 +58,8 @@ fn limits(history: &History<'_>) -> Vec<Violation> {
         running.push((end_ns, key));
         running.retain(|(end_ns, _)| *end_ns > delivery.at_ns);
         let key_count = running.iter().filter(|(_, other)| key.is_some() && *other == key).count();
-        if running.len() > *concurrency as usize || key_count > *key_concurrency as usize {
+        let exceeds = |count: usize, limit: u32| limit > 0 && count > limit as usize;
+        if exceeds(running.len(), *concurrency) || exceeds(key_count, *key_concurrency) {
             let what = format!("{} jobs were leased at {} ns, {key_count} with its key", running.len(), delivery.at_ns);
             violations.push(Violation::new("limit-exceeded", delivery.job_ref, what));
         }
@@ -70,13 +71,18 @@ fn limits(history: &History<'_>) -> Vec<Violation> {
 fn joins(history: &History<'_>) -> Vec<Violation> {
     let tries = order::tries(history);
     let early = |delivery: &Delivery<'_>| {
-        let is_open = |(partition, first): &&(u32, u64)| {
-            history.jobs.get(&(*partition, *first)).is_some_and(|job| {
-                let tries = job.offsets.iter().filter_map(|offset| tries.get(&(*partition, *offset))).max();
-                order::done_ns(job, tries.copied().unwrap_or(0)) > delivery.at_ns
-            })
+        let join = history.at(delivery.job_ref)?;
+        let is_open = |((partition, _), run): &(&JobRef, &Job)| {
+            let tries = run.offsets.iter().filter_map(|offset| tries.get(&(*partition, *offset))).max();
+            let done_ns = order::done_ns(run, tries.copied().unwrap_or(0));
+            done_ns.min(run.completed_ns.unwrap_or(u64::MAX)) > delivery.at_ns
         };
-        let open = history.at(delivery.job_ref)?.options.after.iter().flatten().find(is_open)?;
+        // A later retry may come after the join has become due.
+        let is_earlier = |(_, retry): &(&JobRef, &Job)| {
+            join.letter.is_none() && retry.written_ns.1.is_some_and(|at_ns| at_ns < join.written_ns.0)
+        };
+        let awaited = |job: &JobRef| history.runs(*job).take(1).chain(history.runs(*job).skip(1).filter(is_earlier));
+        let (open, _) = join.options.after.iter().flatten().flat_map(awaited).find(is_open)?;
         let what = format!("the join was leased at {} ns, before job {open:?} had ended", delivery.at_ns);
         Some(Violation::new("join-early", delivery.job_ref, what))
     };
@@ -89,12 +95,14 @@ fn firings(history: &History<'_>) -> Vec<Violation> {
         let Fact::Firings { times_ms, is_current } = &event.fact else { continue };
         let mut report =
             |rule, offset: usize, what: String| violations.push(Violation::new(rule, (0, offset as u64), what));
+        // A restore pauses the schedule, which leaves one gap.
+        let mut may_skip = restore_window_ns(history.events).is_some();
         for (offset, pair) in times_ms.windows(2).enumerate() {
             // After a long clock jump, only the last firings are made up.
             let is_beyond_catch_up = times_ms.len() - offset > arqon_proto::limits::CATCH_UP_COUNT_MAX;
             if pair[1] <= pair[0] {
                 report("firing-repeated", offset + 1, format!("the schedule fired for {} after {}", pair[1], pair[0]));
-            } else if pair[1] != pair[0] + FIRING_INTERVAL_MS && !is_beyond_catch_up {
+            } else if pair[1] != pair[0] + FIRING_INTERVAL_MS && !is_beyond_catch_up && !std::mem::take(&mut may_skip) {
                 report(
                     "firing-missed",
                     offset + 1,
@@ -133,7 +141,7 @@ fn logs(history: &History<'_>) -> Vec<Violation> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{at, published, result, settled, taken, violations};
+    use super::super::tests::{at, published, result, retried, settled, taken, violations};
     use super::*;
     use crate::{Event, JobOptions, Outcome};
 
@@ -169,6 +177,18 @@ mod tests {
         let join = || JobOptions { after: Some(vec![(0, 0)]), ..Default::default() };
         let with = |from| violations([run(0, JobOptions::default(), 2, 4), run(1, join(), from, 6)].concat());
         assert_eq!((with(5), with(3)), (vec![], vec!["join-early"]));
+    }
+
+    #[test]
+    fn a_join_waits_for_the_result_of_the_latest_run() {
+        let with = |second| {
+            let join = published(4, 2, JobOptions { after: Some(vec![(0, 0)]), ..Default::default() });
+            let ends = vec![at(6, 5, Fact::Completes { offset: 1 }), settled(9, 5, 1), result(2, Outcome::Done)];
+            violations(
+                [published(1, 0, JobOptions::default()), retried(3, 1), join, taken(second, 6, 2), ends].concat(),
+            )
+        };
+        assert_eq!((with(7), with(5)), (vec![], vec!["join-early"]));
     }
 
     #[test]

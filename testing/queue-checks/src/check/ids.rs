@@ -1,4 +1,4 @@
-//! Of several jobs with the same id, only the first is leased, and every producer learns its offset.
+//! Of several jobs with the same id, only the first is leased, and every producer learns the offset of its latest run.
 
 use std::collections::HashMap;
 
@@ -28,9 +28,12 @@ pub(super) fn check(history: &History<'_>) -> Vec<Violation> {
         let Fact::Published { offset, known, .. } = event.fact else { continue };
         let job_ref = (event.partition, offset);
         let Some(id) = history.jobs.get(&job_ref).and_then(|job| job.options.id.as_ref()) else { continue };
-        let (reported, first) = (known.unwrap_or(offset), firsts.get(&(event.partition, id)).copied());
-        if Some(reported) != first {
-            let what = format!("the producer got offset {reported} for job id {id:?}, expected {first:?}");
+        let runs =
+            firsts.get(&(event.partition, id)).into_iter().flat_map(|first| history.runs((event.partition, *first)));
+        let (reported, latest) =
+            (known.unwrap_or(offset), runs.map(|(run, _)| run.1).filter(|run| *run <= offset).max());
+        if Some(reported) != latest {
+            let what = format!("the producer got offset {reported} for job id {id:?}, expected {latest:?}");
             violations.push(Violation::new("id-twice", job_ref, what));
         }
     }
@@ -41,6 +44,17 @@ pub(super) fn check(history: &History<'_>) -> Vec<Violation> {
 mod tests {
     use super::super::tests::*;
     use crate::{Event, Fact, JobOptions, Outcome};
+
+    #[test]
+    fn a_duplicate_gets_the_latest_run() {
+        let with = |known| {
+            let options = || JobOptions { id: Some("order-17".into()), ..JobOptions::default() };
+            let mut duplicate = published(5, 2, options());
+            duplicate[1].fact = Fact::Published { job: 102, offset: 2, known: Some(known) };
+            violations([published(1, 0, options()), retried(3, 1), duplicate].concat())
+        };
+        assert_eq!((with(1), with(0)), (vec![], vec!["id-twice"]));
+    }
 
     #[test]
     fn jobs_are_deduplicated_by_id() {

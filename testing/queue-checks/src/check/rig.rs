@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Violation;
-use crate::{Event, Fact, Outcome, PulseEnd, Usage, history::History};
+use crate::{
+    Event, Fact, Outcome, PulseEnd, Usage,
+    history::{History, restore_window_ns},
+};
 
 /// One use of the rig. Its interval is empty if its end is not in the history.
 struct Pulse<'a> {
@@ -78,7 +81,8 @@ fn lifted_ns(since_stop: &[Event]) -> u64 {
 
 pub(super) fn check(history: &History<'_>) -> Vec<Violation> {
     let (events, pulses) = (history.events, pulses(history.events));
-    [overlaps(&pulses), fired_twice(&pulses), unknown_effects(history), budget(events), stops(events, &pulses)].concat()
+    [overlaps(&pulses), fired_twice(events, &pulses), unknown_effects(history), budget(events), stops(events, &pulses)]
+        .concat()
 }
 
 fn overlaps(pulses: &[Pulse<'_>]) -> Vec<Violation> {
@@ -93,13 +97,15 @@ fn overlaps(pulses: &[Pulse<'_>]) -> Vec<Violation> {
     violations
 }
 
-fn fired_twice(pulses: &[Pulse<'_>]) -> Vec<Violation> {
+fn fired_twice(events: &[Event], pulses: &[Pulse<'_>]) -> Vec<Violation> {
+    let restored_ns = restore_window_ns(events).unwrap_or_default().end;
     let mut leases = BTreeMap::new();
     let once_only = pulses.iter().filter(|pulse| !pulse.repeatable);
     let again = once_only.filter_map(|pulse| {
-        let first = *leases.entry(pulse.job).or_insert(pulse.lease);
-        let what = format!("although it is not repeatable and had fired before ({first})");
-        (first != pulse.lease).then(|| pulse.violates("fired-twice", &what))
+        let lease = (pulse.lease, pulse.start_ns < restored_ns);
+        let first = *leases.entry(pulse.job).or_insert(lease);
+        let what = format!("although it is not repeatable and had fired before ({})", first.0);
+        (first != lease).then(|| pulse.violates("fired-twice", &what))
     });
     again.collect()
 }
@@ -112,6 +118,9 @@ fn unknown_effects(history: &History<'_>) -> Vec<Violation> {
     };
     let asked: BTreeSet<u64> = history.events.iter().filter_map(asked).collect();
     let unknown = history.jobs.iter().filter(|(_, job)| job.live().any(|result| result.end == Outcome::EffectUnknown));
+    // A restore ends every open job that way.
+    let restored_ns = restore_window_ns(history.events).unwrap_or_default().end;
+    let unknown = unknown.filter(|(_, job)| job.written_ns.0 >= restored_ns);
     let unfired = unknown.filter(|(_, job)| job.value.is_none_or(|value| !asked.contains(&value)));
     let what = "the job ended with EFFECT_UNKNOWN, but it is repeatable or no gateway asked to fire it";
     unfired.map(|(job_ref, _)| Violation::new("unknown-but-unfired", *job_ref, what)).collect()
@@ -122,17 +131,22 @@ fn budget(events: &[Event]) -> Vec<Violation> {
     let exceeds = |used: Usage, limit: Usage| used.runs > limit.runs || used.microjoules > limit.microjoules;
     let (mut violations, mut limit, mut limits_at_start) = (Vec::new(), None, BTreeMap::new());
     let (mut used, mut used_at_close, mut is_read) = (Usage::default(), Usage::default(), false);
+    let (backup_ns, mut used_at_backup) = (restore_window_ns(events).unwrap_or_default().start, Usage::default());
     for Event { at_ns, client, fact, .. } in events {
         match *fact {
             Fact::Budgets { limit: requested } => limit = Some(requested),
             Fact::PulseStarts => drop(limits_at_start.insert(client, limit)),
             Fact::PulseEnds { microseconds, .. } => {
                 used = Usage { runs: used.runs + 1, microjoules: used.microjoules + microseconds };
+                if *at_ns < backup_ns {
+                    used_at_backup = used;
+                }
                 if let Some(limit) = limits_at_start.remove(client).flatten().filter(|limit| exceeds(used, *limit)) {
                     let what = format!("at {at_ns} ns the rig had used {used:?}, and the budget was {limit:?}");
                     violations.push(violation("budget-exceeded", what));
                 }
             }
+            Fact::Restored { .. } => used = used_at_backup,
             Fact::Closed => used_at_close = used,
             Fact::Spent { spent } => {
                 is_read = true;

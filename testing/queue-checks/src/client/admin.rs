@@ -30,7 +30,7 @@ pub(super) async fn pause(shared: Arc<Shared>, mut random: StdRng) {
     }
 }
 
-async fn set(shared: &Shared, random: &mut StdRng, client: u64, group: &str, paused: bool) -> bool {
+pub(super) async fn set(shared: &Shared, random: &mut StdRng, client: u64, group: &str, paused: bool) -> bool {
     let all =
         |fact: Fact| (0..shared.setup.partitions).for_each(|partition| shared.note(client, partition, fact.clone()));
     all(Fact::Pauses { paused });

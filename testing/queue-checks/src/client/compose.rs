@@ -1,4 +1,4 @@
-//! What [`Kind::Composed`](super::Kind::Composed) adds to a queue: limits, a schedule, and the final read of its firings
+//! What [`Kind::Composed`] adds to a queue: limits, a schedule, and the final read of its firings
 //! and of the jobs' logs.
 
 use std::{
@@ -14,17 +14,19 @@ use arqon_sdk::Client;
 use rand::{RngExt, rngs::StdRng};
 use tokio::time::{Instant, sleep};
 
-use super::{RETENTION_MS, RETRY_DELAY, Shared};
-use crate::{Fact, check::FIRING_INTERVAL_MS};
-
-/// Low enough for the workers to reach them.
-const CONCURRENCY_PER_PARTITION: u32 = 4;
-const KEY_CONCURRENCY: u32 = 1;
+use super::{Kind, RETENTION_MS, RETRY_DELAY, Shared};
+use crate::{Fact, check::FIRING_INTERVAL_MS, mix::Settings};
 
 impl Shared {
     /// Whether the limits stay as they were set up, so that they can be checked. Otherwise they keep changing.
     pub(super) fn has_fixed_limits(&self) -> bool {
         self.setup.seed.is_multiple_of(2)
+    }
+
+    /// The settings that the queue starts with, if any.
+    fn settings(&self) -> Option<Settings> {
+        let usual = if self.has_fixed_limits() { Settings::ALL } else { Settings::default() };
+        self.setup.mix.as_ref().map(|mix| mix.settings).or((self.setup.kind == Kind::Composed).then_some(usual))
     }
 
     /// The topic of the schedule. It has no workers.
@@ -43,16 +45,8 @@ async fn until_answered(connection: &Client, request: Body) -> Body {
     }
 }
 
-fn configure(shared: &Shared, has_limits: bool, fair: bool) -> Body {
-    let when_limited = |count: u32| if has_limits { count } else { 0 };
-    let change = wire::QueueSettingsChange {
-        concurrency: Some(when_limited(CONCURRENCY_PER_PARTITION * shared.setup.partitions)),
-        rate: Some(wire::Rate { count: when_limited(50 * shared.setup.partitions), period_ms: 1_000 }),
-        key_concurrency: Some(when_limited(KEY_CONCURRENCY)),
-        key_rate: Some(wire::Rate { count: when_limited(10), period_ms: 1_000 }),
-        fair: Some(fair),
-        ..Default::default()
-    };
+fn configure(shared: &Shared, settings: Settings) -> Body {
+    let change = settings.change(shared.setup.partitions);
     Body::ConfigureQueue(wire::ConfigureQueue { topic: shared.jobs.clone(), change: Some(change) })
 }
 
@@ -60,10 +54,21 @@ fn change_schedule(shared: &Shared, change: Change) -> Body {
     Body::ChangeSchedule(Box::new(wire::ChangeSchedule { name: shared.setup.name.clone(), change: Some(change) }))
 }
 
-/// Sets the limits and the schedule, retrying until that succeeds.
-pub(super) async fn set_up(shared: &Shared) {
+/// Sets the queue's settings, retrying until that succeeds.
+pub(super) async fn set_settings(shared: &Shared) {
+    let Some(settings) = shared.settings() else { return };
     let Some(connection) = shared.connect() else { return };
-    until_answered(&connection, configure(shared, shared.has_fixed_limits(), shared.has_fixed_limits())).await;
+    until_answered(&connection, configure(shared, settings)).await;
+}
+
+/// Resumes the schedule, retrying until that succeeds.
+pub(super) async fn resume_schedule(shared: &Shared, connection: &Client) {
+    until_answered(connection, change_schedule(shared, Change::Paused(false))).await;
+}
+
+/// Sets the schedule, retrying until that succeeds.
+pub(super) async fn set_schedule(shared: &Shared) {
+    let Some(connection) = shared.connect() else { return };
     let replication = shared.setup.replication;
     let config =
         wire::TopicConfig { name: shared.ticks(), replication, retention_ms: RETENTION_MS, ..Default::default() };
@@ -82,12 +87,14 @@ pub(super) async fn set_up(shared: &Shared) {
 pub(super) async fn change_limits(shared: Arc<Shared>, mut random: StdRng) {
     let (Some(connection), client) = (shared.connect(), shared.new_client()) else { return };
     if shared.has_fixed_limits() {
-        let limits = Fact::Limits { concurrency: CONCURRENCY_PER_PARTITION, key_concurrency: KEY_CONCURRENCY };
+        let Settings { concurrency, key_concurrency, .. } = shared.settings().unwrap_or_default();
+        let limits = Fact::Limits { concurrency, key_concurrency };
         return (0..shared.setup.partitions).for_each(|partition| shared.note(client, partition, limits.clone()));
     }
     while !shared.stop_flag.is_set() {
         shared.pause(&mut random, 500..6_000).await;
-        let request = configure(&shared, random.random_bool(0.4), random.random_bool(0.3));
+        let limits = if random.random_bool(0.4) { Settings::ALL } else { Settings::default() };
+        let request = configure(&shared, Settings { fair: random.random_bool(0.3), ..limits });
         // Either outcome is valid.
         let _ = connection.request(request, Vec::new()).await;
     }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, PoisonError, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -10,7 +10,7 @@ use arqon_proto::{Batch, DecodeError, decode_stamps, wire};
 use arqon_sdk::{Client, Error};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{Shared, gateway::SECOND_GROUP, submit::cancel_one};
+use super::{GROUP, Shared, gateway::SECOND_GROUP, lock, submit::cancel_one, work::MISSING_LABEL};
 use crate::{Fact, Outcome, ProgressDeadline, payload};
 
 const FETCH_SIZE: u32 = 1 << 20;
@@ -25,6 +25,7 @@ struct StoredRecord {
     offset: u64,
     job: Option<u64>,
     end: Outcome,
+    is_of_restore: bool,
     /// The record that caused it.
     cause: wire::Cause,
     stamp: wire::JobStamp,
@@ -78,13 +79,14 @@ impl Reader {
                 offset: base + u64::from(index),
                 job: payload::job_of(record.payload),
                 end: payload::outcome_of(record.payload),
+                is_of_restore: payload::is_of_restore(record.payload),
                 cause: stamp.map(|stamp| stamp.cause()).unwrap_or_default(),
                 stamp: stamp.and_then(|stamp| stamp.job.cloned()).unwrap_or_default(),
             });
             Ok(())
         })?;
-        // Each group writes its own results, and only those of the first are checked.
-        self.found.retain(|found| found.cause.group != SECOND_GROUP);
+        // Each group writes its own results, and only those of the first are checked. A restore may write one for both.
+        self.found.retain(|found| found.cause.group != SECOND_GROUP || found.is_of_restore);
         self.next = batch.header.next_offset().0;
         Ok(())
     }
@@ -153,9 +155,10 @@ pub(super) async fn close(shared: &Arc<Shared>) {
 impl Shared {
     /// Whether a worker may have acknowledged the job without a result, at any of its offsets.
     fn is_acked_without_result(&self, partition: u32, jobs: &[StoredRecord], first: u64) -> bool {
-        let acked_without_result = self.acked_without_result.lock().unwrap_or_else(PoisonError::into_inner);
-        jobs.iter()
-            .any(|found| original_offset(found) == first && acked_without_result.contains(&(partition, found.offset)))
+        let acked_without_result = lock(&self.acked_without_result);
+        jobs.iter().any(|found| {
+            original_offset(found) == first && acked_without_result.contains(&(partition, found.offset, found.job))
+        })
     }
 }
 
@@ -181,11 +184,14 @@ fn job_offset(found: &StoredRecord) -> u64 {
     found.cause.first_offset.unwrap_or(found.cause.offset)
 }
 
-/// Whether the job is due too far in the future to wait for.
+/// Whether the job is due, or expires for lack of a worker, too far in the future to wait for.
 fn is_far(jobs: &[StoredRecord], first: u64) -> bool {
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-    // A join must become due by itself.
-    let is_far = |found: &StoredRecord| found.stamp.due_ms > now_ms + FAR_MS && !found.stamp.join;
+    let is_far = |StoredRecord { stamp, .. }: &StoredRecord| {
+        // A join must become due by itself.
+        (stamp.due_ms > now_ms + FAR_MS && !stamp.join)
+            || (stamp.needs == MISSING_LABEL && stamp.expires_ms > now_ms + FAR_MS)
+    };
     jobs.iter().rfind(|found| original_offset(found) == first).is_some_and(is_far)
 }
 
@@ -197,7 +203,15 @@ fn record_all(shared: &Shared, client: u64, readers: &[Reader]) {
         shared.note(client, partition, fact);
     }
     for (index, reader) in readers.iter().enumerate().skip(1) {
-        for found in &reader.found {
+        let own: BTreeSet<u64> =
+            reader.found.iter().filter(|found| found.cause.group == GROUP).map(job_offset).collect();
+        let is_for_second_group = |found: &StoredRecord| {
+            shared.setup.has_second_group()
+                && found.is_of_restore
+                && found.cause.group != GROUP
+                && own.contains(&job_offset(found))
+        };
+        for found in reader.found.iter().filter(|found| !is_for_second_group(found)) {
             let fact = Fact::Result {
                 first: job_offset(found),
                 job: found.job,

@@ -17,9 +17,11 @@ const PAUSED_PERCENT: u32 = 3;
 pub(super) async fn replay(shared: Arc<Shared>, mut random: StdRng) {
     let client = shared.new_client();
     for number in 1.. {
-        shared.pause(&mut random, 2_000..8_000).await;
-        if number > 1 && shared.stop_flag.is_set() {
-            return;
+        if number > shared.earlier_replay_count {
+            shared.pause(&mut random, 2_000..8_000).await;
+            if number > 1 && shared.stop_flag.is_set() {
+                return;
+            }
         }
         let name = format!("again-{number}");
         let Some(state) = start(&shared, &mut random, &name).await else { return };

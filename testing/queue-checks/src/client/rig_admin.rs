@@ -13,7 +13,7 @@ use super::{
 use crate::{Fact, Usage};
 
 /// More than the worst case of any pulse, which could otherwise never fire.
-const FIRST_BUDGET: Usage = Usage { runs: 4, microjoules: 6_000_000 };
+pub(super) const FIRST_BUDGET: Usage = Usage { runs: 4, microjoules: 6_000_000 };
 /// Enough for all remaining jobs.
 const LAST_BUDGET: Usage = Usage { runs: 1 << 40, microjoules: 1 << 60 };
 const EMERGENCY_PERCENT: u32 = 70;
@@ -43,7 +43,7 @@ pub(super) async fn set_up(shared: &Shared) {
 /// Raises the budget in steps so small that it often runs out, until submission stops.
 pub(super) async fn raise_budget(shared: Arc<Shared>, mut random: StdRng) {
     let Some(connection) = shared.connect() else { return };
-    let (client, mut limit) = (shared.new_client(), FIRST_BUDGET);
+    let (client, mut limit) = (shared.new_client(), shared.first_budget);
     while !shared.stop_flag.is_set() {
         shared.pause(&mut random, 500..3_000).await;
         let Some(spent) = spent(&shared, &connection, None).await else { continue };
@@ -81,7 +81,7 @@ pub(super) async fn stop(shared: Arc<Shared>, mut random: StdRng) {
     }
 }
 
-async fn resume(shared: &Shared, connection: &Client, client: u64) -> bool {
+pub(super) async fn resume(shared: &Shared, connection: &Client, client: u64) -> bool {
     shared.note(client, 0, Fact::Resumes);
     let resumed = connection.resume_operator(OPERATOR_TYPE).await;
     resumed.inspect_err(|error| tracing::debug!("lifting the stop may have failed: {error}")).is_ok()

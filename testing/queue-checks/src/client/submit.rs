@@ -1,8 +1,7 @@
 //! Clients that submit jobs with random options and cancel some of them.
 
-use super::work::LABELS;
+use super::work::{LABELS, MISSING_LABEL};
 use arqon_proto::{FAIRNESS_KEY_HEADER, JoinedJobs, NEEDS_HEADER};
-use std::sync::PoisonError;
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
     time::{SystemTime, UNIX_EPOCH},
@@ -17,7 +16,7 @@ use bytes::BytesMut;
 use rand::{RngExt, rngs::StdRng};
 use tokio::time::sleep;
 
-use super::{Kind, RETRY_DELAY, Shared};
+use super::{Kind, RETRY_DELAY, Shared, lock};
 use crate::{Fact, JobOptions, payload};
 
 const BATCH_COUNT_MAX: usize = 3;
@@ -44,7 +43,8 @@ fn options(shared: &Shared, random: &mut StdRng) -> JobOptions {
     } else if percent(random, 20) {
         options.priority = random.random_range(-9..=9);
     }
-    if matches!(shared.setup.kind, Kind::Jobs | Kind::Composed) {
+    // A job that a wrong clock has delayed by an hour must be cancelled at the end.
+    if shared.setup.has_cancellations() && (shared.setup.kind != Kind::Rig || shared.setup.mix.is_some()) {
         options.delay_ms = match random.random_range(0..100) {
             0..20 => random.random_range(DELAY_MS),
             20..24 => random.random_range(FAR_MS),
@@ -56,15 +56,25 @@ fn options(shared: &Shared, random: &mut StdRng) -> JobOptions {
             _ => 0,
         };
     }
-    if shared.setup.kind == Kind::Composed {
+    if shared.setup.kind == Kind::Composed || shared.setup.mix.is_some() {
         compose(shared, &mut options, random);
+    }
+    if let Some(mix) = &shared.setup.mix {
+        mix.restrict(&mut options);
+        if options.key.is_none() && !options.needs.is_empty() && TTL_MS.contains(&options.ttl_ms) && percent(random, 50)
+        {
+            options.needs = vec![MISSING_LABEL.to_owned()];
+        }
     }
     options
 }
 
 fn compose(shared: &Shared, options: &mut JobOptions, random: &mut StdRng) {
     // With changing limits, the queue also gets phases in which it can grant in log order again.
-    if !shared.has_fixed_limits() && (shared.next_job.load(Relaxed) / 40).is_multiple_of(2) {
+    if shared.setup.kind == Kind::Composed
+        && !shared.has_fixed_limits()
+        && (shared.next_job.load(Relaxed) / 40).is_multiple_of(2)
+    {
         return;
     }
     let needs = match &options.key {
@@ -78,28 +88,25 @@ fn compose(shared: &Shared, options: &mut JobOptions, random: &mut StdRng) {
     if options.key.is_none() && percent(random, 40) {
         options.limited_key = Some(format!("limited-{}", random.random_range(0..KEY_COUNT)));
     }
+    if options.key.is_none() && percent(random, 30) {
+        options.fairness_key = Some(random.random_range(0..KEY_COUNT).to_string());
+    }
     if options.key.is_none() && options.delay_ms == 0 && percent(random, 20) {
-        let mut to_join = shared.to_join.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut to_join = lock(&shared.to_join);
         let first = to_join.len().saturating_sub(random.random_range(0..6));
         options.after = Some(to_join.split_off(first));
     }
 }
 
 /// The headers of the options that [`compose`] sets.
-fn composed_headers(
-    options: &JobOptions,
-    topic: &wire::TopicDescription,
-    random: &mut StdRng,
-) -> Vec<(String, String)> {
+fn composed_headers(options: &JobOptions, topic: &wire::TopicDescription) -> Vec<(String, String)> {
     let joined =
         |jobs: &Vec<_>| JoinedJobs { topic: topic.topic.clone(), topic_id: topic.topic_id.clone(), jobs: jobs.clone() };
     let mut headers = options.after.as_ref().map(|jobs| joined(jobs).to_headers()).unwrap_or_default();
     if !options.needs.is_empty() {
         headers.push((NEEDS_HEADER.to_owned(), options.needs.join(",")));
     }
-    if options.limited_key.is_some() && percent(random, 50) {
-        headers.push((FAIRNESS_KEY_HEADER.to_owned(), random.random_range(0..KEY_COUNT).to_string()));
-    }
+    headers.extend(options.fairness_key.clone().map(|key| (FAIRNESS_KEY_HEADER.to_owned(), key)));
     headers
 }
 
@@ -134,27 +141,36 @@ pub(super) async fn submit(shared: Arc<Shared>, partition: u32, mut random: StdR
     let Some(connection) = shared.connect() else { return };
     let pace_ms = shared.setup.pace.as_millis() as u64;
     while !shared.stop_flag.is_set() {
-        publish(&shared, &connection, client, partition, &mut random).await;
+        let count = random.random_range(1..=if shared.setup.kind == Kind::Rig { 1 } else { BATCH_COUNT_MAX });
+        let jobs = (0..count).map(|_| (shared.next_job.fetch_add(1, Relaxed), options(&shared, &mut random))).collect();
+        publish(&shared, &connection, (client, partition), jobs, &mut random).await;
         shared.pause(&mut random, 1..2 * pace_ms).await;
     }
 }
 
-async fn publish(shared: &Shared, connection: &Client, client: u64, partition: u32, random: &mut StdRng) {
+/// Publishes one batch, and returns whether it was acknowledged.
+pub(super) async fn publish(
+    shared: &Shared,
+    connection: &Client,
+    (client, partition): (u64, u32),
+    drawn: Vec<(u64, JobOptions)>,
+    random: &mut StdRng,
+) -> bool {
     let mut builder = BatchBuilder::new();
     let mut jobs = Vec::new();
     let mut topic = wire::TopicDescription::default();
-    if shared.setup.kind == Kind::Composed {
+    if drawn.iter().any(|(_, options)| options.after.is_some()) {
         let describe = Body::DescribeTopic(wire::DescribeTopic { topic: shared.jobs.clone() });
-        let Ok((Body::TopicDescription(described), _)) = connection.request(describe, Vec::new()).await else { return };
+        let Ok((Body::TopicDescription(described), _)) = connection.request(describe, Vec::new()).await else {
+            return false;
+        };
         topic = described;
     }
-    let count_max = if shared.setup.kind == Kind::Rig { 1 } else { BATCH_COUNT_MAX };
-    for _ in 0..random.random_range(1..=count_max) {
-        let (job, options) = (shared.next_job.fetch_add(1, Relaxed), options(shared, random));
+    for (job, options) in drawn {
         let record = Record {
             id: random.random(),
             key: options.key.clone().or(options.limited_key.clone()).unwrap_or_default().into(),
-            headers: [headers(&options, random), composed_headers(&options, &topic, random)].concat(),
+            headers: [headers(&options, random), composed_headers(&options, &topic)].concat(),
             payload: payload::of_job(job).into(),
             ..Default::default()
         };
@@ -171,21 +187,19 @@ async fn publish(shared: &Shared, connection: &Client, client: u64, partition: u
             for (offset, job) in (produced.base_offset..).zip(jobs) {
                 let known = produced.known.iter().find(|known| known.offset == offset).map(|known| known.first);
                 shared.note(client, partition, Fact::Published { job, offset, known });
-                shared
-                    .to_join
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .push((partition, known.unwrap_or(offset)));
+                lock(&shared.to_join).push((partition, known.unwrap_or(offset)));
                 if shared.setup.has_cancellations() && percent(random, CANCELLED_PERCENT) {
                     shared.to_cancel(partition).push(offset);
                 }
             }
+            true
         }
-        Ok(_) => {}
+        Ok(_) => false,
         // The outcome is unknown. The final read shows whether the jobs were written.
         Err(error) => {
             tracing::debug!("publishing to {}/{partition} may have failed: {error}", shared.jobs);
             sleep(RETRY_DELAY).await;
+            false
         }
     }
 }
@@ -218,7 +232,7 @@ pub(super) async fn cancel_one(shared: &Shared, connection: &Client, client: u64
     let cancel = wire::CancelJob { topic, partition, offset, reason: "no more".to_owned(), ..Default::default() };
     match connection.request(Body::CancelJob(cancel), Vec::new()).await {
         Ok((Body::JobDescription(known), _)) => {
-            shared.note(client, partition, Fact::Cancelled { offset, cancelled: known.cancelled });
+            shared.note(client, partition, Fact::Cancelled { offset: known.offset, cancelled: known.cancelled });
             true
         }
         Ok(_) => false,

@@ -1,10 +1,7 @@
 //! Workers that record every step. Some abandon a job, crash after writing its result, respond after the lease has
 //! expired, nack the job, or acknowledge it without a result.
 
-use std::{
-    sync::{Arc, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{Batch, BatchBuilder, Compression, DecodeError, EventType, Record, decode_stamps};
 use arqon_sdk::{Client, Error, frame::Body, wire};
@@ -13,7 +10,7 @@ use rand::{RngExt, rngs::StdRng};
 use tokio::time::sleep;
 use wire::{ErrorCode, WorkReplays};
 
-use super::{GROUP, RETRY_DELAY, Shared};
+use super::{GROUP, RETRY_DELAY, Shared, lock};
 use crate::{Fact, payload};
 
 const LEASE_MS: u32 = 2_000;
@@ -24,6 +21,8 @@ const POISON_EVERY: u64 = 13;
 
 /// The labels of the workers of a composed queue, which are also what its jobs need.
 pub(super) const LABELS: [&[&str]; 3] = [&[], &["gpu"], &["gpu", "big"]];
+/// No worker has this label, so a job that needs it must expire without one.
+pub(super) const MISSING_LABEL: &str = "missing";
 
 /// Which jobs a worker accepts.
 #[derive(Clone, Copy, Debug)]
@@ -155,6 +154,7 @@ impl Worker {
                 .find(|(at, ..)| *at == offset)
                 .map_or((None, false), |(_, value, again)| (*value, *again));
             self.note(Fact::Takes { job: value, offset, attempt, replay: replay.id.clone() });
+            lock(&self.shared.leased).extend(value);
             jobs.push(Job { lease: wire::LeaseRef { offset, attempt }, token, value, is_retry });
         }
         let is_replay = !replay.id.is_empty();
@@ -226,11 +226,7 @@ impl Worker {
             let wire::LeaseRef { offset, attempt } = job.lease;
             self.note(Fact::Settles { offset, attempt, alone });
             if alone {
-                self.shared
-                    .acked_without_result
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .insert((self.partition, offset));
+                lock(&self.shared.acked_without_result).insert((self.partition, offset, job.value));
             }
         }
         let ack = wire::Ack {
@@ -262,6 +258,9 @@ impl Worker {
             lease_tokens: vec![job.token.clone()],
             ..Default::default()
         };
+        if !taken.is_replay {
+            self.note(Fact::Completes { offset: job.lease.offset });
+        }
         let answer = self.connection.request(Body::Produce(produce), vec![batch.freeze()]).await;
         matches!(answer, Ok(_) | Err(Error::Server { code: ErrorCode::Duplicate, .. }))
     }

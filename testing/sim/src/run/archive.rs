@@ -9,7 +9,6 @@ use super::{CONVERGE_TIMEOUT, Run, SECOND_NS, Settings, is_written, until_read};
 use crate::{
     faults::Faults,
     history::{Event, Fact},
-    network::HostState,
     object_store::ObjectStores,
     system::now_ns,
     trace,
@@ -81,8 +80,10 @@ impl Run {
         trace::event("all nodes are destroyed");
         // Healing resets the network, the clocks and the disks' limits. No time passes until the nodes are gone.
         self.faults.heal(&mut self.world, &mut self.cluster);
-        for host in self.workers.iter().map(|worker| worker.host).chain([self.clients]) {
-            self.world.stop(host, HostState::Dead);
+        for host in
+            self.workers.iter().map(|worker| worker.host).chain([self.clients]).chain(self.faults.gateways.clone())
+        {
+            self.world.destroy(host);
         }
         let node_count = settings.node_count.unwrap_or(*self.random.pick(&[3, 3, 5]));
         self.cluster.replace(node_count, &mut self.world);
@@ -91,13 +92,17 @@ impl Run {
         let capacity = self.cluster.machines.len();
         self.faults = Faults::new(usize::from(node_count), capacity, settings.kinds.as_deref(), self.random.fork());
         self.faults.injected = injected;
+        self.faults.skew_one_clock_only = !self.queues.is_empty();
 
         original.stores.heal();
         self.backups = Some(Backups::new(original.stores.clone(), RESTORED_URL));
         self.observations.backup_problems.extend(original.problems());
-        self.forget_since(original.complete_ns());
+        let complete_ns = original.complete_ns();
+        self.forget_since(complete_ns);
         self.first_client = RESTORED_CLIENT;
-        self.restore_nodes() && self.expect_results()
+        let serves = self.restore_nodes() && self.expect_results();
+        self.queues.iter_mut().for_each(|queue| queue.restore(&self.cluster.access, complete_ns));
+        serves
     }
 
     /// Reduces the history to what must hold after a restore of everything before `complete_ns`.

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_queue_checks::{Event, Fact, Gateway, Kind, Setup, StopFlag};
+use arqon_queue_checks::{Event, Fact, Gateway, Kind, Mix, Setup, StopFlag};
 use tonic::transport::Endpoint;
 
 use crate::{
@@ -51,6 +51,7 @@ impl Queue {
             Kind::Composed => ("sim.composed", random.range(1..3) as u32, PACE),
             Kind::Replay => ("sim.replayed", random.range(1..3) as u32, PACE),
             Kind::Rig => ("sim.rig", 1, RIG_PACE),
+            Kind::Backlog => ("sim.backlog", 1, PACE),
         };
         let out = events.clone();
         let note = move |client, partition, fact: Fact| {
@@ -63,6 +64,7 @@ impl Queue {
         let endpoint = |url| Endpoint::from_shared(url).expect("simulated addresses are valid");
         let setup = Setup {
             kind,
+            mix: None,
             name: name.to_owned(),
             partitions,
             replication: 0,
@@ -77,6 +79,24 @@ impl Queue {
         Self { setup, stop_flag: StopFlag::default(), events, is_over: Arc::default() }
     }
 
+    /// Draws its job options and settings.
+    pub fn draw_mix(&mut self) {
+        self.setup.mix = Some(Mix::draw(self.setup.kind, self.setup.seed.rotate_left(32)));
+    }
+
+    /// Names the workload, with the options and settings that were drawn.
+    #[must_use]
+    pub fn description(&self) -> String {
+        let mix = self.setup.mix.as_ref().map(|mix| format!("({mix})")).unwrap_or_default();
+        format!("{:?}{mix}", self.setup.kind).to_lowercase()
+    }
+
+    /// Moves it to a restored cluster, which has everything that was acknowledged before `complete_ns`.
+    pub fn restore(&mut self, access: &Access, complete_ns: u64) {
+        self.setup.options = access.options();
+        (self.setup.note)(0, 0, Fact::Restored { complete_ns });
+    }
+
     /// Creates its topics, retrying until that succeeds.
     pub async fn set_up(self) {
         arqon_queue_checks::set_up(&self.setup).await;
@@ -85,8 +105,12 @@ impl Queue {
     /// Starts its clients.
     pub fn start(&self, world: &mut World, host: HostId) {
         let Self { setup, stop_flag, is_over, .. } = self.clone();
+        let (_, earlier) = self.history();
         world.spawn(host, async move {
-            arqon_queue_checks::run(setup, stop_flag).await;
+            match earlier.last().map(|event| &event.fact) {
+                Some(Fact::Restored { .. }) => arqon_queue_checks::run_restored(setup, stop_flag, &earlier).await,
+                _ => arqon_queue_checks::run(setup, stop_flag).await,
+            }
             is_over.store(true, Relaxed);
         });
     }
