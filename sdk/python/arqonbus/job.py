@@ -229,7 +229,7 @@ class Task:
             if problem.code in FATAL:
                 self.run.fail(problem)
         finally:
-            self._job_result.end(pause or 0.0)
+            self._job_result.end(pause or 0.0, str(returned) if isinstance(returned, DeviceUnavailable) else None)
             self.run.leave(self)
 
     def _raised(self, problem: BaseException) -> BaseException:

@@ -384,8 +384,8 @@ impl JobResult {
         Ok(())
     }
 
-    #[pyo3(signature = (pause = 0.0))]
-    fn end(&self, pause: f64) -> PyResult<()> {
+    #[pyo3(signature = (pause = 0.0, not_ready = None))]
+    fn end(&self, pause: f64, not_ready: Option<String>) -> PyResult<()> {
         let (shared, pause) = (self.0.get()?, seconds_of("retry_in", pause)?);
         if pause.is_zero() {
             shared.end();
@@ -393,7 +393,10 @@ impl JobResult {
         }
         let shared = shared.clone();
         Process::current().runtime.spawn(async move {
+            let report = shared.held.job().as_ref().zip(not_ready).map(|(job, reason)| job.report_not_ready(reason));
+            let reporting = report.map(tokio::spawn);
             within(pause, shared.subscription.shutdown.begun()).await;
+            reporting.inspect(|task| task.abort());
             shared.end();
         });
         Ok(())

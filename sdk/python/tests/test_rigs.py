@@ -9,6 +9,7 @@ import os
 import signal
 import subprocess
 import threading
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import count
@@ -205,6 +206,16 @@ def test_operator_that_waits_for_its_device_leases_nothing_and_confirms_a_stop(r
     assert len(rig.bus.stop_operator(rig.name, now=True).confirmed) == 1
     rig.bus.stop()
     assert tried.empty()
+
+
+def test_waiting_job_names_the_missing_device(rig: Rig) -> None:
+    def flash(job: JobMessage) -> None:
+        raise DeviceUnavailable("the lamp is unplugged", retry_in=600)
+
+    job, deadline = rig.submit(), time.monotonic() + TIMEOUT
+    rig.serve(flash)
+    while "is not ready: the lamp is unplugged" not in (message := job.status().wait_message or ""):
+        assert time.monotonic() < deadline, message
 
 
 def test_results_carry_provenance_and_a_replay_cannot_fire(rig: Rig, local_bus: LocalBus) -> None:
