@@ -11,7 +11,7 @@ use std::time::Duration;
 use prost::Message;
 use serde_json::Value;
 
-use crate::running::{Role, arqon, eventually, fail, own_host, succeed};
+use crate::running::{Role, arqon, eventually, fail, succeed};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
@@ -63,9 +63,9 @@ fn collector(status: &'static str) -> (String, mpsc::Receiver<(String, Vec<u8>)>
 
 /// Writes the configuration of one node with this `[tracing]` section.
 fn configure(data: &Path, tracing: &str) -> PathBuf {
-    succeed(arqon(&["up", "--prepare", "--nodes", "1", "--data"]).arg(data), b"");
+    crate::running::prepare(1, data);
     let file = data.join("node-1.toml");
-    let text = fs::read_to_string(&file).unwrap().replace("127.0.0.1:", &format!("{}:", own_host()));
+    let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, format!("{text}\n[tracing]\n{tracing}\n")).unwrap();
     file
 }
