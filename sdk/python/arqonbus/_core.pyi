@@ -112,6 +112,7 @@ class Client:
         *,
         partitions: Sequence[int] | None = None,
         stop_at_end: bool = False,
+        references: bool = False,
     ) -> Pending[Consumer]: ...
     def group_consumer(
         self,
@@ -121,6 +122,7 @@ class Client:
         *,
         session: float | None = None,
         commit_interval: float | None = 5.0,
+        references: bool = False,
     ) -> Pending[GroupConsumer]: ...
     def worker(
         self,
@@ -372,7 +374,7 @@ class StreamReader:
     def close(self) -> Pending[None]: ...
 
 def pause_queue(client: Client, topic: str, group: str | None, paused: bool) -> Pending[None]: ...
-def dead_letters(client: Client, topic: str, limit: int | None) -> Pending[list[Event]]: ...
+def dead_letters(client: Client, topic: str, limit: int | None, references: bool) -> Pending[list[Event]]: ...
 def handle_dead_letters(client: Client, topic: str, letters: list[Event], retry: bool) -> Pending[int]: ...
 def budget(
     client: Client, topic: str, runs: float | None, joules: float | None, seconds: float | None, reset: bool
@@ -512,7 +514,7 @@ class JobResult:
 
         If the bus rejects the operator, `shutdown` begins.
         """
-    def end(self, pause: float = 0.0) -> None:
+    def end(self, pause: float = 0.0, not_ready: str | None = None) -> None:
         """Frees the job's slot, after `pause` seconds or at shutdown. A job without a result fails and is retried."""
 
 def ack_all(jobs: Sequence[Job]) -> Pending[list[int]]:

@@ -321,6 +321,7 @@ class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, Asyn
         group: None = None,
         partitions: Sequence[int] | None = None,
         stop_at_end: bool = False,
+        payload_references: bool = False,
     ) -> AsyncConsumer: ...
 
     @overload
@@ -333,6 +334,7 @@ class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, Asyn
         commit_interval: float | None = 5.0,
         session: float = 15.0,
         on_change: OnChange | None = None,
+        payload_references: bool = False,
     ) -> AsyncGroupConsumer: ...
 
     async def consume(
@@ -346,12 +348,17 @@ class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, Asyn
         commit_interval: float | None = 5.0,
         session: float = 15.0,
         on_change: OnChange | None = None,
+        payload_references: bool = False,
     ) -> AsyncConsumer | AsyncGroupConsumer:
         core, first = self._core, start_of(start)
         if group is None:
-            reading = core.consumer(topic, first, partitions=partitions, stop_at_end=stop_at_end)
+            reading = core.consumer(
+                topic, first, partitions=partitions, stop_at_end=stop_at_end, references=payload_references
+            )
             return AsyncConsumer(self._connection, await outcome(reading))
-        sharing = core.group_consumer(topic, group, first, session=session, commit_interval=commit_interval)
+        sharing = core.group_consumer(
+            topic, group, first, session=session, commit_interval=commit_interval, references=payload_references
+        )
         return AsyncGroupConsumer(self._connection, await outcome(sharing), on_change)
 
     async def submit(self, topic: str, payload: Payload = b"", **options: Unpack[JobOptions]) -> AsyncJobHandle:
@@ -371,8 +378,8 @@ class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, Asyn
     async def resume_queue(self, topic: str, group: str | None = None) -> None:
         await outcome(_core.pause_queue(self._core, topic, group, False))
 
-    async def dead_letters(self, topic: str, limit: int | None = None) -> list[Event]:
-        return await outcome(_core.dead_letters(self._core, topic, limit))
+    async def dead_letters(self, topic: str, limit: int | None = None, payload_references: bool = False) -> list[Event]:
+        return await outcome(_core.dead_letters(self._core, topic, limit, payload_references))
 
     async def retry_dead_letters(self, topic: str, letters: Iterable[Event]) -> int:
         return await outcome(_core.handle_dead_letters(self._core, topic, list(letters), True))

@@ -188,6 +188,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         group: None = None,
         partitions: Sequence[int] | None = None,
         stop_at_end: bool = False,
+        payload_references: bool = False,
     ) -> Consumer: ...
 
     @overload
@@ -200,6 +201,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         commit_interval: float | None = 5.0,
         session: float = 15.0,
         on_change: OnChange | None = None,
+        payload_references: bool = False,
     ) -> GroupConsumer: ...
 
     def consume(
@@ -213,6 +215,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         commit_interval: float | None = 5.0,
         session: float = 15.0,
         on_change: OnChange | None = None,
+        payload_references: bool = False,
     ) -> Consumer | GroupConsumer:
         """Consumes a topic, standalone or as a member of the consumer group `group`.
 
@@ -224,12 +227,18 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         In a group (see `GroupConsumer`): `commit_interval=None` disables auto-commit. A consumer is considered dead
         after `session` seconds without a heartbeat; the library sends heartbeats automatically. `on_change` is
         called when the partition assignment changes.
+
+        Large payloads are loaded. With `payload_references` they stay empty until you call `resolve_payload`.
         """
         core, first = self._core, start_of(start)
         if group is None:
-            reading = core.consumer(topic, first, partitions=partitions, stop_at_end=stop_at_end)
+            reading = core.consumer(
+                topic, first, partitions=partitions, stop_at_end=stop_at_end, references=payload_references
+            )
             return Consumer(self._connection, reading.wait())
-        sharing = core.group_consumer(topic, group, first, session=session, commit_interval=commit_interval)
+        sharing = core.group_consumer(
+            topic, group, first, session=session, commit_interval=commit_interval, references=payload_references
+        )
         return GroupConsumer(self._connection, sharing.wait(), on_change)
 
     # Jobs
@@ -256,9 +265,9 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         """Resumes `group`, though a topic-wide pause still applies. Without `group`, lifts all the topic's pauses."""
         _core.pause_queue(self._core, topic, group, False).wait()
 
-    def dead_letters(self, topic: str, limit: int | None = None) -> list[Event]:
+    def dead_letters(self, topic: str, limit: int | None = None, payload_references: bool = False) -> list[Event]:
         """Returns the dead letters not yet retried or dropped. The header `arqonbus-dead-reason` gives the cause."""
-        return _core.dead_letters(self._core, topic, limit).wait()
+        return _core.dead_letters(self._core, topic, limit, payload_references).wait()
 
     def retry_dead_letters(self, topic: str, letters: Iterable[Event]) -> int:
         """Resubmits each dead letter as a new job. Idempotent. Returns how many were still unresolved."""

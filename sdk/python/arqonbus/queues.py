@@ -95,7 +95,7 @@ class QueueMixin:
         return _settings_of(_core.configure_queue(self._connection.core, topic, _plain(change)).wait())
 
     def resolve_payload(self, event: _core.Event) -> _core.Event:
-        """Loads a large payload into an event from `consume` or `dead_letters`. Other events are returned unchanged."""
+        """Loads a large payload that was read with `payload_references=True`. Other events are returned unchanged."""
         return _core.resolve_payload(self._connection.core, event).wait()
 
 

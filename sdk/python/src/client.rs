@@ -181,13 +181,14 @@ impl Client {
         Ok(Pending::new(async move { client.producer(&topic, ProducerOptions::default()).await.map(Producer::new) }))
     }
 
-    #[pyo3(signature = (topic, start, *, partitions = None, stop_at_end = false))]
+    #[pyo3(signature = (topic, start, *, partitions = None, stop_at_end = false, references = false))]
     fn consumer(
         &self,
         topic: String,
         start: &Bound<'_, PyAny>,
         partitions: Option<Vec<u32>>,
         stop_at_end: bool,
+        references: bool,
     ) -> PyResult<Pending> {
         let (client, start) = (self.0.get()?.clone(), From::of(&topic, start)?);
         let options = ConsumerOptions { partitions, stop_at_end, ..Default::default() };
@@ -196,11 +197,11 @@ impl Client {
                 From::Start(from) => client.consumer(&topic, ConsumerOptions { from, ..options }).await,
                 From::Position(position) => client.consumer_from(&position, options).await,
             };
-            opened.map(Consumer::new)
+            Ok(Consumer::new(if references { opened?.with_payload_references() } else { opened? }))
         }))
     }
 
-    #[pyo3(signature = (topic, group, start, *, session = None, commit_interval = Some(5.0)))]
+    #[pyo3(signature = (topic, group, start, *, session = None, commit_interval = Some(5.0), references = false))]
     fn group_consumer(
         &self,
         topic: String,
@@ -208,6 +209,7 @@ impl Client {
         start: &Bound<'_, PyAny>,
         session: Option<f64>,
         commit_interval: Option<f64>,
+        references: bool,
     ) -> PyResult<Pending> {
         let (client, from) = (self.0.get()?.clone(), From::without_position(&topic, start)?);
         let commit_interval = commit_interval.map(|seconds| seconds_of("commit_interval", seconds)).transpose()?;
@@ -215,7 +217,10 @@ impl Client {
         if let Some(seconds) = session {
             options.session = seconds_of("session", seconds)?;
         }
-        Ok(Pending::new(async move { client.group_consumer(&topic, &group, options).await.map(GroupConsumer::new) }))
+        Ok(Pending::new(async move {
+            let opened = client.group_consumer(&topic, &group, options).await?;
+            Ok(GroupConsumer::new(if references { opened.with_payload_references() } else { opened }))
+        }))
     }
 
     #[pyo3(signature = (

@@ -73,10 +73,13 @@ pub fn pause_queue(client: &Client, topic: String, group: Option<String>, paused
 }
 
 #[pyfunction]
-pub fn dead_letters(client: &Client, topic: String, limit: Option<usize>) -> PyResult<Pending> {
+pub fn dead_letters(client: &Client, topic: String, limit: Option<usize>, references: bool) -> PyResult<Pending> {
     let client = client.inner()?.clone();
     Ok(Pending::new(async move {
         let (mut letters, mut read) = (client.dead_letters(&topic).await?, Vec::new());
+        if references {
+            letters = letters.with_payload_references();
+        }
         while limit.is_none_or(|limit| read.len() < limit)
             && let Some(dead_letter) = letters.next().await?
         {

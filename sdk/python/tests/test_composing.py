@@ -115,7 +115,10 @@ def test_large_payloads_and_results_need_the_opt_in_and_no_policy(
         assert job is not None
         job.complete(job.event.array() * 2)
     numpy.testing.assert_array_equal(handle.result(timeout=30).array(), array * 2, strict=True)
-    (stored,) = bus.consume(jobs, stop_at_end=True)
+    for consumer in bus.consume(jobs), bus.consume(jobs.replace(".jobs", ".results"), group="readers"):
+        with consumer:
+            assert next(iter(consumer)).array().shape == array.shape
+    (stored,) = bus.consume(jobs, stop_at_end=True, payload_references=True)
     assert (stored.payload, bus.resolve_payload(stored).array().shape) == (b"", array.shape)
 
     with local_bus.connect() as operator:
