@@ -1,0 +1,135 @@
+"""Crosses every kind of job (kinds.py) with every path that a job can take (paths.py), on real clusters.
+
+`pytest testing/matrix -k replay` runs one path. ARQON_WRITE_DOCS=1 rewrites the page of refused combinations.
+"""
+
+import json
+import os
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from kinds import KINDS
+from paths import PATHS, Clusters
+from run import Run
+
+from arqonbus import BusError
+
+ROOT = Path(__file__).parents[2]
+
+# `+`: payload, options and guarantee are preserved. A letter: refused, for that reason below.
+MATRIX = """
+                     scheduled
+                     | large payload
+                     | | large result
+                     | | | artifact
+                     | | | | array
+                     | | | | | TTL
+                     | | | | | | expiry time
+                     | | | | | | | priority
+                     | | | | | | | | job id
+                     | | | | | | | | | in order
+                     | | | | | | | | | | needs
+                     | | | | | | | | | | | fairness key
+                     | | | | | | | | | | | | join member
+                     | | | | | | | | | | | | | follow-up
+                     | | | | | | | | | | | | | | delay
+                     | | | | | | | | | | | | | | | due time
+                     | | | | | | | | | | | | | | | | batched
+                     | | | | | | | | | | | | | | | | | exclusive
+policy               + P P + + + + + + + + + + + + + + +
+Shield               + + + + + + + + + + + + + + + + + +
+console API          + + + + + + + + + + + + + + + + + +
+Python operator      + + + + + + + + + + + + + + + + + +
+arqon work           + + + + + + + + + + + + + + + + + +
+HTTP shim            + + + + + + + + + + + + + + + + B +
+gRPC shim            + + + + + + + + + + + + + + + + B +
+edge that copies     + + + + + + + + + + + + + + + + + +
+edge that maps       + + + + + + + + + + + + + + + + + +
+retry                + + + + + + + + + + + + + + + + + +
+dead-letter retry    + + + + + + + + + + + + + + + + + +
+second group         + + + + + + + + + + + + + + + + + +
+replay               + + + + + + + + + + + + + + + + + +
+quota                + + + + + + + + + + + + + + + + + +
+only in the archive  + + + + + + + + + + + + + + + + + +
+cluster restore      + + + + + + + + + + + + + + + + + +
+topic backup         + + + + + + + + + + + + + + + + + +
+export and apply     + + + + + + + + + + + + + + + + + +
+"""
+
+# A part of the error, and the explanation for the manual.
+REASONS = {
+    "P": (
+        "cannot read",
+        "A policy cannot read an artifact, so the write is refused. Attach the content as an artifact, and let the policy check the event that references it.",
+    ),
+    "B": (
+        "batch_size",
+        "A shim makes one request for each job, and does not start with a batch size. Use `arqon work --batch` or an SDK.",
+    ),
+}
+
+COLUMNS = [line.lstrip(" |") for line in MATRIX.splitlines() if line.startswith(" ")]
+ROWS = [line.split("  ", 1) for line in MATRIX.splitlines() if line[:1].isalpha()]
+CELLS = {(path, kind): mark for path, marks in ROWS for kind, mark in zip(COLUMNS, marks.split(), strict=True)}
+
+
+@pytest.fixture(scope="module")
+def runs(request, tmp_path_factory):
+    """Starts the selected paths side by side, since they mostly wait. The kinds share a queue where they can."""
+
+    def follow(path, queue, directory):
+        run = Run(f"{path.lower().replace(' ', '-')}-{queue}", queue, clusters, directory)
+        with run.stack:
+            try:
+                PATHS[path](run)
+            except BusError as error:
+                return dict.fromkeys(run.kinds, error)
+            return run.outcomes()
+
+    cells = [item.callspec.params for item in request.session.items if item.function is test_cell]
+    selected = dict.fromkeys((cell["path"], KINDS[cell["kind"]].queue) for cell in cells)
+    with Clusters() as clusters, ThreadPoolExecutor(5) as pool:
+        clusters.start(tmp_path_factory.mktemp("clusters"))
+        yield {key: pool.submit(follow, *key, tmp_path_factory.mktemp("run")) for key in selected}
+
+
+@pytest.mark.parametrize(("path", "kind"), CELLS)
+def test_cell(runs, path, kind):
+    error, mark = runs[path, KINDS[kind].queue].result()[kind], CELLS[path, kind]
+    if mark != "+":
+        assert isinstance(error, BusError) and REASONS[mark][0] in str(error)
+    elif error:
+        raise error
+
+
+def test_every_kind_and_path_has_its_cells():
+    assert CELLS.keys() == {(path, kind) for path in PATHS for kind in KINDS}
+
+
+def test_every_job_option_has_a_kind():
+    options = {option["header"] for option in json.loads((ROOT / "proto/job-options.json").read_text())}
+    # The two retry paths cover the link of a retry.
+    assert options - {"arqonbus-retry-of"} == {f"arqonbus-{name}" for kind in KINDS.values() for name in kind.headers}
+
+
+def test_the_manual_lists_the_refused_cells():
+    refused = [f"| {kind} | {path} | {REASONS[mark][1]} |\n" for (path, kind), mark in CELLS.items() if mark != "+"]
+    text = f"""# Combinations that are refused
+
+<!-- Generated by testing/matrix/test_matrix.py. -->
+
+A job keeps its payload, options and guarantees on every path through the bus, except in these cases.
+
+| Job | Path | Reason |
+|---|---|---|
+{"".join(refused)}
+The test suite checks all {len(CELLS)} combinations of:
+
+- **Jobs:** {", ".join(KINDS)}.
+- **Paths:** {", ".join(PATHS)}.
+"""
+    page = ROOT / "docs/reference/combinations.md"
+    if os.environ.get("ARQON_WRITE_DOCS"):
+        page.write_text(text)
+    assert page.read_text() == text, "the page is stale; run this test with ARQON_WRITE_DOCS=1"
