@@ -200,6 +200,14 @@ pub fn parse_retry_id(id: &str) -> Option<(u32, u64)> {
     partition.parse().ok().zip(offset.parse().ok())
 }
 
+/// The id of the run before this one, if `id` is that of a retry by a Python sweep of 0.3.0: `NAME/DIGEST/N/RUN`.
+#[must_use]
+pub fn previous_sweep_id(id: &str) -> Option<String> {
+    let (point, run) = id.rsplit_once('/')?;
+    let (digest, previous) = (point.rsplit('/').nth(1)?, run.parse::<u64>().ok()?.checked_sub(1)?);
+    (digest.len() == 32 && digest.bytes().all(|byte| byte.is_ascii_hexdigit())).then(|| format!("{point}/{previous}"))
+}
+
 /// The partition and offset of the run that a job in `topic` retries. Both [`retry_headers`] must name it, so a client
 /// that copies a retry's headers to another job links nothing.
 pub fn retried_run<'a>(topic: &str, headers: impl Iterator<Item = (&'a str, &'a str)>) -> Option<(u32, u64)> {

@@ -106,7 +106,7 @@ pub const SCHEDULE_SIZE_MAX: usize = 64 << 10;
 pub const SCHEDULE_SIZE_TOTAL: usize = 32 << 20;
 /// Missed firings that a schedule makes up.
 pub const CATCH_UP_COUNT_MAX: usize = 1_000;
-/// The log of one attempt of a job. Further output is dropped.
+/// The log of one attempt of a job. Of longer output, the middle is left out.
 pub const JOB_LOG_SIZE_MAX: usize = 1 << 20;
 /// Log output in one request.
 pub const JOB_LOG_PART_SIZE_MAX: usize = 64 << 10;

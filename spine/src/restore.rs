@@ -169,7 +169,7 @@ impl Plan {
         let state = MetadataState::decode(&old.encode_to_vec()).map_err(failed)?;
         let reads: Vec<_> = backup.partitions.iter().map(|partition| Tail::read(original, &state, partition)).collect();
         let mut tails: Vec<Tail> = stream::iter(reads).buffered(CONCURRENT_COUNT).try_collect().await?;
-        cut::make_consistent(&mut tails)?;
+        cut::make_consistent(&mut tails, backup.time_ms)?;
         let restoring = Restoring::new(&state, tails, archive.id, clock::now_ms())?;
         let (partitions, checkpoints) = restoring.finish(&mut warnings)?;
         let node_ids = nodes.iter().map(|info| info.node).collect();

@@ -54,6 +54,8 @@ async fn a_job_ends_at_its_first_result_and_not_at_the_first_acknowledgement() {
     let counts =
         ["open", "done", "succeeded", "failed"].map(|state| listed(&cluster, &format!("a.jobs --state {state}")).len());
     assert_eq!((counts, retry(&cluster, "a.jobs")), ([0, 10, 10, 0], json!(0)));
+    text(&cluster, "group delete b.jobs main --yes --force", "");
+    assert_eq!(listed(&cluster, "b.jobs --state done").len(), 1);
     cluster.stop();
 }
 
@@ -88,6 +90,11 @@ async fn a_retry_by_an_older_client_counts() {
     assert_eq!(retry(&cluster, "a.jobs"), 0);
     work(&cluster, "a.jobs", "g", 1, FAIL);
     assert_eq!(retry(&cluster, "a.jobs"), 1);
+    let point = format!("publish b.jobs --job-id sweep/{}/1", "f".repeat(32));
+    text(&cluster, &format!("{point}/0"), "job\n");
+    work(&cluster, "b.jobs", "g", 1, FAIL);
+    text(&cluster, &format!("{point}/1"), "job\n");
+    assert_eq!(retry(&cluster, "b.jobs"), 0);
     cluster.stop();
 }
 

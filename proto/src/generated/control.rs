@@ -7379,6 +7379,8 @@ pub struct FoundResults {
     pub next: ::core::option::Option<u64>,
     #[prost(uint64, repeated, tag = "4")]
     pub contested: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, tag = "5")]
+    pub job_end: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ScheduleStatesRequest {

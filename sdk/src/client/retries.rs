@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use arqon_proto::{Outcome, limits, parse_retry_id, wire};
+use arqon_proto::{Outcome, limits, parse_retry_id, previous_sweep_id, wire};
 use wire::ErrorCode;
 
 use super::Client;
@@ -42,6 +42,7 @@ struct Phase {
 type FailedRuns = BTreeMap<(u32, u64), FailedRun>;
 
 struct FailedRun {
+    job_id: String,
     current_offset: u64,
     latest_run: Option<u64>,
     is_dead: bool,
@@ -71,8 +72,13 @@ impl Client {
         let filter = JobFilter { outcomes, ..filter.clone() };
         let (mut runs, filter_error) = self.failed_runs(topic, &filter).await?;
         let unlinked = if runs.is_empty() { BTreeMap::new() } else { self.unlinked_retries(topic, &filter).await? };
-        let next_run = |(partition, _): (u32, u64), run: &FailedRun| {
-            run.latest_run.map(|latest| (partition, latest)).or(unlinked.get(&(partition, run.current_offset)).copied())
+        let next_run = |(partition, offset): (u32, u64), run: &FailedRun| {
+            let names = [format!("retry-{partition}-{}", run.current_offset), format!("retry-{partition}-{offset}")];
+            let by_id = names
+                .iter()
+                .chain(parse_retry_id(&run.job_id).is_none().then_some(&run.job_id))
+                .find_map(|name| unlinked.get(name));
+            run.latest_run.map(|latest| (partition, latest)).or(by_id.copied())
         };
         let mut selected: Vec<_> = runs.keys().copied().collect();
         if filter != all && runs.iter().any(|(at, run)| next_run(*at, run).is_some()) {
@@ -83,7 +89,7 @@ impl Client {
         while let Some((partition, offset)) = selected.pop() {
             let Some(run) = runs.remove(&(partition, offset)) else { continue };
             let phase = usize::from(run.is_follow_up);
-            match next_run((partition, offset), &run).or(unlinked.get(&(partition, offset)).copied()) {
+            match next_run((partition, offset), &run) {
                 Some(next) => selected.push(next),
                 None if run.is_dead => _ = dead.insert((partition, run.current_offset), phase),
                 None => _ = phases[phase].failed.entry(partition).or_default().insert(run.current_offset, offset),
@@ -108,9 +114,12 @@ impl Client {
             if runs.len() == JOB_COUNT_MAX {
                 return Err(Error::invalid("filter", format!("matches more than {JOB_COUNT_MAX} jobs; narrow it")));
             }
-            let wire::JobSummary { current_offset, latest_run, follow_up: is_follow_up, .. } = job;
+            let wire::JobSummary { current_offset, latest_run, job_id, follow_up: is_follow_up, .. } = job;
             let is_dead = job.result.is_some_and(|result| result.outcome() == wire::Outcome::DeadLettered);
-            runs.insert((job.partition, job.offset), FailedRun { current_offset, latest_run, is_dead, is_follow_up });
+            runs.insert(
+                (job.partition, job.offset),
+                FailedRun { current_offset, latest_run, job_id, is_dead, is_follow_up },
+            );
             Ok(())
         };
         let filter_error =
@@ -118,17 +127,16 @@ impl Client {
         Ok((runs, filter_error))
     }
 
-    /// The newest retry of each run, among those that an older client or cluster has not linked to it.
-    async fn unlinked_retries(
-        &self,
-        topic: &str,
-        filter: &JobFilter,
-    ) -> Result<BTreeMap<(u32, u64), (u32, u64)>, Error> {
+    /// The newest retry of each run, among those that an older client or cluster has not linked to it. The key is the
+    /// retry's id, or for a sweep the id of the run.
+    async fn unlinked_retries(&self, topic: &str, filter: &JobFilter) -> Result<BTreeMap<String, (u32, u64)>, Error> {
         let request =
             JobFilter { since: filter.since, ..Default::default() }.request(topic, limits::JOB_LIST_COUNT_MAX)?;
         let mut retries = BTreeMap::new();
         let add = |job: wire::JobSummary| {
-            if let Some(run) = parse_retry_id(&job.job_id) {
+            if let Some(run) =
+                parse_retry_id(&job.job_id).map(|_| job.job_id.clone()).or(previous_sweep_id(&job.job_id))
+            {
                 retries.entry(run).or_insert((job.partition, job.offset));
             }
             Ok(())

@@ -8,8 +8,9 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use arqon_archive::{Archive, extents};
 use arqon_proto::{
-    Batch, BatchKind, decode_stamps,
+    Batch, BatchKind, DecodeError, JoinedJobs, RecordRef, decode_stamps,
     lifecycle::SAMPLE_OFFSET_FIRST,
+    records,
     wire::{self, Extent, PartitionBackup, StampSource},
 };
 use prost::Message;
@@ -107,8 +108,8 @@ pub(super) fn source_key(tenant: &str, source: &StampSource) -> Key {
     (tenant.to_owned(), source.topic.clone(), source.partition)
 }
 
-/// Shortens the tails until every kept event's cause is kept too.
-pub(super) fn make_consistent(tails: &mut [Tail]) -> Result<(), RestoreError> {
+/// Shortens the tails until every kept event's cause is kept too, and the jobs of every kept join.
+pub(super) fn make_consistent(tails: &mut [Tail], backup_ms: u64) -> Result<(), RestoreError> {
     let positions: BTreeMap<Key, usize> = tails.iter().enumerate().map(|(at, tail)| (tail.key(), at)).collect();
     // For each tail, in order: an entry, the tail that has one of its causes, and the highest offset of such a cause.
     let mut causes = Vec::new();
@@ -127,6 +128,26 @@ pub(super) fn make_consistent(tails: &mut [Tail]) -> Result<(), RestoreError> {
                     *highest = stamp.offset.max(*highest);
                 }
             }
+            // An older join cannot have lost a job, but its client may have named one that never existed.
+            let is_new_join =
+                |stamp: &wire::Stamp| stamp.job.as_ref().is_some_and(|job| job.join && job.origin.is_none());
+            if entry.header.time_ms < backup_ms || !stamps.stamps.iter().any(is_new_join) {
+                continue;
+            }
+            let add_joined = |_, record: RecordRef<'_>| {
+                let JoinedJobs { topic, topic_id, jobs } =
+                    JoinedJobs::from_headers(record.headers()).ok().flatten().unwrap_or_default();
+                for (partition, offset) in jobs {
+                    let at = positions.get(&(tail.topic.config.tenant.clone(), topic.clone(), partition));
+                    if let Some(at) = at.filter(|at| tails[**at].topic.uuid() == topic_id && !tails[**at].backup.stale)
+                    {
+                        let highest = own.entry((entry.header.index.0, *at)).or_default();
+                        *highest = offset.max(*highest);
+                    }
+                }
+                Ok::<_, DecodeError>(())
+            };
+            records(entry, add_joined).map_err(failed)?;
         }
         causes.push(own);
     }

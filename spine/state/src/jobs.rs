@@ -331,6 +331,11 @@ impl Jobs {
         std::iter::successors(Some(first), |run| self.retry_of(*run)).last().unwrap_or(first)
     }
 
+    /// The runs from `from` on that have a retry, by original offset.
+    pub fn retried(&self, from: u64) -> impl Iterator<Item = u64> {
+        self.retries.to_current.range(from..).map(|(run, _)| *run)
+    }
+
     /// Number of retained retries.
     pub fn retry_count(&self) -> usize {
         self.retries.to_current.len()

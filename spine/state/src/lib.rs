@@ -339,9 +339,15 @@ impl PartitionState {
             || self.live_queues().map(|(_, queue)| queue.is_settled(offset)).min() == Some(true)
     }
 
+    /// In a results partition: an offset from which on no job of `topic` has a result.
+    pub fn answered_end(&self, topic: &str) -> u64 {
+        self.results.live(topic).map(|jobs| jobs.above().max().map_or(jobs.floor(), |last| last + 1)).max().unwrap_or(0)
+    }
+
     /// In a results partition: for each of these jobs, how many groups may have a result for it.
     pub fn possible_result_counts(&self, topic: &str, jobs: &[u64]) -> Vec<usize> {
-        self.results.possible_counts(topic, jobs)
+        let groups: Vec<_> = self.results.live(topic).collect();
+        jobs.iter().map(|job| groups.iter().filter(|known| known.contains(*job)).count()).collect()
     }
 
     /// Where the progress and logs of jobs are stored.

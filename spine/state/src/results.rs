@@ -133,11 +133,12 @@ impl Results {
         }
     }
 
-    /// A job below a queue's floor is counted, although it may have been settled without a result.
-    pub(crate) fn possible_counts(&self, topic: &str, jobs: &[u64]) -> Vec<usize> {
-        let live: Vec<_> =
-            self.scopes.iter().filter(|(scope, _)| scope.topic == topic && scope.replay_id.is_empty()).collect();
-        jobs.iter().map(|job| live.iter().filter(|(_, known)| known.jobs.contains(*job)).count()).collect()
+    /// For each group of `topic`: the jobs that have a result, or are below its floor and may have none.
+    pub(crate) fn live(&self, topic: &str) -> impl Iterator<Item = &Offsets> {
+        self.scopes
+            .iter()
+            .filter(move |(scope, _)| scope.topic == topic && scope.replay_id.is_empty())
+            .map(|(_, known)| &known.jobs)
     }
 
     /// The tracked queues, as source identifiers.

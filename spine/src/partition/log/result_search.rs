@@ -38,7 +38,8 @@ pub(crate) async fn find(
     }
     let found = search.newest().await?;
     let (_, contested) = search.by_possible_results(&found.results.iter().map(|result| result.job).collect::<Vec<_>>());
-    Ok(FoundResults { contested: contested.into_iter().collect(), ..found })
+    let job_end = replica.machine.lock().state.answered_end(&request.jobs_topic);
+    Ok(FoundResults { job_end, contested: contested.into_iter().collect(), ..found })
 }
 
 struct Search<'a> {

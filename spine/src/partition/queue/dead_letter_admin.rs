@@ -94,12 +94,20 @@ impl DeadLetterAdmin {
             let shared = replica.machine.lock();
             open.retain(|offset| !shared.state.jobs().handled_dead_letters().contains(*offset));
         }
+        let mut count = open.len();
         let jobs = match jobs_topic {
             None => Vec::new(),
             Some(topic) => {
                 let tried = open.clone().into_iter().map(|offset| self.retry(offset, topic));
                 let jobs: Vec<_> = stream::iter(tried).buffered(CONCURRENT_COUNT).try_collect().await?;
-                jobs.into_iter().flatten().collect()
+                // Such a job had another retry already.
+                let is_replaced = |produced: &wire::Produced| !produced.known.is_empty();
+                count -= jobs.iter().flatten().filter(|produced| is_replaced(produced)).count();
+                jobs.iter()
+                    .flatten()
+                    .filter(|produced| !is_replaced(produced))
+                    .map(|produced| produced.base_offset)
+                    .collect()
             }
         };
         if !open.is_empty() {
@@ -109,7 +117,7 @@ impl DeadLetterAdmin {
             let proposal = self.submissions.try_push_control(term, record).await?;
             proposal.await.map_err(|cause| replica.propose_error(&cause, true))?;
         }
-        Ok(HandleDeadLettersResponse { count: open.len() as u32, jobs })
+        Ok(HandleDeadLettersResponse { count: count as u32, jobs })
     }
 
     fn require_dead_letter_leader(&self) -> Result<arqon_proto::Term, Error> {
@@ -119,8 +127,8 @@ impl DeadLetterAdmin {
         self.replica.require_leader()
     }
 
-    /// Creates a job from a dead letter. Returns its offset, or `None` if the job already existed.
-    async fn retry(&self, offset: u64, topic: &str) -> Result<Option<u64>, Error> {
+    /// Creates a job from a dead letter. Returns `None` if an earlier request has done that.
+    async fn retry(&self, offset: u64, topic: &str) -> Result<Option<wire::Produced>, Error> {
         let batch = read_batch_containing(&self.replica, offset).await?;
         let stamps = decode_stamps(&batch.stamps, batch.header.record_count)
             .map_err(|cause| error(ErrorKind::Internal, cause))?;
@@ -139,7 +147,7 @@ impl DeadLetterAdmin {
         }
         let claims = LeaseClaims { hops, ..claims(&self.replica, "", 0, offset, 0, topic.to_owned()) };
         match write_leased(&self.replica, &claims, partition, &record, wire::Outcome::Unspecified).await {
-            Ok(produced) => Ok(produced.known.is_empty().then_some(produced.base_offset)),
+            Ok(produced) => Ok(Some(produced)),
             Err(Error { kind: ErrorKind::Duplicate(_), .. }) => Ok(None),
             Err(cause) => Err(cause),
         }

@@ -40,6 +40,12 @@ pub(super) async fn known_results(replica: &Replica, jobs: Vec<u64>) -> BTreeMap
     found.results.into_iter().map(|result| (result.job, result)).collect()
 }
 
+/// An offset from which on no job is known to have a result.
+pub(super) async fn answered_end(replica: &Replica) -> u64 {
+    let found = timeout(ANSWER_TIMEOUT, ask(replica, FindResultsRequest::default())).await;
+    found.ok().and_then(Result::ok).map_or(0, |found| found.job_end)
+}
+
 /// The newest results that `request` selects, without those whose job had ended with another group's result.
 pub(super) async fn newest_results(replica: &Replica, request: FindResultsRequest) -> Result<FoundResults, Error> {
     let mut found = ask(replica, request).await?;

@@ -242,8 +242,12 @@ impl QueueHandle {
         if request.list_cancelled {
             self.replica.confirm_leader().await?;
             let shared = self.replica.machine.lock();
-            let offsets =
-                iter_from(shared.state.jobs().cancelled(), request.offset).take(CANCELLED_PAGE_COUNT).collect();
+            // A restored topic runs neither kind, or a job would run once more for each of its retries.
+            let retried: RoaringTreemap =
+                shared.state.jobs().retried(request.offset).take(CANCELLED_PAGE_COUNT).collect();
+            let offsets = iter_from(&(retried | shared.state.jobs().cancelled()), request.offset)
+                .take(CANCELLED_PAGE_COUNT)
+                .collect();
             return Ok(JobDescription { cancelled_jobs: Some(wire::CancelledJobs { offsets }), ..Default::default() });
         }
         if !request.latest_runs_of.is_empty() {

@@ -6,6 +6,7 @@ use std::{collections::BTreeMap, ops::Range, sync::OnceLock, time::Duration};
 use arqon_expressions::{Expression, ResultType};
 use arqon_proto::{
     Batch, DecodeError, JOB_ID_HEADER, RecordCursor, StampIndex, job_id_stamp, limits, parse_retry_id,
+    previous_sweep_id,
     wire::{self, JobStamp, JobState, JobSummary},
 };
 use roaring::RoaringTreemap;
@@ -37,6 +38,8 @@ pub(crate) struct JobQuery<'a> {
     filter: Option<Expression>,
     filter_error: OnceLock<String>,
     source: Source,
+    /// No job from this offset on has a result. Only a listing of ended jobs looks it up.
+    answered_end: u64,
 }
 
 impl<'a> JobQuery<'a> {
@@ -53,7 +56,14 @@ impl<'a> JobQuery<'a> {
         }
         let filter = (!request.filter.is_empty()).then(|| Expression::compile(&request.filter, ResultType::Bool));
         let filter = filter.transpose().map_err(|cause| invalid("filter", format_args!("filter: {cause}")))?;
-        Ok(Self { replica, request, filter, filter_error: OnceLock::new(), source: Source::new(replica) })
+        Ok(Self {
+            replica,
+            request,
+            filter,
+            filter_error: OnceLock::new(),
+            source: Source::new(replica),
+            answered_end: 0,
+        })
     }
 
     /// The most jobs that the page may have.
@@ -62,12 +72,27 @@ impl<'a> JobQuery<'a> {
     }
 
     /// Finds the jobs of the page, with their results.
-    pub(crate) async fn page(self) -> Result<wire::JobList, Error> {
+    pub(crate) async fn page(mut self) -> Result<wire::JobList, Error> {
+        if self.request.states().any(|state| state == JobState::Done) {
+            self.answered_end = ends::answered_end(self.replica).await;
+        }
         let page = match self.request.outcomes.is_empty() {
-            true => self.with_results(self.by_offset().await?).await,
+            true => self.by_state().await?,
             false => self.by_outcome().await?,
         };
         Ok(wire::JobList { filter_error: self.filter_error.into_inner().unwrap_or_default(), ..page })
+    }
+
+    async fn by_state(&self) -> Result<wire::JobList, Error> {
+        let deadline = Instant::now() + SCAN_TIME_MAX;
+        let mut page = wire::JobList { cursor: Some(self.request.cursor.unwrap_or(u64::MAX)), ..Default::default() };
+        while let Some(before) = page.cursor.filter(|_| page.jobs.len() < self.limit() && Instant::now() < deadline) {
+            let more = self.with_results(self.by_offset(before, deadline).await?).await;
+            page.jobs.extend(more.jobs);
+            page.cursor = page.jobs.get(self.limit()).map(|surplus| surplus.current_offset + 1).or(more.cursor);
+        }
+        page.jobs.truncate(self.limit());
+        Ok(page)
     }
 
     /// A job with a result has ended, whatever other groups are doing with it.
@@ -119,9 +144,8 @@ impl<'a> JobQuery<'a> {
     }
 
     /// The page by offset, without results.
-    async fn by_offset(&self) -> Result<wire::JobList, Error> {
-        let deadline = Instant::now() + SCAN_TIME_MAX;
-        let Range { start, mut end } = self.offsets().await?;
+    async fn by_offset(&self, before: u64, deadline: Instant) -> Result<wire::JobList, Error> {
+        let Range { start, mut end } = self.offsets(before).await?;
         let open = self.open_offsets(&(start..end));
         let step_count_max = if self.filter.is_some() { FILTERED_STEP_COUNT_MAX } else { STEP_COUNT_MAX };
         let (mut scanner, mut jobs) = (Scanner::new(self.replica, step_count_max), Vec::<JobSummary>::new());
@@ -172,7 +196,7 @@ impl<'a> JobQuery<'a> {
     }
 
     /// The offsets that can match the request's times, id and cursor.
-    async fn offsets(&self) -> Result<Range<u64>, Error> {
+    async fn offsets(&self, before: u64) -> Result<Range<u64>, Error> {
         let (replica, request) = (self.replica, self.request);
         let readable = *replica.group.readable().borrow();
         let start = replica.log_start().0.max(if request.since_ms > 0 {
@@ -181,7 +205,7 @@ impl<'a> JobQuery<'a> {
             0
         });
         let until = if request.until_ms > 0 { replica.offset_at_time(request.until_ms).await?.0 } else { u64::MAX };
-        let end = readable.next_offset.0.min(until).min(request.cursor.unwrap_or(u64::MAX));
+        let end = readable.next_offset.0.min(until).min(before);
         let jobs = replica.machine.lock();
         let jobs = jobs.state.jobs();
         let first = (!request.job_id.is_empty()).then(|| jobs.offset_of_id(&job_id_stamp(&request.job_id))).flatten();
@@ -242,7 +266,7 @@ impl<'a> JobQuery<'a> {
             let job_id = record.header(JOB_ID_HEADER).unwrap_or_default();
             let key = record.key;
             if (!request.job_id.is_empty() && request.job_id != job_id)
-                || (request.unlinked_retries && parse_retry_id(job_id).is_none())
+                || (request.unlinked_retries && parse_retry_id(job_id).is_none() && previous_sweep_id(job_id).is_none())
                 || request.key.as_ref().is_some_and(|wanted| wanted != key)
             {
                 continue;
@@ -287,7 +311,7 @@ impl<'a> JobQuery<'a> {
             let owner = queue.leases().get(offset).map(|lease| &lease.owner);
             owner.is_some_and(|owner| owner.worker == request.worker || owner.operator_id == request.worker)
         };
-        let may_have_result = groups.iter().any(|group| group.state() == JobState::Done);
+        let may_have_result = offset < self.answered_end && job_state != JobState::Scheduled;
         let first = stamp.origin.map_or(offset, |origin| origin.first);
         let is_match = (self.wants(job_state) || (may_have_result && self.wants(JobState::Done)))
             && (request.worker.is_empty() || by_result || state.live_queues().any(is_workers));
