@@ -14,6 +14,12 @@ _T = TypeVar("_T")
 _T_co = TypeVar("_T_co", covariant=True)
 
 @final
+class AdminCall:
+    def __new__(cls, client: Client, target: dict[str, object], request: str) -> AdminCall: ...
+    def wait(self, seconds: float) -> str | None: ...
+    def take_warnings(self) -> list[str]: ...
+
+@final
 class Pending(Generic[_T_co]):
     """A lazy operation. It runs once, when `wait` or `start` is called."""
 
