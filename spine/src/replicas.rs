@@ -18,7 +18,7 @@ mod replays;
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     panic::AssertUnwindSafe,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak},
     time::Duration,
 };
 
@@ -35,7 +35,7 @@ use tokio::{
 use self::{circuits::edges_by_topic, replays::replays_by_topic};
 use crate::{
     capacity::Capacity,
-    metadata::{MetadataGroup, MetadataState, replica_on},
+    metadata::{MetadataGroup, MetadataState, Published, replica_on},
     partition::{Edges, Partition, PartitionMetrics, PartitionSpec, Replays, Services},
     peer::status::LostReplica,
 };
@@ -101,6 +101,8 @@ pub(crate) struct Replicas {
     metrics: Arc<PartitionMetrics>,
     capacity: Arc<Capacity>,
     local: RwLock<HashMap<GroupId, LocalReplicaState>>,
+    /// The metadata whose settings the open replicas have.
+    pub(crate) configured: watch::Sender<Weak<Published>>,
     /// Watermark: every replica assigned here with a lower id has had a log. `None` if its file was corrupt.
     placed: Mutex<Option<ReplicaId>>,
 }
@@ -127,7 +129,16 @@ impl Replicas {
                 |error| tracing::warn!(%error, "cannot read the placement watermark; missing logs are treated as lost"),
             )
             .ok();
-        Self { node, host, store, metrics, capacity, local: RwLock::default(), placed: Mutex::new(placed) }
+        Self {
+            node,
+            host,
+            store,
+            metrics,
+            capacity,
+            configured: watch::Sender::default(),
+            local: RwLock::default(),
+            placed: Mutex::new(placed),
+        }
     }
 
     /// The local replicas that are quarantined.
@@ -307,7 +318,7 @@ impl Replicas {
             // Until the cluster has seen this node, a lost disk could not be distinguished from a new one.
             let is_seen = |info: &wire::NodeInfo| info.node == self.node.0 && info.seen;
             let caught_up = !is_starting && current.state.nodes().iter().any(is_seen);
-            self.reconcile(&current.state, caught_up, &services).await;
+            self.reconcile(&current, caught_up, &services).await;
             let failed = self.retry_wanted();
             tokio::select! {
                 changed = published.changed() => if changed.is_err() { return },
@@ -323,7 +334,8 @@ impl Replicas {
         local.values().any(|local| matches!(local, LocalReplicaState::Failed { quarantined: false, .. }))
     }
 
-    async fn reconcile(&self, state: &MetadataState, caught_up: bool, services: &Arc<dyn Services>) {
+    async fn reconcile(&self, published: &Arc<Published>, caught_up: bool, services: &Arc<dyn Services>) {
+        let state = &published.state;
         let mut wanted = self.wanted(state);
         let next_replica = ReplicaId(state.next_replica());
         if caught_up {
@@ -342,6 +354,7 @@ impl Replicas {
                 Some(LocalReplicaState::OverLimit { .. }) | None => true,
             });
         }
+        self.configured.send_replace(Arc::downgrade(published));
         if caught_up {
             // What was placed before the file was damaged may have had a log.
             let placed = *self.lock_placed().get_or_insert(next_replica);

@@ -220,8 +220,18 @@ impl Router {
 
     /// Waits until this node, and for a limited time the others, have applied the metadata that is committed now.
     pub(crate) async fn propagate_metadata(&self) {
-        self.metadata.refresh().await;
+        self.refresh_replicas().await;
         call_all::<RefreshMetadata>(PROPAGATION_TIMEOUT, &self.host, self.others(), &()).await;
+    }
+
+    /// Catches up with the metadata, and waits briefly until the local replicas act on it. Returns whether it
+    /// has caught up.
+    pub(crate) async fn refresh_replicas(&self) -> bool {
+        let is_refreshed = self.metadata.refresh().await;
+        let mut configured = self.replicas.configured.subscribe();
+        let is_current = configured.wait_for(|known| known.as_ptr() == Arc::as_ptr(&self.metadata.published()));
+        tokio::time::timeout(PROPAGATION_TIMEOUT, is_current).await.map(drop).ok();
+        is_refreshed
     }
 
     /// Executes a request on the local replica of its partition.

@@ -168,7 +168,7 @@ impl ReplayApi {
             time_ms: self.health.now_ms(),
         };
         self.router.metadata.submit(Command::ChangeReplay(command)).await?;
-        self.router.metadata.refresh().await;
+        self.router.propagate_metadata().await;
         match self.describe_replay(session, &name).await {
             Err(_) if change == wire::ReplayChange::Delete as i32 => {
                 Ok(wire::Replay { state: Some(without_samples(&before)), ..Default::default() })
