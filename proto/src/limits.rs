@@ -89,7 +89,7 @@ pub const LANE_COUNT_MAX: usize = 16_384;
 /// Retries among the retained jobs of a partition.
 pub const RETRY_COUNT_MAX: usize = 2_000_000;
 /// Assumed bound on clock skew between leaders. The search for a result starts this long before the job was written.
-pub const CLOCK_SKEW_MAX: std::time::Duration = std::time::Duration::from_secs(15);
+pub const CLOCK_SKEW_MS_MAX: u64 = 15_000;
 /// Jobs that a queue group skips because their keys are at a limit. Later jobs wait behind them.
 pub const THROTTLED_COUNT_MAX: usize = 1_000_000;
 /// Longest period of a rate limit, in milliseconds.

@@ -60,7 +60,7 @@ pub const UNKNOWN_OUTCOME_RETENTION: Duration = Duration::from_secs(60);
 /// With up to this many awaited jobs in a partition, only their results are fetched. With more, all results are read.
 pub const FILTERED_JOB_COUNT_MAX: usize = 500;
 /// Assumed bound on clock skew between leaders. The search for a result starts this long before the job was written.
-pub const CLOCK_SKEW_MAX: Duration = arqon_proto::limits::CLOCK_SKEW_MAX;
+pub const CLOCK_SKEW_MAX: Duration = Duration::from_millis(arqon_proto::limits::CLOCK_SKEW_MS_MAX);
 /// How far back a partition is scanned to find a stream's last chunk.
 pub const STREAM_SEARCH_SIZE_MAX: usize = 256 << 20;
 /// Streams without an end that a reader remembers.

@@ -9,9 +9,8 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
 import numpy as np
-from workers import LARGE_SIZE
-
 from arqonbus import new_event
+from workers import LARGE_SIZE
 
 DELAY_MS = 1_500
 HOUR_MS = 3_600_000

@@ -7,10 +7,9 @@ from pathlib import Path
 
 import requests
 import workers
-from kinds import set_schedule
-
 from arqonbus import BusError
 from arqonbus.testing import LocalBus
+from kinds import set_schedule
 
 POLICY = Path(__file__).parents[2] / "shield/overseer/tests/policies/mask.wasm"
 
@@ -37,7 +36,7 @@ def console(run):
         return response
 
     def send(payload, headers, artifacts=(), **options):
-        headers = headers | {"arqonbus-artifacts": name for name in artifacts}
+        headers = headers | ({"arqonbus-artifacts": " ".join(artifacts)} if artifacts else {})
         if not isinstance(payload, bytes):
             headers |= {"arqonbus-dtype": payload.dtype.str, "arqonbus-shape": ",".join(map(str, payload.shape))}
         query = {"header": [f"{name}={value}" for name, value in headers.items()]}

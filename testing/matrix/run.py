@@ -8,9 +8,8 @@ from contextlib import ExitStack
 from types import SimpleNamespace
 
 import workers
-from kinds import KINDS
-
 from arqonbus import BusClient, BusError
+from kinds import KINDS
 
 TIMEOUT = 90
 SETTINGS = {"large_payloads": True, "concurrency": 8, "key_concurrency": 2}
@@ -74,8 +73,8 @@ class Run:
         self.send(sent.payload, **sent.options)
 
     def submit_all(self):
-        for self.kind, kind in self.kinds.items():
-            self.kind_time_ms = int(time.time() * 1_000)
+        for name, kind in self.kinds.items():
+            self.kind, self.kind_time_ms = name, int(time.time() * 1_000)
             try:
                 kind.submit(self)
             except BusError as error:
@@ -108,7 +107,7 @@ class Run:
         for kind in self.kinds.keys() - self.refused.keys():
             try:
                 self.check(kind, delivered)
-            except Exception as error:
+            except (AssertionError, BusError, ValueError) as error:
                 outcomes[kind] = error
         return outcomes
 

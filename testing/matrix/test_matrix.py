@@ -9,11 +9,10 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from arqonbus import BusError
 from kinds import KINDS
 from paths import PATHS, Clusters
 from run import Run
-
-from arqonbus import BusError
 
 ROOT = Path(__file__).parents[2]
 

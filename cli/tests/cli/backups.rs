@@ -525,6 +525,7 @@ fn retries_are_linked_to_the_restored_runs_or_to_none() {
     assert_eq!(backup.restore(&cluster, "c.jobs")["written"], 3);
     let links = content(&cluster, "c.jobs").into_iter().map(|job| job["headers"]["arqonbus-retry-of"].clone());
     assert_eq!(links.collect::<Value>(), json!([null, null, null, null, null, "c.jobs/0/4", "c.jobs/0/0"]));
-    assert_eq!(work(&cluster, "c", 3).matches("again").count(), 3);
+    assert_eq!(work(&cluster, "c", 2).matches("again").count(), 3);
+    assert_eq!(json_of(&cluster, "job show c.jobs/0/4", "")["outcome"], "cancelled", "its retry ran instead");
     cluster.stop();
 }

@@ -255,7 +255,8 @@ fn an_edge_keeps_or_sets_job_options_and_apply_warns_when_it_drops_them() {
     };
     assert!(warnings("name: e, from: a.jobs, to: set.jobs").contains("order, priority, delay, ttl, job_id"));
     assert!(
-        warnings("name: e, from: a.jobs, to: set.jobs, order: keep, ttl: 1h").contains(": priority, delay, job_id;")
+        warnings("name: e, from: a.jobs, to: set.jobs, order: keep, ttl: 1h")
+            .contains(": priority, delay, job_id, needs, fairness_key;")
     );
     assert!(warnings("name: e, from: a.results, to: set.jobs").contains("results do not carry"));
     assert_eq!(warnings("name: e, from: a.jobs, to: set.jobs, job_options: drop"), "[]");

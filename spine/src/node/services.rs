@@ -3,7 +3,7 @@
 use crate::{
     archive::NodeArchive,
     routing::{
-        leader_requests::{AddGroup, FindResults, OpenJobs},
+        leader_requests::{FindResults, OpenJobs},
         placement,
     },
     state::{to_bytes, to_offsets},
@@ -145,14 +145,12 @@ impl Services for NodeServices {
         })
     }
 
-    fn spread_group(&self, jobs: &wire::TopicConfig, group: &str) {
+    fn spread_groups(&self, jobs: &wire::TopicConfig) {
         let Some(router) = self.router.upgrade() else { return };
         let Ok(topic) = router.current_topic(&jobs.tenant, &jobs.name) else { return };
-        for placement in topic.partitions.iter().filter(|_| topic.partitions.len() > 1).cloned() {
-            let (router, request) =
-                (router.clone(), wire::AddGroupRequest { group: placement.group, name: group.to_owned() });
-            // A partition that cannot be reached adds the group with its first grant.
-            tokio::spawn(async move { router.call_at_leader::<AddGroup>(&placement, &request).await.ok() });
+        let statuses = PartitionStatuses { router, operators: self.operators.clone() };
+        if topic.partitions.len() > 1 {
+            tokio::spawn(async move { statuses.spread_groups(&topic).await });
         }
     }
 

@@ -71,8 +71,8 @@ pub trait Services: Send + Sync + 'static {
         partition: u32,
         request: wire::FindResultsRequest,
     ) -> BoxFuture<'static, Result<wire::FoundResults, Error>>;
-    /// Adds a worker group to the other partitions of a jobs topic, in the background.
-    fn spread_group(&self, _jobs: &wire::TopicConfig, _group: &str) {}
+    /// Gives all partitions of a jobs topic the same worker groups if it has several, in the background.
+    fn spread_groups(&self, _jobs: &wire::TopicConfig) {}
     /// The tenant's quotas and their use.
     fn quotas(&self, tenant: &str) -> Arc<Tenant>;
 

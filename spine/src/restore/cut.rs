@@ -167,3 +167,48 @@ pub(super) fn make_consistent(tails: &mut [Tail], backup_ms: u64) -> Result<(), 
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use arqon_proto::{BatchBuilder, Compression, Record, encode_job_stamps, wire::metadata_command::Command};
+
+    use super::*;
+
+    /// A follow-up is written during the backup, and the partition of its job was copied before that job arrived.
+    #[test]
+    fn a_join_is_not_restored_without_its_jobs() {
+        let mut state = MetadataState::default();
+        let nodes = vec![wire::NodeInfo { node: 1, ..Default::default() }];
+        let config = wire::TopicConfig {
+            tenant: "acme".into(),
+            name: "a.jobs".into(),
+            partitions: 2,
+            retention_ms: 1,
+            ..Default::default()
+        };
+        let create = wire::CreateTopicCommand { config: Some(config), ..Default::default() };
+        for command in [Command::FormCluster(wire::FormClusterCommand { nodes }), Command::CreateTopic(create)] {
+            state.apply(wire::MetadataCommand { command: Some(command) }).unwrap();
+        }
+        let topic = state.topic("acme", "a.jobs").unwrap();
+        let kept_count = |job_count, backup_ms| {
+            let joined = JoinedJobs { topic: "a.jobs".into(), topic_id: topic.uuid(), jobs: vec![(1, 0)] };
+            let mut builder = BatchBuilder::new();
+            builder.push(&Record { headers: joined.to_headers(), ..Default::default() }).unwrap();
+            let mut join = builder.build(Compression::None, None);
+            join.set_stamps(encode_job_stamps([Some(wire::JobStamp { join: true, ..Default::default() })]));
+            let tail = |partition, next_offset, entries| Tail {
+                backup: PartitionBackup::default(),
+                topic: topic.clone(),
+                partition,
+                checkpoint: wire::Checkpoint { next_offset, ..Default::default() },
+                earlier: Vec::new(),
+                later: vec![(Extent::default(), entries)],
+            };
+            let mut tails = [tail(0, 0, vec![join]), tail(1, job_count, Vec::new())];
+            make_consistent(&mut tails, backup_ms).unwrap();
+            tails[0].entries().count()
+        };
+        assert_eq!([kept_count(0, 0), kept_count(1, 0), kept_count(0, 1)], [0, 1, 1]);
+    }
+}

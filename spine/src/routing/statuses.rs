@@ -7,8 +7,9 @@ use std::{
 };
 
 use arqon_proto::{GroupId, NodeId, wire};
+use futures_util::future::join_all;
 
-use super::{Router, has_quorum};
+use super::{Router, has_quorum, leader_requests::AddGroup};
 use crate::{
     error::{Error, ErrorKind, error},
     metadata::Topic,
@@ -16,6 +17,7 @@ use crate::{
     panics::catch_panic_sync,
     partition::Partition,
     peer::{call_all, requests::GetStatus},
+    state::REPLAY_GROUP,
 };
 
 /// Timeout for a node's partition status response.
@@ -79,6 +81,23 @@ impl PartitionStatuses {
         let mut by_group = BTreeMap::new();
         by_group.extend(statuses.into_iter().map(|status| (status.raft_group, status)));
         by_group
+    }
+
+    /// If a jobs topic has several worker groups, adds each to the partitions in which it has not had a job yet.
+    pub(crate) async fn spread_groups(&self, topic: &Topic) {
+        let statuses = self.leader_statuses(topic).await;
+        let names = statuses.iter().flat_map(|status| &status.queues).map(|queue| &queue.group);
+        let groups: BTreeSet<_> = names.filter(|group| !group.starts_with(REPLAY_GROUP)).collect();
+        let mut calls = Vec::new();
+        for (partition, placement) in (0..).zip(&topic.partitions).filter(|_| groups.len() > 1) {
+            let known = statuses.iter().find(|status| status.partition == partition).map_or(&[][..], |it| &it.queues);
+            for name in groups.iter().filter(|name| known.iter().all(|queue| queue.group != ***name)) {
+                let request = wire::AddGroupRequest { group: placement.group, name: (*name).clone() };
+                // A partition that cannot be reached adds the group with its first grant.
+                calls.push(async move { self.router.call_at_leader::<AddGroup>(placement, &request).await.ok() });
+            }
+        }
+        join_all(calls).await;
     }
 
     /// The topics that reference the artifacts in `artifacts`, each with the upload time of the oldest.

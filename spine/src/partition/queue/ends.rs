@@ -65,7 +65,7 @@ pub(super) async fn newest_results(replica: &Replica, request: FindResultsReques
 async fn search(replica: &Replica, jobs: Vec<u64>, from: u64) -> Result<FoundResults, Error> {
     let Some(oldest) = jobs.iter().min() else { return Ok(FoundResults::default()) };
     let written_ms = read_batch_containing(replica, *oldest).await?.header.time_ms;
-    let since_ms = written_ms.saturating_sub(limits::CLOCK_SKEW_MAX.as_millis() as u64);
+    let since_ms = written_ms.saturating_sub(limits::CLOCK_SKEW_MS_MAX);
     ask(replica, FindResultsRequest { jobs, from, since_ms, timeout_ms: SEARCH_MS_MAX, ..Default::default() }).await
 }
 

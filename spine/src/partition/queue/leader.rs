@@ -528,8 +528,8 @@ impl QueueLeader<'_> {
                     Command::End(_) if !lost.is_empty() => self.cancellations.retry_lost(&command.group, &lost),
                     Command::Grant(_) if !lost.is_empty() => self.rig.iter_mut().for_each(RigKeeper::on_grant_lost),
                     Command::Grant(grant) if grant.start.is_some() && !command.group.starts_with(REPLAY_GROUP) => {
-                        // Otherwise the jobs there would end, and be deleted, without waiting for this group.
-                        self.replica.services.spread_group(&self.replica.topic, &command.group);
+                        // Otherwise a job could end in one partition without waiting for a group that is busy in another.
+                        self.replica.services.spread_groups(&self.replica.topic);
                     }
                     Command::Bury(bury) => {
                         self.finalizer
