@@ -5,6 +5,7 @@
 
 use std::cmp::Ordering;
 
+use arqon_proto::quantity::shorten_cron_steps;
 use croner::{
     CivilDate, CivilDateTime, CivilTime, CronDateTime, CronError, Resolution, Weekday,
     parser::{CronParser, FixedTimeRule, Year},
@@ -47,17 +48,10 @@ impl Cron {
     /// Refuses a step that is longer than its field, such as `*/90` for minutes, which would match once an hour. This is
     /// not part of parsing, because stored expressions may have one.
     pub(crate) fn check_steps(expression: &str) -> Result<(), Error> {
-        let units = [("weekdays", 7), ("months", 12), ("days", 31), ("hours", 24), ("minutes", 60), ("seconds", 60)];
-        for (field, (unit, count)) in expression.split_whitespace().rev().zip(units) {
-            let mut steps = field.split(',').filter_map(|part| part.split_once('/')?.1.parse::<u32>().ok());
-            if let Some(step) = steps.find(|step| *step > count) {
-                let problem = format!(
-                    "has a step of {step} {unit}, but that field restarts after {count}; list the times instead"
-                );
-                return Err(invalid("cron", format_args!("cron {expression:?} {problem}")));
-            }
-        }
-        Ok(())
+        let Some(same) = shorten_cron_steps(expression) else { return Ok(()) };
+        let problem =
+            format!("has a step that is longer than its field, and would mean {same:?}; list the times instead");
+        Err(invalid("cron", format_args!("cron {expression:?} {problem}")))
     }
 
     /// The matching times after `time_ms`, in order.
@@ -203,7 +197,7 @@ mod tests {
     #[test]
     fn a_step_beyond_its_field_is_refused_but_still_loads() {
         assert!(Cron::parse("*/90 * * * *", "").is_ok());
-        assert!(Cron::check_steps("*/90 * * * *").unwrap_err().message.contains("90 minutes"));
+        assert!(Cron::check_steps("*/90 * * * *").unwrap_err().message.contains("*/60 * * * *"));
         assert!(Cron::check_steps("0 0 5,*/36 * * *").is_err() && Cron::check_steps("*/60 */24 * * *").is_ok());
     }
 }

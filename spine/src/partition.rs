@@ -289,10 +289,14 @@ impl Partition {
     /// The answer to a request that names an artifacts topic.
     pub(crate) fn artifacts_status(&self, request: &wire::StatusRequest) -> wire::PartitionStatus {
         let (raft_group, term) = (self.group_id().0, self.group().status().term.0);
-        let is_asked = |topic: &str| {
-            topic == request.artifacts_topic || (topic.is_empty() && request.related_groups.contains(&raft_group))
-        };
-        let artifacts_ms = self.replica().machine.lock().state.oldest_artifact_ms(is_asked).unwrap_or(0);
+        let state = &self.replica().machine.lock().state;
+        // The source of a deleted edge is unknown, so it may have been this queue.
+        let is_deleted = |edge| !matches!(self.replica().services.is_edge_open(edge), Ok(true));
+        let is_related = request.related_groups.contains(&raft_group)
+            || state.derived().has_closed_edges()
+            || state.derived().edges().any(is_deleted);
+        let is_asked = |topic: &str| topic == request.artifacts_topic || (topic.is_empty() && is_related);
+        let artifacts_ms = state.oldest_artifact_ms(is_asked).unwrap_or(0);
         wire::PartitionStatus { raft_group, term, artifacts_ms, ..Default::default() }
     }
 

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::composing::{connect, json_of, queues, worker};
 use crate::outcomes::text;
-use crate::running::{Cluster, documents, eventually, succeed};
+use crate::running::{Cluster, documents, eventually, fail, succeed};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const FAIL: &str = r#"echo '{"error":"no"}'"#;
@@ -75,6 +75,10 @@ fn the_latest_run_decides_for_retries_joins_and_job_ids() {
     assert_eq!(joined(&cluster), ["succeeded"; 4]);
     assert_eq!([retry(&cluster, "a.jobs"), retry(&cluster, "b.jobs")], [0, 0]);
     assert_eq!(text(&cluster, "publish a.jobs --job-id run/0 --wait", "again\n").trim(), "job");
+    assert_eq!(json_of(&cluster, "job show a.jobs --id run/0", "")["outcome"], "succeeded");
+    text(&cluster, "topic delete a.jobs --all --yes", "");
+    let error = fail(&mut cluster.arqon(&["job", "results", "b.jobs/0/0"]), b"", 1);
+    assert!(error.contains("no longer retained"), "{error}");
     cluster.stop();
 }
 
@@ -113,5 +117,42 @@ fn a_job_that_no_worker_can_take_expires_and_does_not_block_its_schedule() {
     work(&cluster, "b.jobs", "g", 1, "cat");
     assert_eq!(json_of(&cluster, "job show b.jobs/0/0", "")["outcome"], "expired");
     eventually("the jobs expire", TIMEOUT, || listed(&cluster, "a.jobs --state expired").len() == 3);
+    cluster.stop();
+}
+
+#[test]
+fn an_edge_sets_needs_and_passes_no_retry_on() {
+    let (cluster, _folder) = queues();
+    text(&cluster, "topic create c.jobs", "");
+    let edge = "{name: e, from: b.jobs, to: c.jobs, start: earliest, needs: [gpu, cuda=12], fairness_key: data.team}";
+    let manifest =
+        format!("{{apiVersion: arqonbus/v1, kind: Circuit, metadata: {{name: c}}, spec: {{edges: [{edge}]}}}}");
+    text(&cluster, "circuit apply -f -", &manifest);
+    text(&cluster, "publish b.jobs", r#"{"team":"first"}"#);
+    work(&cluster, "b.jobs", "g", 1, FAIL);
+    assert_eq!(retry(&cluster, "b.jobs"), 1);
+    text(&cluster, "publish b.jobs", r#"{"team":"second"}"#);
+    eventually("the edge passes both jobs", TIMEOUT, || listed(&cluster, "c.jobs").len() >= 2);
+    let headers = &crate::topics::content(&cluster, "c.jobs")[1]["headers"];
+    assert_eq!([&headers["arqonbus-needs"], &headers["arqonbus-fairness-key"]], ["gpu,cuda=12", "second"]);
+    cluster.stop();
+}
+
+#[test]
+fn a_schedule_waits_for_the_quota() {
+    let (cluster, _folder) = queues();
+    text(&cluster, "publish a.jobs", "job\n");
+    text(&cluster, "quota set --stored-bytes 1", "");
+    let is_refused = || !crate::running::run(&mut cluster.arqon(&["publish", "a.jobs"]), b"job\n").status.success();
+    eventually("the quota applies", TIMEOUT, is_refused);
+    succeed(&mut cluster.arqon(&["schedule", "set", "s", "--topic", "b.jobs", "--cron", "* * * * * *"]), b"");
+    let next = || json_of(&cluster, "schedule list", "").to_string();
+    for _ in 0..2 {
+        let before = next();
+        eventually("a firing is due", TIMEOUT, || next() != before);
+    }
+    assert!(listed(&cluster, "b.jobs").is_empty());
+    text(&cluster, "quota set --stored-bytes 1GB", "");
+    eventually("the schedule fires", TIMEOUT, || !listed(&cluster, "b.jobs").is_empty());
     cluster.stop();
 }

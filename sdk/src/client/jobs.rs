@@ -39,14 +39,14 @@ impl Client {
         listing::list(self.router(), topic, filter, limit, cursor).await
     }
 
-    /// Finds the job that was submitted with this id. A recent id is found at once. For an older or unknown id, all
+    /// Finds the latest run of the job with this id. A recent id is found at once. For an older or unknown id, all
     /// retained jobs may be scanned.
     ///
     /// # Errors
     /// Same as [`Client::list_jobs`].
     pub async fn job_by_id(&self, topic: &str, job_id: &str) -> Result<Option<JobHandle>, Error> {
         let found = listing::find(self.router(), topic, job_id).await?;
-        Ok(found.map(|job| self.session.job(topic.into(), job.partition, job.offset, 0)))
+        Ok(found.map(|job| self.session.job(topic.into(), job.partition, job.latest_run.unwrap_or(job.offset), 0)))
     }
 
     /// Downloads the payload of a job or result that was sent as an artifact because of its size. Other events are

@@ -181,6 +181,11 @@ impl Derived {
         (self.next.iter().map(state).collect(), closed)
     }
 
+    /// Whether an edge that no longer exists has written here.
+    pub fn has_closed_edges(&self) -> bool {
+        !self.closed.is_empty()
+    }
+
     pub(crate) fn decode(states: Vec<wire::DerivedState>, closed: &[u8]) -> Result<Self, DecodeError> {
         let next = states.into_iter().map(|state| {
             let origin = Origin { edge: state.edge_id, partition: state.partition, recoveries: state.recoveries };

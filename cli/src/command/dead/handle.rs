@@ -71,6 +71,9 @@ pub async fn handle(args: HandleArgs, retry: bool) -> Result<(), Failure> {
             Some(done > 0),
         );
     }
+    if done == 0 && count > 0 && retry {
+        return output::line(format_args!("closed {counted} of {}, whose jobs were already retried", args.topic));
+    }
     if done == 0 {
         return change::unchanged(format_args!("{} has no open dead letters{}", args.topic, args.selection.suffix()));
     }

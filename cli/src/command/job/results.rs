@@ -36,6 +36,10 @@ pub async fn results(args: ResultsArgs) -> Result<(), Failure> {
     while let Some(joined) = outcomes.next().await? {
         let result = joined.outcome.as_ref().and_then(JobOutcome::result);
         if !args.json {
+            if joined.outcome == Some(JobOutcome::Gone) {
+                let problem = "is no longer retained; --json prints the other results";
+                return Err(Failure::failed(format!("the result of {} {problem}", position(&joined.job))));
+            }
             print_result(result)?;
             continue;
         }

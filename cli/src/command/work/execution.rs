@@ -107,7 +107,7 @@ pub(super) async fn run(
         group.end(child, kill_now).await;
     }
     let too_large = || {
-        let advice = "store large output as an artifact (arqon artifact put)";
+        let advice = "store large output as an artifact (arqon artifact put), or allow it with `arqon queue set --large-payloads`";
         format!("the command printed more than {output_size_max} bytes, the limit of a payload; {advice}")
     };
     let mut code = None;

@@ -5,9 +5,9 @@
 
 use arqon_expressions::{Expression, ResultType, Type, Value};
 use arqon_proto::{
-    AFTER_HEADER, JobOption, JobOptionSpec, NEEDS_HEADER, job_stamp_of, key_hash, labels_in, limits,
+    AFTER_HEADER, JOB_ID_HEADER, JobOption, JobOptionSpec, NEEDS_HEADER, RETRY_OF_HEADER, job_stamp_of, key_hash,
+    labels_in, limits, parse_retry_id,
     quantity::parse_span,
-    retried_run,
     wire::{EdgeJobOptions, JobStamp},
 };
 
@@ -113,8 +113,11 @@ impl Field {
             JobOption::Due => time(stamp.due_ms),
             JobOption::Expires => time(stamp.expires_ms),
             // The id of a retry is unique only in its own queue.
-            JobOption::Id if let Some((partition, offset)) = retried_run(event.input.topic, event.record.headers()) => {
-                Some(format!("retry-{partition}-{offset}-{:x}", key_hash(event.input.topic.as_bytes())?))
+            JobOption::Id
+                if let Some(run) = event.record.header(RETRY_OF_HEADER)
+                    && event.record.header(JOB_ID_HEADER).and_then(parse_retry_id).is_some() =>
+            {
+                Some(format!("retry-{:x}", key_hash(run.as_bytes())?))
             }
             _ => event
                 .record

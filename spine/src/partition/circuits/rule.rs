@@ -3,7 +3,7 @@
 use arqon_expressions::{CompileError, Expression, ResultType};
 use arqon_proto::{
     ARTIFACTS_HEADER, EventType, LARGE_PAYLOAD_HEADER, Outcome, Record, TopicClass, is_job_header, partition_of,
-    wire::EdgeDefinition,
+    retried_run, wire::EdgeDefinition,
 };
 use bytes::Bytes;
 use ring::digest::{Context, SHA256};
@@ -93,6 +93,10 @@ impl Rule {
 
     pub(super) fn apply(&self, edge_id: u64, event: &SourceEvent<'_>) -> Transformed {
         if event.is_result && !self.takes_result(event) {
+            return Transformed::Nothing;
+        }
+        // The target queue has this job from its first run, and retries it by itself.
+        if self.event_type == EventType::Job && retried_run(event.input.topic, event.record.headers()).is_some() {
             return Transformed::Nothing;
         }
         if event.hops >= HOP_COUNT_MAX {

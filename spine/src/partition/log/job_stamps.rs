@@ -2,8 +2,9 @@
 
 use super::Author;
 use arqon_proto::{
-    AFTER_HEADER, FORMAT_RETRIES, FORMAT_SCHEDULES, JoinedJobs, LARGE_PAYLOAD_HEADER, LARGE_PAYLOAD_LABEL,
-    NEEDS_HEADER, Need, RETRY_OF_HEADER, Session, labels_in, retried_run, share_of, wire::ScheduleFiring,
+    AFTER_HEADER, FORMAT_RETRIES, FORMAT_SCHEDULES, JOB_ID_HEADER, JoinedJobs, LARGE_PAYLOAD_HEADER,
+    LARGE_PAYLOAD_LABEL, NEEDS_HEADER, Need, RETRY_OF_HEADER, Session, labels_in, parse_retry_id, retried_run,
+    share_of, wire::ScheduleFiring,
 };
 use arqon_proto::{
     ARTIFACTS_HEADER, ArtifactName, BadJobHeader, Batch, DecodeError, FORMAT_ARTIFACTS, FORMAT_JOBS, RecordRef,
@@ -143,7 +144,10 @@ pub(crate) fn stamp_outputs(replica: &Replica, batch: &mut Batch, stamps: &mut S
 
 /// The run that a job retries, if it is in this partition and the cluster can record that.
 fn retry_link(replica: &Replica, record: &RecordRef<'_>) -> Result<Option<u64>, BadJobHeader> {
-    let run = retried_run(&replica.topic.name, record.headers());
+    // An older client sends only the id. That links nothing, but is a duplicate if the run has a retry.
+    let is_retried = |(_, run): &(u32, u64)| replica.machine.lock().state.jobs().retry_of(*run).is_some();
+    let by_id = record.header(JOB_ID_HEADER).and_then(parse_retry_id).filter(is_retried);
+    let run = retried_run(&replica.topic.name, record.headers()).or(by_id);
     let run =
         run.filter(|(partition, _)| *partition == replica.partition.0 && replica.settings().format >= FORMAT_RETRIES);
     if run.is_some() && replica.machine.lock().state.jobs().retry_count() >= limits::RETRY_COUNT_MAX {

@@ -137,7 +137,7 @@ impl<'a> PartitionWriter<'a> {
         }
         let offsets = self.saved.cancelled.iter().filter_map(|offset| target.offset((partition, *offset)));
         let offsets: Vec<u64> = offsets.filter(|offset| references.is_queue() && *offset >= self.start).collect();
-        let cancel = |offset| topic.cancel(partition, offset, "cancelled before the backup");
+        let cancel = |offset| topic.cancel(partition, offset, "retried or cancelled before the backup");
         stream::iter(offsets).map(cancel).buffer_unordered(CANCEL_WINDOW).try_collect().await
     }
 
