@@ -143,6 +143,7 @@ impl JobOptionSpec {
     }
 }
 
+#[cfg(feature = "control")]
 impl crate::wire::EdgeJobOptions {
     /// For each option that an edge can set: its field in a manifest, the header that the edge writes, and its text.
     pub fn fields(&self) -> impl Iterator<Item = (&'static str, &'static JobOptionSpec, &str)> {
@@ -408,6 +409,7 @@ mod tests {
         assert_eq!(stamp_of("", &[(IN_ORDER_HEADER, "key")]).unwrap_err().header, IN_ORDER_HEADER);
     }
 
+    #[cfg(feature = "control")]
     #[test]
     fn edges_have_a_field_for_each_option() {
         let fields: Vec<_> = crate::wire::EdgeJobOptions::default().fields().map(|(name, ..)| name).collect();

@@ -319,6 +319,11 @@ impl Partition {
         self.parts.writer.submit(Submitter::Client(session), request, batch)
     }
 
+    /// Whether a batch repeats an earlier one, and so cannot be written.
+    pub(crate) fn is_repeated(&self, batch: &Batch) -> bool {
+        self.replica().machine.lock().state.is_repeated(&batch.header)
+    }
+
     /// Assigns an epoch to a starting or restarting producer. The caller must have checked write permission.
     pub fn open_producer(&self, request: &wire::Produce) -> Result<wire::Produced, Error> {
         self.parts.writer.open_producer(request)

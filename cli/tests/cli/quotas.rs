@@ -248,3 +248,20 @@ async fn connections_and_running_jobs_are_limited_across_nodes() {
     }
     assert_eq!(done.len(), 6, "{done:?}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_tenant_learns_that_a_resent_batch_is_stored() {
+    let (cluster, _folder) = crate::composing::queues();
+    let client = crate::composing::connect(&cluster).await;
+    let mut batch = bytes::BytesMut::new();
+    let producer = arqon_proto::ProducerStamp { id: [7; 16], epoch: 0, base_sequence: 0 };
+    arqon_test_support::cluster::batch_of("", ["job".into()], Some(producer)).encode_into(&mut batch);
+    let produce = arqon_sdk::wire::Produce { topic: "b.jobs".into(), ..Default::default() };
+    let send = async || client.submit(produce.clone(), batch.clone().freeze()).await?.outcome().await;
+    send().await.unwrap();
+    text(&cluster, "quota set --stored-bytes 1", "");
+    let is_refused = || !crate::running::run(&mut command(&cluster, "publish a.jobs"), b"job").status.success();
+    eventually("the quota applies", Duration::from_secs(60), is_refused);
+    assert_eq!(send().await.unwrap_err().code(), Some(ErrorCode::Duplicate));
+    cluster.stop();
+}

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use arqon_proto::{Batch, Need, OPERATOR_TOPIC, Session, TopicClass, Verb, wire};
+use arqon_proto::{Batch, Need, OPERATOR_TOPIC, QuotaKind, Session, TopicClass, Verb, wire};
 use bytes::Bytes;
 
 use super::authorize;
 use crate::{
+    error::ErrorKind,
     error::{Error, bad_batch, invalid},
     metadata::ExpectedTopic,
     operators::Operators,
@@ -60,7 +61,15 @@ impl RecordApi {
         // No quota may keep a worker from finishing its job, or an operator from sending heartbeats.
         let charge = match is_result || request.topic == OPERATOR_TOPIC {
             true => None,
-            false => Some(quota.admit(&batch.header, || may_be_job_output(session, partition.topic()))?),
+            false => match quota.admit(&batch.header, || may_be_job_output(session, partition.topic())) {
+                // The producer must learn that its batch is stored, before retention frees the quota and the proof.
+                Err(Error { kind: ErrorKind::QuotaExceeded { quota: QuotaKind::StoredBytes, .. }, .. })
+                    if partition.is_repeated(&batch) =>
+                {
+                    None
+                }
+                charge => Some(charge?),
+            },
         };
         let submitted = partition
             .submit(Some(session), request, batch)

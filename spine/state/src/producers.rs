@@ -11,6 +11,12 @@ use super::{
 };
 
 impl PartitionState {
+    /// Whether a batch repeats sequences or an epoch that its producer has used, and so cannot be written.
+    pub fn is_repeated(&self, header: &Header) -> bool {
+        header.has_producer()
+            && matches!(self.producers.check(header, None), Err(Rejection::Duplicate(_) | Rejection::Fenced { .. }))
+    }
+
     /// For a batch rejected as a duplicate or as fenced: an offset below which its stored copy, if any, must be.
     /// `None` if nothing was ever written under its epoch and sequences.
     pub fn search_bound(&self, header: &Header) -> Option<Offset> {

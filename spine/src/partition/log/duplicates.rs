@@ -18,9 +18,13 @@ use arqon_proto::{Batch, DecodeError, Header, Offset, RaftIndex, RecordCursor, R
 use arqon_storage::ReadError;
 use tokio::sync::Mutex;
 
+use self::Unknown::{ArchiveDown, Inconclusive};
 use crate::{
     error::{Error, ErrorKind, error},
-    partition::{Replica, error::unknown_outcome},
+    partition::{
+        Replica,
+        error::{overloaded, unknown_outcome},
+    },
     state::Rejection,
 };
 
@@ -76,12 +80,18 @@ impl DuplicateCheck {
                     self.replica.name()
                 ),
             ),
-            Err(Inconclusive(reason)) => unknown_outcome(reason).about("producer_epoch").retry_after(RETRY_AFTER_MS),
+            // An artifact is simply uploaded again, so it does not wait for the archive.
+            Err(ArchiveDown(reason)) if self.replica.topic.artifacts_of.is_empty() => {
+                overloaded(reason).retry_after(RETRY_AFTER_MS)
+            }
+            Err(Inconclusive(reason) | ArchiveDown(reason)) => {
+                unknown_outcome(reason).about("producer_epoch").retry_after(RETRY_AFTER_MS)
+            }
         }
     }
 
     /// The batches before `before` that hold any of the header's sequences under its epoch, in order.
-    async fn find(&self, header: &Header, before: Offset) -> Result<Vec<Batch>, Inconclusive> {
+    async fn find(&self, header: &Header, before: Offset) -> Result<Vec<Batch>, Unknown> {
         // One search at a time, to bound disk and memory use when many batches are retried.
         let _guard = self.searching.lock().await;
         let (log_start, end) = (self.replica.log_start(), self.replica.group.log().next_offset());
@@ -120,7 +130,7 @@ impl DuplicateCheck {
         end: Offset,
         producer: &[u8; 16],
         left: &mut usize,
-    ) -> Result<Vec<Batch>, Inconclusive> {
+    ) -> Result<Vec<Batch>, Unknown> {
         let (log, anywhere) = (self.replica.group.log(), RaftIndex(u64::MAX));
         let mut out: Vec<Batch> = Vec::new();
         let mut next = from;
@@ -129,7 +139,7 @@ impl DuplicateCheck {
                 return Err(Inconclusive("the earlier write is too far back in the log to search for".to_owned()));
             }
             let read = if self.replica.is_remote(next) {
-                Ok(self.replica.read_remote(next, STEP_SIZE).await.map_err(|cause| Inconclusive(cause.message))?)
+                Ok(self.replica.read_remote(next, STEP_SIZE).await.map_err(|cause| ArchiveDown(cause.message))?)
             } else if log.is_recent(next) {
                 log.read_data(next, anywhere, STEP_SIZE)
             } else {
@@ -147,13 +157,17 @@ impl DuplicateCheck {
         Ok(out)
     }
 
-    fn unreadable(&self, cause: ReadError) -> Inconclusive {
+    fn unreadable(&self, cause: ReadError) -> Unknown {
         Inconclusive(self.replica.read_error(cause).message)
     }
 }
 
 /// Why the records stored under a batch's sequence numbers cannot be determined.
-struct Inconclusive(String);
+enum Unknown {
+    Inconclusive(String),
+    /// A later search may succeed.
+    ArchiveDown(String),
+}
 
 /// How a stored batch relates to the one being searched for.
 enum Position {
@@ -178,7 +192,7 @@ fn position_of(wanted: &Header, stored: &Header) -> Position {
 
 /// The records of `sent` that `stored_batches` has under the same sequences. Empty if any stored record differs.
 /// Offsets are included only if all records are stored, because clients use the first as the batch's offset.
-fn same_events(sent: &Batch, stored_batches: &[Batch], has_policy: bool) -> Result<Vec<wire::Duplicate>, Inconclusive> {
+fn same_events(sent: &Batch, stored_batches: &[Batch], has_policy: bool) -> Result<Vec<wire::Duplicate>, Unknown> {
     let compared = compare(sent, stored_batches, has_policy);
     let mut known = compared.map_err(|cause| Inconclusive(format!("the records cannot be compared: {cause}")))?;
     if known.len() < sent.header.record_count as usize {

@@ -86,6 +86,8 @@ impl DeadLetterAdmin {
             ));
         }
         let _guard = self.handling.lock().await;
+        // A deposed leader would pass over the dead letters that it does not know, and report success.
+        replica.confirm_leader().await?;
         let (log_start, end) = (replica.log_start().0, replica.group.readable().borrow().next_offset.0);
         let mut open: Vec<u64> = offsets.iter().copied().filter(|offset| (log_start..end).contains(offset)).collect();
         open.sort_unstable();
