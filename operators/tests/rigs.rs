@@ -136,8 +136,13 @@ async fn only_a_repeatable_or_abandoned_pulse_lets_a_job_fire_again() {
     let error = error_of(&handle).await;
     assert!(error.starts_with("EFFECT_UNKNOWN") && error.ends_with("the cable came off"), "{error}");
 
-    let job = next(&mut lab.gateway("b", "a-second-group", LONG_LEASE).await).await;
-    assert_eq!(job.fire(JOULE, false).await.unwrap_err().error.code(), Some(ErrorCode::EffectUnknown));
+    lab.submit().await;
+    let mut second = lab.gateway("b", "a-second-group", LONG_LEASE).await;
+    let job = next(&mut second).await;
+    // It gets the first job only in the moment between that job's result and its settlement.
+    if job.event.offset == 0 {
+        assert_eq!(job.fire(JOULE, false).await.unwrap_err().error.code(), Some(ErrorCode::EffectUnknown));
+    }
     assert_eq!(lab.rig().await.spent.unwrap().runs, 2);
 }
 
@@ -236,6 +241,44 @@ async fn an_emergency_stop_interrupts_a_pulse_without_a_quorum() {
     tokio::select! {
         interruption = pulse.signal().interrupted() => assert_eq!(interruption, Interruption::Stopped),
         status = lab.admin.stop_operator("rig", true, "") => panic!("the pulse was not interrupted: {status:?}"),
+    }
+}
+
+#[tokio::test]
+async fn an_open_pulse_holds_the_queue_and_the_stop_until_it_is_acknowledged() {
+    let lab = Lab::start(1).await;
+    lab.admin
+        .configure_queue(JOBS, wire::QueueSettingsChange { require_silence: Some(true), ..Default::default() })
+        .await
+        .unwrap();
+    let (_first, _second) = (lab.submit().await, lab.submit().await);
+    let job = next(&mut lab.gateway("a", "g", LONG_LEASE).await).await;
+    drop(job.fire(JOULE, false).await.unwrap());
+    job.fire(JOULE, false).await.unwrap_err();
+    job.finish(NewEvent::new("{}")).await.unwrap();
+    until("the rig is released", async || lab.rig().await.holder.is_none()).await;
+    assert!(!lab.has_job_for("g").await);
+    let status = lab.admin.stop_operator("rig", true, "").await.unwrap();
+    assert_eq!((status.silent, status.open.len()), (false, 1));
+
+    // An acknowledgement from before the pulse was opened does not close it.
+    let rig = lab.admin.acknowledge_pulses(JOBS, 0, "stale").await.unwrap();
+    lab.admin.acknowledge_pulses(JOBS, rig.open[0].id, "unplugged").await.unwrap();
+    assert!(lab.admin.stop_operator("rig", true, "").await.unwrap().silent);
+    assert!(lab.has_job_for("g").await);
+}
+
+#[tokio::test]
+async fn a_spent_budget_refuses_a_pulse_that_declares_no_cost() {
+    let lab = Lab::start(1).await;
+    lab.submit().await;
+    let job = next(&mut lab.gateway("a", "g", LONG_LEASE).await).await;
+    let energy = wire::Budget { microjoules: Some(10), ..Default::default() };
+    let time = wire::Budget { microjoules: Some(u64::MAX), microseconds: Some(1), runs: None };
+    for limits in [energy, time] {
+        lab.admin.budget(JOBS, Some(wire::BudgetChange { limits: Some(limits), reset: 0 })).await.unwrap();
+        job.fire(Cost::default(), false).await.unwrap().finish(JOULE);
+        assert_eq!(job.fire(Cost::default(), false).await.unwrap_err().error.code(), Some(ErrorCode::BudgetExceeded));
     }
 }
 

@@ -82,6 +82,9 @@ needs! {
     // The handler also requires `execute` on the operator's type.
     Fire(request) => Need::Group(Verb::Subscribe, &request.topic, &request.group),
     ReportPulse(request) => Need::Group(Verb::Subscribe, &request.topic, &request.group),
+    // The handler also requires `execute` on the operator's type.
+    SilenceRig(request) => Need::Group(Verb::Subscribe, &request.topic, &request.group),
+    AcknowledgePulses(request) => Need::Topic(Verb::Admin, &request.topic),
     ChangeBudget(request) => match request.change {
         Some(_) => Need::Topic(Verb::Admin, &request.topic),
         None => Need::AnyOfTopic(&request.topic),
@@ -209,6 +212,8 @@ impl<'a> Need<'a> {
             Body::HandleDeadLetters(request) => request.need(),
             Body::Fire(request) => request.need(),
             Body::ReportPulse(request) => request.need(),
+            Body::SilenceRig(request) => request.need(),
+            Body::AcknowledgePulses(request) => request.need(),
             Body::ChangeBudget(request) => request.need(),
             Body::StopOperator(request) => request.need(),
             Body::WatchStop(request) => request.need(),

@@ -55,11 +55,12 @@ pub enum Bug {
     TrimBeforeUpload,
     /// A new leader's first upload starts one entry late, and the archive's index accepts the gap.
     ArchiveGap,
-}
+/// Releasing a rig drops its unreported pulse, so an emergency stop reports silence while the hardware is on.
+ForgetsOpenPulse, }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::AckBeforeFlush,
         Self::CutAtDamage,
         Self::VoteNotSaved,
@@ -78,8 +79,7 @@ impl Bug {
         Self::TaskPanics,
         Self::FiresTwice,
         Self::TrimBeforeUpload,
-        Self::ArchiveGap,
-    ];
+        Self::ArchiveGap, Self::ForgetsOpenPulse, ];
 
     /// As it is written in [`BUG_VARIABLE`].
     #[must_use]
@@ -103,7 +103,7 @@ impl Bug {
             Self::TaskPanics => "task-panics",
             Self::FiresTwice => "fires-twice",
             Self::TrimBeforeUpload => "trim-before-upload",
-            Self::ArchiveGap => "archive-gap",
+            Self::ArchiveGap => "archive-gap", Self::ForgetsOpenPulse => "forgets-open-pulse",
         }
     }
 }

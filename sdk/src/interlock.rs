@@ -1,14 +1,16 @@
 //! A gateway's side of an emergency stop: hears of it, interrupts its pulses, and confirms once they have ended.
 //!
-//! Every known server is polled at the same time, so a stop gets through as long as one of them works.
+//! Every known server is polled at the same time, so a stop gets through as long as one of them works. A stop is
+//! latched: it holds until a server says that it was lifted, whatever happens to the server that reported it.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, VecDeque},
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
 use arqon_proto::wire::{self, frame::Body};
+use bytes::Bytes;
 use tokio::{
     sync::watch,
     task::JoinSet,
@@ -19,6 +21,8 @@ use crate::{error::Error, options::Address, transport::router::Router};
 
 const WAIT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Limits the latched stops, and the lifted ones that are remembered.
+const STOP_COUNT_MAX: usize = 16;
 
 /// The emergency stop as one process of an operator sees it.
 #[derive(Debug, Default)]
@@ -26,17 +30,51 @@ pub(crate) struct Interlock(watch::Sender<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The servers whose latest response was an emergency stop.
-    stopped_by: BTreeSet<String>,
+    /// The tokens of the emergency stops in effect, by id.
+    latched: BTreeMap<u64, Bytes>,
+    /// A server that is cut off goes on reporting these.
+    lifted: VecDeque<u64>,
     /// How many emergency stops were heard of. A pulse ends when this changes, even if the stop is lifted at once.
     stop_count: u64,
     /// Existing [`Activity`] values.
     activity_count: usize,
 }
 
+impl State {
+    /// Applies the response of a server that last reported the stop `known`.
+    fn update(&mut self, known: u64, mut status: wire::StopStatus) {
+        if !status.checks_latches && status.stop.as_ref().is_none_or(|stop| stop.id != known) {
+            status.lifted.push(known);
+        }
+        for id in status.lifted {
+            self.lifted.extend(self.latched.remove(&id).map(|_| id));
+        }
+        self.lifted.drain(..self.lifted.len().saturating_sub(STOP_COUNT_MAX));
+        if let Some(stop) = status.stop.filter(|stop| stop.now && !self.lifted.contains(&stop.id))
+            && !self.latched.contains_key(&stop.id)
+            && self.latched.len() < STOP_COUNT_MAX
+        {
+            self.latched.insert(stop.id, status.latch);
+            self.stop_count += 1;
+        }
+    }
+
+    /// What a request says: whether it confirms a stop, and the latches.
+    fn request(&self) -> (bool, Vec<wire::StopLatch>) {
+        let latches = self.latched.iter().map(|(id, token)| wire::StopLatch { id: *id, token: token.clone() });
+        (!self.latched.is_empty() && self.activity_count == 0, latches.collect())
+    }
+}
+
 /// Delays the confirmation of a stop for as long as the hardware may be in use.
 #[derive(Debug)]
 pub(crate) struct Activity(Arc<Interlock>);
+
+impl Activity {
+    pub(crate) fn is_stopped(&self) -> bool {
+        !self.0.0.borrow().latched.is_empty()
+    }
+}
 
 impl Drop for Activity {
     fn drop(&mut self) {
@@ -50,7 +88,7 @@ impl Interlock {
         let mut stop_count = None;
         self.0.send_modify(|state| {
             state.activity_count += 1;
-            stop_count = state.stopped_by.is_empty().then_some(state.stop_count);
+            stop_count = state.latched.is_empty().then_some(state.stop_count);
         });
         (Activity(self.clone()), stop_count)
     }
@@ -70,34 +108,31 @@ impl Interlock {
     /// Polls one server until dropped.
     async fn follow(self: Arc<Self>, router: Arc<Router>, server: Address, mut request: wire::WatchStop) {
         loop {
-            let polled = poll(&router, &server, &request).await;
-            let stop = polled.as_ref().ok().and_then(Option::as_ref);
-            (request.known, request.silent) = (stop.map_or(0, |stop| stop.id), stop.is_some_and(|stop| stop.now));
-            // A server that fails no longer counts, or a dead one would keep the gateway stopped after a lift. The queue's
-            // leader refuses pulses in the meantime.
-            self.0.send_modify(|state| match request.silent {
-                true => state.stop_count += u64::from(state.stopped_by.insert(server.to_string())),
-                false => _ = state.stopped_by.remove(server.as_str()),
-            });
-            if request.silent {
-                self.wait_for(|state| state.activity_count == 0).await;
-            }
-            if let Err(error) = polled {
-                tracing::debug!(%server, %error, "cannot watch for an emergency stop; retrying");
-                sleep(RETRY_PAUSE).await;
+            let sent = self.0.borrow().request();
+            (request.silent, request.latches) = sent.clone();
+            let polled = tokio::select! {
+                biased;
+                polled = poll(&router, &server, &request) => polled,
+                () = self.wait_for(|state| state.request() != sent) => continue,
+            };
+            match polled {
+                Ok(status) => {
+                    let known = std::mem::replace(&mut request.known, status.stop.as_ref().map_or(0, |stop| stop.id));
+                    self.0.send_modify(|state| state.update(known, status));
+                }
+                Err(error) => {
+                    tracing::debug!(%server, %error, "cannot watch for an emergency stop; retrying");
+                    sleep(RETRY_PAUSE).await;
+                }
             }
         }
     }
 }
 
-async fn poll(
-    router: &Router,
-    server: &Address,
-    request: &wire::WatchStop,
-) -> Result<Option<wire::OperatorStop>, Error> {
+async fn poll(router: &Router, server: &Address, request: &wire::WatchStop) -> Result<wire::StopStatus, Error> {
     let deadline = Instant::now() + WAIT + router.options.attempt_timeout;
     match router.connection(server).await?.exchange(Body::WatchStop(request.clone()), &[], deadline).await? {
-        (Body::StopStatus(status), _) => Ok(status.stop),
+        (Body::StopStatus(status), _) => Ok(*status),
         (Body::Error(error), _) => Err(error.into()),
         _ => Err(Error::unexpected(server.as_str())),
     }
@@ -135,5 +170,23 @@ impl Interlocks {
             }
         }
         watched.interlock.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stop_holds_until_a_server_reports_it_lifted() {
+        let none = wire::StopStatus { checks_latches: true, ..Default::default() };
+        let stop = Some(wire::OperatorStop { id: 7, now: true, ..Default::default() });
+        let (stopped, mut state) = (wire::StopStatus { stop, ..none.clone() }, State::default());
+        state.update(0, stopped.clone());
+        state.update(7, none.clone());
+        assert_eq!(state.latched.len(), 1, "a server that has lost the stop does not lift it");
+        state.update(0, wire::StopStatus { lifted: vec![7], ..none });
+        state.update(7, stopped);
+        assert_eq!((state.latched.len(), state.stop_count), (0, 1), "a stale server does not bring it back");
     }
 }

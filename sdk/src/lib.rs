@@ -6,6 +6,7 @@
 //!   large_payload                 payloads that travel as artifacts
 //!   artifacts                     large blobs
 //!   session                       the state that one client shares with the modules above
+//!   silence                       silence hooks and open pulses
 //!   interlock                     emergency stops
 //!   producer                      batching, sequence numbers and in-order retries
 //!   jobs                          job options, listings, status, logs, results and dead letters
@@ -52,6 +53,7 @@ mod options;
 mod output_file;
 mod producer;
 mod session;
+mod silence;
 mod streams;
 mod topic;
 mod transport;
@@ -99,6 +101,7 @@ pub use producer::{
     delivery::{Delivery, Receipt},
     lane::Submitted,
 };
+pub use silence::{HookGuard, SilenceHook};
 pub use streams::{StreamItem, StreamOptions, StreamReader, StreamReaderOptions, StreamWriter};
 pub use topic::{QueueOptions, TopicOptions};
 pub use transport::fetch::Fetched;

@@ -14,6 +14,7 @@ use crate::{
         Producer, ProducerOptions,
         lane::{Lanes, Submitted},
     },
+    silence::Silencers,
     transport::router::Router,
 };
 
@@ -22,6 +23,7 @@ use crate::{
 pub(crate) struct Session {
     pub(crate) router: Arc<Router>,
     pub(crate) interlocks: Arc<Interlocks>,
+    pub(crate) silencers: Arc<Silencers>,
     lanes: Arc<Lanes>,
     results: Arc<Results>,
 }
@@ -29,7 +31,13 @@ pub(crate) struct Session {
 impl Session {
     pub(crate) fn new(router: Router, resolve_payload: ResolvePayload) -> Self {
         let results = Arc::new(Results::new(resolve_payload));
-        Self { router: Arc::new(router), interlocks: Arc::default(), lanes: Arc::default(), results }
+        Self {
+            router: Arc::new(router),
+            interlocks: Arc::default(),
+            silencers: Arc::default(),
+            lanes: Arc::default(),
+            results,
+        }
     }
 
     pub(crate) fn payload_loader(&self) -> Arc<PayloadLoader> {

@@ -20,6 +20,7 @@ pub(crate) async fn report_refusal(client: &Client, request: Body, rejection: &w
             | Body::HandleDeadLetters(_)
             | Body::CancelJob(_)
             | Body::ChangeBudget(wire::ChangeBudget { change: Some(_), .. })
+            | Body::AcknowledgePulses(_)
             | Body::StopOperator(_)
     );
     if is_change

@@ -23,6 +23,7 @@ mod records;
 mod replays;
 mod rigs;
 mod schedules;
+mod stops;
 mod tokens;
 mod topics;
 
@@ -79,6 +80,7 @@ pub(crate) struct Api {
     pub queues: queues::QueueApi,
     pub schedules: schedules::ScheduleApi,
     pub rigs: rigs::RigApi,
+    pub stops: stops::StopApi,
     pub groups: groups::GroupApi,
     pub circuits: circuits::CircuitApi,
     pub replays: replays::ReplayApi,
@@ -123,9 +125,14 @@ impl Api {
                 approvals: approvals.clone(),
                 router: router.clone(),
                 operators: operators.clone(),
-                stops,
-                health: health.clone(),
+                stops: stops.clone(),
                 access: access.clone(),
+            },
+            stops: stops::StopApi {
+                router: router.clone(),
+                operators: operators.clone(),
+                stops: stops.clone(),
+                health: health.clone(),
             },
             jobs: jobs::JobApi {
                 approvals: approvals.clone(),
@@ -150,6 +157,7 @@ impl Api {
                 health: health.clone(),
             },
             operators: operators::OperatorApi {
+                stops,
                 approvals: approvals.clone(),
                 router: router.clone(),
                 statuses: statuses.clone(),

@@ -34,6 +34,7 @@ use crate::{
         client, control,
     },
     routing::Router,
+    stops::Stops,
 };
 
 /// How long each step of a shutdown may take.
@@ -138,7 +139,7 @@ impl Node {
             let options = HostOptions {
                 node,
                 cluster,
-                secret,
+                secret: secret.clone(),
                 tls: certificates.as_ref().map(|certificates| certificates.peer()),
                 peer_listener: peer,
             };
@@ -166,6 +167,7 @@ impl Node {
             };
             let control_port = GatedListener { gate: capacity.control.clone(), listener: control_port };
             let resources = Resources {
+                stops: Arc::new(Stops::new(metadata.clone(), store.clone(), &secret)),
                 config,
                 configured: nodes,
                 host: host.clone(),

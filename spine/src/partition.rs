@@ -407,6 +407,20 @@ impl Partition {
         self.parts.queue.report_pulse(request).await
     }
 
+    /// Exclusive queues: serves a gateway's silence hook.
+    pub(crate) async fn silence(
+        &self,
+        request: wire::SilenceRig,
+        refusal: Option<Error>,
+    ) -> Result<wire::RigState, Error> {
+        self.parts.queue.silence(request, refusal).await
+    }
+
+    /// Exclusive queues: closes open pulses for an administrator.
+    pub(crate) async fn acknowledge_pulses(&self, through: u64) -> Result<wire::RigState, Error> {
+        self.parts.queue.acknowledge_pulses(through).await
+    }
+
     /// Exclusive queues: changes or reads the budget.
     pub(crate) async fn change_budget(&self, change: Option<wire::BudgetChange>) -> Result<wire::RigState, Error> {
         self.parts.queue.change_budget(change).await

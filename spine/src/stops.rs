@@ -1,55 +1,171 @@
 //! The operator stops that this node knows of.
 //!
-//! An emergency stop cannot wait for an election. So the node that receives it announces it to all others at once, and
-//! they act on the announcement until the metadata has the same stop.
+//! An emergency stop cannot wait for an election. So the node that receives it announces it to all others at once. Each
+//! acts on it, saves it to its disk, and tries to commit it until the metadata has it. Gateways keep a signed copy, and
+//! return it to nodes that have missed it.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
-use arqon_proto::wire::OperatorStop;
-use tokio::{sync::watch, time::Instant};
+use arqon_proto::{
+    limits::STOPPED_TYPE_COUNT_MAX,
+    wire::{OperatorStop, PendingStops, StopLatch, metadata_command::Command},
+};
+use arqon_raft::run_blocking;
+use arqon_storage::Store;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use prost::Message;
+use ring::{digest::SHA256_OUTPUT_LEN, hmac};
+use tokio::{sync::watch, time::sleep};
 
-use crate::metadata::MetadataGroup;
+use crate::{
+    metadata::MetadataGroup,
+    peer::{call_all, requests::AnnounceStop},
+};
 
-/// How long an announced stop holds if it is never committed.
-const ANNOUNCEMENT_TIME: Duration = Duration::from_secs(60);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const SAVE_PAUSE: Duration = Duration::from_secs(5);
 
 /// Committed and announced stops.
 pub(crate) struct Stops {
     metadata: MetadataGroup,
-    /// By tenant and operator type, each with its expiry.
-    announced: watch::Sender<BTreeMap<(String, String), (OperatorStop, Instant)>>,
+    store: Store,
+    /// Signs latches, so that a gateway cannot invent a stop.
+    key: hmac::Key,
+    /// Oldest first. A stop is removed soon after it is committed.
+    announced: watch::Sender<Vec<OperatorStop>>,
 }
 
 impl Stops {
-    pub(crate) fn new(metadata: MetadataGroup) -> Self {
-        Self { metadata, announced: watch::Sender::default() }
+    pub(crate) fn new(metadata: MetadataGroup, store: Store, cluster_secret: &[u8]) -> Self {
+        let key = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, cluster_secret), b"arqonbus stop latch");
+        let saved = store.pending_stops().and_then(|bytes| PendingStops::decode(&*bytes).map_err(io::Error::other));
+        let saved = saved.inspect_err(|error| tracing::error!(%error, "cannot read the uncommitted emergency stops"));
+        let announced = watch::Sender::new(saved.unwrap_or_default().stops);
+        Self { metadata, store, key: hmac::Key::new(hmac::HMAC_SHA256, key.as_ref()), announced }
     }
 
-    /// Acts on a stop that may not be committed yet. It replaces the type's earlier announcement.
+    /// Acts on a stop that may not be committed yet.
     pub(crate) fn announce(&self, stop: &OperatorStop) {
-        let (key, now) = ((stop.tenant.clone(), stop.operator_type.clone()), Instant::now());
-        self.announced.send_modify(|announced| {
-            announced.retain(|_, (_, until)| *until > now);
-            announced.insert(key, (stop.clone(), now + ANNOUNCEMENT_TIME));
+        let is_committed = self.metadata.published().state.has_operator_stop(stop);
+        self.announced.send_if_modified(|announced| {
+            let of_tenant = announced.iter().filter(|known| known.tenant == stop.tenant);
+            let mut of_type = of_tenant.clone().filter(|known| known.operator_type == stop.operator_type);
+            // Repeated stops of one type must leave room for the first stop of another.
+            let count_max = STOPPED_TYPE_COUNT_MAX * if of_type.clone().any(|known| known.now) { 1 } else { 2 };
+            let is_new = !is_committed && of_type.all(|known| known.id != stop.id) && of_tenant.count() < count_max;
+            announced.extend(is_new.then(|| stop.clone()));
+            is_new
         });
+    }
+
+    /// The stops that are in effect for a tenant, one for each operator type.
+    pub(crate) fn of_tenant(&self, tenant: &str) -> Vec<OperatorStop> {
+        // In this order, because a stop is committed before its announcement is removed.
+        let announced = self.announced.borrow().clone();
+        let state = &self.metadata.published().state;
+        let mut stops: Vec<_> = state.operator_stops().filter(|stop| stop.tenant == tenant).cloned().collect();
+        for stop in announced.into_iter().filter(|stop| stop.tenant == tenant && !state.has_operator_stop(stop)) {
+            match stops.iter_mut().find(|last| last.operator_type == stop.operator_type) {
+                Some(last) => *last = OperatorStop { now: stop.now || last.now, ..stop },
+                None => stops.push(stop),
+            }
+        }
+        stops
     }
 
     /// The stop that is in effect for an operator type.
     pub(crate) fn current(&self, tenant: &str, operator_type: &str) -> Option<OperatorStop> {
-        let state = &self.metadata.published().state;
-        let announced = self.announced.borrow().get(&(tenant.to_owned(), operator_type.to_owned())).cloned();
-        let pending = announced.filter(|(stop, until)| *until > Instant::now() && !state.has_operator_stop(stop));
-        let is_committed = |stop: &&OperatorStop| stop.tenant == tenant && stop.operator_type == operator_type;
-        pending.map(|(stop, _)| stop).or_else(|| state.operator_stops().find(is_committed).cloned())
+        self.of_tenant(tenant).into_iter().find(|stop| stop.operator_type == operator_type)
     }
 
-    /// Waits until the stop in effect is not the one with the id `known`, where 0 stands for none.
-    pub(crate) async fn changed(&self, tenant: &str, operator_type: &str, known: u64) {
+    /// How many stops this node has yet to see committed.
+    pub(crate) fn uncommitted_count(&self) -> usize {
+        self.announced.borrow().len()
+    }
+
+    /// The token for a gateway's latch: a MAC, and the encoded stop.
+    pub(crate) fn sign(&self, stop: &OperatorStop) -> Bytes {
+        let encoded = stop.encode_to_vec();
+        [hmac::sign(&self.key, &encoded).as_ref(), &encoded].concat().into()
+    }
+
+    /// Acts on the stop in a gateway's latch, if a node has signed it.
+    pub(crate) fn adopt(&self, latch: &StopLatch) {
+        if let Some((mac, encoded)) = latch.token.split_at_checked(SHA256_OUTPUT_LEN)
+            && hmac::verify(&self.key, encoded, mac).is_ok()
+            && let Ok(stop) = OperatorStop::decode(encoded)
+        {
+            self.announce(&stop);
+        }
+    }
+
+    /// Waits until `holds`, which depends on the stops.
+    pub(crate) async fn wait_until(&self, holds: impl Fn() -> bool) {
         let (mut metadata, mut announced) = (self.metadata.watch(), self.announced.subscribe());
-        while self.current(tenant, operator_type).map_or(0, |stop| stop.id) == known {
+        while !holds() {
             tokio::select! {
                 Ok(()) = metadata.changed() => {}
                 _ = announced.changed() => {}
+            }
+        }
+    }
+
+    /// Saves, spreads and commits the announced stops. Runs until it is dropped.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let commit = async {
+            loop {
+                self.await_retry().await;
+                self.commit_announced().await;
+            }
+        };
+        // A node that returns must hear of a stop before it serves a queue, which may be before the stop is committed.
+        let spread = async {
+            loop {
+                self.await_retry().await;
+                let (stops, published) = (self.announced.borrow().clone(), self.metadata.published());
+                let others =
+                    published.nodes.iter().map(|info| info.node.into()).filter(|node| *node != self.metadata.node());
+                let others: Vec<_> = others.collect();
+                let announce = |stop| call_all::<AnnounceStop>(RETRY_PAUSE, self.metadata.host(), others.clone(), stop);
+                join_all(stops.iter().map(announce)).await;
+            }
+        };
+        tokio::join!(self.save(), commit, spread);
+    }
+
+    async fn await_retry(&self) {
+        self.wait_until(|| !self.announced.borrow().is_empty()).await;
+        sleep(RETRY_PAUSE).await;
+    }
+
+    /// Makes one attempt to commit each announced stop.
+    pub(crate) async fn commit_announced(&self) {
+        let is_committed = |stop: &OperatorStop| self.metadata.published().state.has_operator_stop(stop);
+        let stops = self.announced.borrow().clone();
+        let commits = stops
+            .into_iter()
+            .filter(|stop| !is_committed(stop))
+            .map(|stop| self.metadata.submit(Command::StopOperator(stop)));
+        for cause in join_all(commits).await.into_iter().filter_map(Result::err) {
+            tracing::debug!(cause = cause.message, "cannot commit an operator stop; retrying");
+        }
+        self.announced.send_if_modified(|announced| announced.extract_if(.., |stop| is_committed(stop)).count() > 0);
+    }
+
+    async fn save(&self) {
+        let mut announced = self.announced.subscribe();
+        if !announced.borrow().is_empty() {
+            announced.mark_changed();
+        }
+        while announced.changed().await.is_ok() {
+            let (store, stops) = (self.store.clone(), PendingStops { stops: announced.borrow_and_update().clone() });
+            let saved =
+                run_blocking(store.has_threads(), move || store.set_pending_stops(&stops.encode_to_vec())).await;
+            if let Err(error) = saved.flatten() {
+                tracing::error!(%error, "cannot save the uncommitted emergency stops");
+                sleep(SAVE_PAUSE).await;
+                announced.mark_changed();
             }
         }
     }

@@ -40,6 +40,8 @@ pub(crate) const COUNT_MAX: u64 = i64::MAX as u64;
 pub(crate) const IDENTITY_FILE: &str = "identity";
 /// Stores an id below which every replica assigned to this node has had a log.
 pub(crate) const PLACED_FILE: &str = "placed";
+/// Stores the operator stops that this node has yet to see committed.
+pub(crate) const STOPS_FILE: &str = "stops";
 pub(crate) const LOCK_FILE: &str = "lock";
 pub(crate) const LOGS_DIR: &str = "logs";
 /// Files of purged segments; see [`pool`](crate::pool).
@@ -60,6 +62,7 @@ pub(crate) enum BlockType {
     Mark,
     Index,
     Placed,
+    Stops,
 }
 
 impl BlockType {
@@ -73,6 +76,7 @@ impl BlockType {
             Self::Mark => *b"MARK",
             Self::Index => *b"INDX",
             Self::Placed => *b"PLAC",
+            Self::Stops => *b"STOP",
         }
     }
 
@@ -86,6 +90,7 @@ impl BlockType {
             Self::Mark => "durable mark",
             Self::Index => "segment index",
             Self::Placed => "placed replicas",
+            Self::Stops => "pending stops",
         }
     }
 }

@@ -20,8 +20,8 @@ use crate::engine::Engine;
 use crate::error::OpenError;
 use crate::flush::encode_vote;
 use crate::layout::{
-    BlockType, IDENTITY_FILE, LOCK_FILE, LOGS_DIR, MANIFEST_FILE, Manifest, PLACED_FILE, POOL_DIR, VOTE_FILE,
-    decode_identity, encode_identity, log_dir, parse_log_dir, seal, unseal,
+    BlockType, IDENTITY_FILE, LOCK_FILE, LOGS_DIR, MANIFEST_FILE, Manifest, PLACED_FILE, POOL_DIR, STOPS_FILE,
+    VOTE_FILE, decode_identity, encode_identity, log_dir, parse_log_dir, seal, unseal,
 };
 use crate::log::{Log, wait};
 use crate::metrics::Metrics;
@@ -34,6 +34,7 @@ use crate::state::queue::{Done, Op};
 
 /// Largest identity file, in bytes.
 const IDENTITY_SIZE_MAX: usize = 64 << 10;
+const STOPS_SIZE_MAX: usize = 64 << 20;
 const PLACED_SIZE_MAX: usize = 4 << 10;
 
 /// An open data directory. Clones share it; it closes with the last clone and the last
@@ -222,6 +223,30 @@ impl Store {
         let _change = self.begin_change()?;
         let bytes = seal(BlockType::Placed, &bound.0.to_le_bytes());
         disk::replace(self.handle.engine.disk.as_ref(), ".", PLACED_FILE, bytes, disk::STORE_POINTS)
+    }
+
+    /// The last value passed to [`Store::set_pending_stops`]; empty if it was never called.
+    ///
+    /// # Errors
+    /// `InvalidData` if the file is damaged, or the disk failed.
+    pub fn pending_stops(&self) -> io::Result<Vec<u8>> {
+        let bytes = match disk::read_all(self.handle.engine.disk.as_ref(), STOPS_FILE, STOPS_SIZE_MAX) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            read => read?,
+        };
+        let payload =
+            unseal(BlockType::Stops, &bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+        Ok(payload.to_vec())
+    }
+
+    /// Stores the encoded emergency stops that no log has yet. Durable on return.
+    ///
+    /// # Errors
+    /// The disk failed.
+    pub fn set_pending_stops(&self, stops: &[u8]) -> io::Result<()> {
+        let _change = self.begin_change()?;
+        let bytes = seal(BlockType::Stops, stops);
+        disk::replace(self.handle.engine.disk.as_ref(), ".", STOPS_FILE, bytes, disk::STORE_POINTS)
     }
 
     /// Opens a replica's log, creating it if necessary. Data left unsynced by a crash is synced before this returns.

@@ -51,7 +51,7 @@ pub enum OperatorCommand {
     #[command(
         after_help = "Examples:\n  arqon operator stop nvm --now --reason \"smoke in the lab\"\n  arqon operator stop helios\n\n\
         The stop holds until `arqon operator resume`, also over restarts. With --now, the exit code is 0 only if\n\
-        every gateway has confirmed that its hardware is silent."
+        the log shows that every pulse has ended. Otherwise the stop is unconfirmed: check the hardware."
     )]
     Stop(stop::StopArgs),
     /// Lift the stop of an operator type

@@ -1,6 +1,7 @@
 //! `arqon queue`: pauses and resumes job delivery, and sets limits and the budget of hardware.
 
 pub(super) mod budget;
+pub(super) mod pulses;
 pub(super) mod settings;
 
 use arqon_proto::wire;
@@ -36,6 +37,10 @@ pub enum QueueCommand {
         A job waits while its worst case exceeds what is left, and fails if that exceeds the whole limit."
     )]
     Budget(budget::BudgetArgs),
+    /// State that the hardware of an exclusive queue is off, which closes its open pulses
+    #[command(after_help = "Example: arqon queue acknowledge nvm.jobs --reason \"unplugged the amplifier\"\n\n\
+        A pulse stays open if its gateway died or could not switch the device off. Check the hardware first.")]
+    Acknowledge(pulses::AcknowledgeArgs),
 }
 
 /// Which queue.
@@ -62,6 +67,7 @@ pub async fn queue(command: QueueCommand) -> Result<(), Failure> {
         QueueCommand::Pause(args) => (args, true),
         QueueCommand::Resume(args) => (args, false),
         QueueCommand::Set(args) => return settings::set(args).await,
+        QueueCommand::Acknowledge(args) => return pulses::acknowledge(args).await,
         QueueCommand::Budget(args) => return budget::budget(args).await,
     };
     let mut control = args.connect.control().await?;

@@ -91,7 +91,7 @@ impl From<wire::TopicDescription> for TopicSettings {
             local_retention_ms,
             local_retention_bytes,
         };
-        let wire::QueueSettings { concurrency, rate, key_concurrency, key_rate, fair, large_payloads } =
+        let wire::QueueSettings { concurrency, rate, key_concurrency, key_rate, fair, large_payloads, require_silence } =
             queue.as_deref().copied().unwrap_or_default();
         let queue = wire::QueueSettingsChange {
             concurrency: (concurrency > 0).then_some(concurrency),
@@ -100,6 +100,7 @@ impl From<wire::TopicDescription> for TopicSettings {
             key_rate,
             fair: fair.then_some(true),
             large_payloads: large_payloads.then_some(true),
+            require_silence: require_silence.then_some(true),
         };
         Self { config, keeps_unworked, budget: wire::Budget::default(), queue, schedules: None }
     }
@@ -259,6 +260,8 @@ struct Queue {
     key_rate: Option<wire::Rate>,
     fair: Option<bool>,
     large_payloads: Option<bool>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    require_silence: Option<bool>,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -55,7 +55,17 @@ fn generate(proto: &Path) -> Result<[Vec<u8>; 4], Box<dyn Error>> {
 fn code(messages: FileDescriptorSet) -> Result<String, Box<dyn Error>> {
     let out = tempfile::tempdir()?;
     // Box the largest variants: thousands of the smaller frames may be queued.
-    let large = ["consumer_sync", "fire", "rig", "stop_status", "list_jobs", "report_job", "change_schedule"];
+    let large = [
+        "consumer_sync",
+        "fire",
+        "report_pulse",
+        "silence_rig",
+        "rig",
+        "stop_status",
+        "list_jobs",
+        "report_job",
+        "change_schedule",
+    ];
     let large = large.map(|name| format!(".arqonbus.v1.Frame.body.{name}"));
     let builder = tonic_prost_build::configure().out_dir(out.path()).bytes(".");
     // Likewise the rare fields of messages that are numerous, or among the largest frames.

@@ -225,6 +225,8 @@ pub struct QueueSettings {
     pub fair: bool,
     #[prost(bool, tag = "6")]
     pub large_payloads: bool,
+    #[prost(bool, tag = "7")]
+    pub require_silence: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Rate {
@@ -247,6 +249,8 @@ pub struct QueueSettingsChange {
     pub fair: ::core::option::Option<bool>,
     #[prost(bool, optional, tag = "6")]
     pub large_payloads: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "7")]
+    pub require_silence: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Schedule {
@@ -683,6 +687,31 @@ pub struct RigHolder {
     pub firing: bool,
     #[prost(uint32, tag = "9")]
     pub marked_by: u32,
+    #[prost(string, tag = "10")]
+    pub operator_type: ::prost::alloc::string::String,
+    #[prost(fixed64, tag = "11")]
+    pub claim: u64,
+    #[prost(uint64, tag = "12")]
+    pub claimed_through: u64,
+    #[prost(bool, tag = "13")]
+    pub left_open: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenPulse {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(message, optional, tag = "2")]
+    pub holder: ::core::option::Option<RigHolder>,
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub time_ms: u64,
+    #[prost(uint64, tag = "5")]
+    pub merged: u64,
+    #[prost(uint32, tag = "6")]
+    pub recoveries: u32,
+    #[prost(message, optional, tag = "7")]
+    pub used: ::core::option::Option<Cost>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RigState {
@@ -698,6 +727,16 @@ pub struct RigState {
     pub reset: u64,
     #[prost(message, repeated, tag = "6")]
     pub fired: ::prost::alloc::vec::Vec<FiredJobs>,
+    #[prost(message, repeated, tag = "7")]
+    pub open: ::prost::alloc::vec::Vec<OpenPulse>,
+    #[prost(uint64, tag = "8")]
+    pub last_open_id: u64,
+    #[prost(string, tag = "9")]
+    pub silence_error: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "10")]
+    pub operator_types: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint32, tag = "11")]
+    pub recoveries: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FiredJobs {
@@ -846,7 +885,7 @@ pub struct Frame {
     pub request_id: u64,
     #[prost(
         oneof = "frame::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 34, 35, 36, 37, 41, 42, 38, 39, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 34, 35, 36, 37, 41, 42, 38, 39, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70, 71, 72"
     )]
     pub body: ::core::option::Option<frame::Body>,
 }
@@ -941,7 +980,7 @@ pub mod frame {
         #[prost(message, tag = "49")]
         Fire(::prost::alloc::boxed::Box<super::Fire>),
         #[prost(message, tag = "50")]
-        ReportPulse(super::ReportPulse),
+        ReportPulse(::prost::alloc::boxed::Box<super::ReportPulse>),
         #[prost(message, tag = "51")]
         ChangeBudget(super::ChangeBudget),
         #[prost(message, tag = "52")]
@@ -974,6 +1013,10 @@ pub mod frame {
         ListSchedules(super::ListSchedules),
         #[prost(message, tag = "70")]
         ScheduleList(super::ScheduleList),
+        #[prost(message, tag = "71")]
+        SilenceRig(::prost::alloc::boxed::Box<super::SilenceRig>),
+        #[prost(message, tag = "72")]
+        AcknowledgePulses(super::AcknowledgePulses),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1465,6 +1508,8 @@ pub struct Fire {
     pub operator_id: ::prost::alloc::string::String,
     #[prost(string, tag = "7")]
     pub worker: ::prost::alloc::string::String,
+    #[prost(bool, tag = "8")]
+    pub has_hook: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportPulse {
@@ -1478,6 +1523,51 @@ pub struct ReportPulse {
     pub lease: ::core::option::Option<LeaseRef>,
     #[prost(message, optional, tag = "5")]
     pub report: ::core::option::Option<RigReport>,
+    #[prost(message, optional, tag = "6")]
+    pub left_open: ::core::option::Option<LeftOpen>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeftOpen {
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    #[prost(string, tag = "2")]
+    pub worker: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
+    #[prost(bool, tag = "4")]
+    pub hook_failed: bool,
+    #[prost(message, optional, tag = "5")]
+    pub used: ::core::option::Option<Cost>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SilenceRig {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub operator_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub worker: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "5")]
+    pub lease_ms: u32,
+    #[prost(fixed64, tag = "6")]
+    pub claim: u64,
+    #[prost(enumeration = "SilenceStep", tag = "7")]
+    pub step: i32,
+    #[prost(string, tag = "8")]
+    pub error: ::prost::alloc::string::String,
+    #[prost(bool, tag = "9")]
+    pub only_own: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcknowledgePulses {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub through: u64,
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeBudget {
@@ -1491,7 +1581,7 @@ pub struct StopOperator {
     #[prost(message, optional, tag = "1")]
     pub stop: ::core::option::Option<OperatorStop>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WatchStop {
     #[prost(string, tag = "1")]
     pub operator_id: ::prost::alloc::string::String,
@@ -1505,6 +1595,15 @@ pub struct WatchStop {
     pub silent: bool,
     #[prost(uint32, tag = "6")]
     pub wait_ms: u32,
+    #[prost(message, repeated, tag = "7")]
+    pub latches: ::prost::alloc::vec::Vec<StopLatch>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StopLatch {
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub token: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StopStatus {
@@ -1518,6 +1617,25 @@ pub struct StopStatus {
     pub confirmed_ms: u32,
     #[prost(string, tag = "5")]
     pub not_stored: ::prost::alloc::string::String,
+    #[prost(bool, tag = "6")]
+    pub silent: bool,
+    #[prost(message, repeated, tag = "7")]
+    pub open: ::prost::alloc::vec::Vec<QueuePulse>,
+    #[prost(string, repeated, tag = "8")]
+    pub unchecked: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bytes = "bytes", tag = "9")]
+    pub latch: ::prost::bytes::Bytes,
+    #[prost(fixed64, repeated, tag = "10")]
+    pub lifted: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bool, tag = "11")]
+    pub checks_latches: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueuePulse {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub pulse: ::core::option::Option<OpenPulse>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Gateway {
@@ -1542,6 +1660,8 @@ pub struct DescribeJob {
     pub list_cancelled: bool,
     #[prost(uint64, repeated, tag = "7")]
     pub latest_runs_of: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "8")]
+    pub unfired_of: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CancelJob {
@@ -1592,6 +1712,8 @@ pub struct JobDescription {
     pub retry_of: ::core::option::Option<u64>,
     #[prost(uint64, repeated, tag = "21")]
     pub latest_runs: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "22")]
+    pub unfired: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CancelledJobs {
@@ -2094,6 +2216,41 @@ impl WorkReplays {
             "WORK_REPLAYS_NONE" => Some(Self::None),
             "WORK_REPLAYS_ALSO" => Some(Self::Also),
             "WORK_REPLAYS_ONLY" => Some(Self::Only),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum SilenceStep {
+    Unspecified = 0,
+    Claim = 1,
+    Hold = 2,
+    Done = 3,
+    Failed = 4,
+}
+impl SilenceStep {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "SILENCE_STEP_UNSPECIFIED",
+            Self::Claim => "SILENCE_STEP_CLAIM",
+            Self::Hold => "SILENCE_STEP_HOLD",
+            Self::Done => "SILENCE_STEP_DONE",
+            Self::Failed => "SILENCE_STEP_FAILED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SILENCE_STEP_UNSPECIFIED" => Some(Self::Unspecified),
+            "SILENCE_STEP_CLAIM" => Some(Self::Claim),
+            "SILENCE_STEP_HOLD" => Some(Self::Hold),
+            "SILENCE_STEP_DONE" => Some(Self::Done),
+            "SILENCE_STEP_FAILED" => Some(Self::Failed),
             _ => None,
         }
     }

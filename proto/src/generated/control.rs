@@ -592,7 +592,7 @@ pub struct ControlRecord {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RigCommand {
-    #[prost(oneof = "rig_command::Command", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "rig_command::Command", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub command: ::core::option::Option<rig_command::Command>,
 }
 /// Nested message and enum types in `RigCommand`.
@@ -609,7 +609,22 @@ pub mod rig_command {
         Release(bool),
         #[prost(message, tag = "5")]
         Budget(super::BudgetChange),
+        #[prost(message, tag = "6")]
+        Open(super::OpenPulse),
+        #[prost(message, tag = "7")]
+        Close(super::ClosePulses),
+        #[prost(string, tag = "8")]
+        SilenceFailed(::prost::alloc::string::String),
     }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClosePulses {
+    #[prost(uint64, tag = "1")]
+    pub first: u64,
+    #[prost(uint64, tag = "2")]
+    pub last: u64,
+    #[prost(message, optional, tag = "3")]
+    pub used: ::core::option::Option<Cost>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct JobsCommand {
@@ -1042,6 +1057,21 @@ pub struct PartitionState {
     pub report_zones: ::prost::alloc::vec::Vec<ReportZone>,
     #[prost(message, optional, tag = "16")]
     pub archive: ::core::option::Option<ArchiveState>,
+    #[prost(message, optional, tag = "17")]
+    pub rig_history: ::core::option::Option<RigHistory>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RigHistory {
+    #[prost(uint64, tag = "1")]
+    pub recorded_from: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub pulsed: ::prost::bytes::Bytes,
+    #[prost(string, repeated, tag = "3")]
+    pub gateway_groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "4")]
+    pub finished_floor: u64,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub finished: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportZone {
@@ -1416,6 +1446,11 @@ pub mod schedule_command {
         #[prost(bool, tag = "7")]
         Delete(bool),
     }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PendingStops {
+    #[prost(message, repeated, tag = "1")]
+    pub stops: ::prost::alloc::vec::Vec<OperatorStop>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StartReplayCommand {
@@ -7446,6 +7481,26 @@ pub mod backup_answer {
     pub enum Answer {
         #[prost(message, tag = "1")]
         Part(super::BackupPart),
+        #[prost(message, tag = "2")]
+        Error(super::Error),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadRigRequest {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReadRigAnswer {
+    #[prost(oneof = "read_rig_answer::Answer", tags = "1, 2")]
+    pub answer: ::core::option::Option<read_rig_answer::Answer>,
+}
+/// Nested message and enum types in `ReadRigAnswer`.
+pub mod read_rig_answer {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Answer {
+        #[prost(message, tag = "1")]
+        Rig(super::RigState),
         #[prost(message, tag = "2")]
         Error(super::Error),
     }

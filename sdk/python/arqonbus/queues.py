@@ -31,6 +31,8 @@ class QueueChange(TypedDict, total=False):
     """The subjects of the submitters' tokens take turns."""
     large_payloads: bool
     """Payloads and results above 1 MiB are moved as artifacts."""
+    require_silence: bool
+    """Exclusive queues: no job starts while a pulse is open."""
 
 
 @dataclass(frozen=True)
@@ -43,6 +45,7 @@ class QueueSettings:
     key_rate: str | None
     fair: bool
     large_payloads: bool
+    require_silence: bool = False
 
 
 def _plain(change: QueueChange) -> dict[str, Any]:

@@ -18,6 +18,7 @@ pub struct Settings {
     key_rate: Option<Rate>,
     fair: Option<bool>,
     large_payloads: Option<bool>,
+    require_silence: Option<bool>,
 }
 
 impl From<wire::QueueSettings> for Settings {
@@ -30,6 +31,7 @@ impl From<wire::QueueSettings> for Settings {
             key_rate: settings.key_rate.map(rate),
             fair: Some(settings.fair),
             large_payloads: Some(settings.large_payloads),
+            require_silence: Some(settings.require_silence),
         }
     }
 }
@@ -51,6 +53,7 @@ pub fn configure_queue(client: &Client, topic: String, change: Settings) -> PyRe
         key_rate: change.key_rate.map(rate),
         fair: change.fair,
         large_payloads: change.large_payloads,
+        require_silence: change.require_silence,
     };
     Ok(Pending::new(async move { client.configure_queue(&topic, change).await.map(Settings::from) }))
 }
@@ -95,11 +98,13 @@ pub fn handle_dead_letters(
     topic: String,
     letters: Vec<PyRef<'_, Event>>,
     retry: bool,
+    refire: bool,
 ) -> PyResult<Pending> {
     let client = client.inner()?.clone();
     let letters: Vec<_> = letters.iter().map(|dead_letter| dead_letter.inner().clone()).collect();
     Ok(Pending::new(async move {
         match retry {
+            true if refire => client.refire_dead_letters(&topic, &letters).await,
             true => client.retry_dead_letters(&topic, &letters).await,
             false => client.drop_dead_letters(&topic, &letters).await,
         }

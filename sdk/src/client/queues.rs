@@ -50,6 +50,11 @@ impl Client {
         let Body::TopicDescription(described) = self.admin_request(topic, Body::ConfigureQueue(request)).await? else {
             return Err(Error::unexpected(topic));
         };
+        if change.require_silence == Some(true) && described.format < arqon_proto::FORMAT_OPEN_PULSES {
+            let message =
+                "require_silence needs a newer cluster; upgrade its nodes and run `arqon cluster finish-upgrade`";
+            return Err(Error::server(wire::ErrorCode::UpgradeUnfinished, message));
+        }
         // The first upload would create the artifacts topic, but submitters and workers rarely may.
         #[cfg(feature = "artifacts")]
         if change.large_payloads == Some(true)
@@ -121,32 +126,33 @@ impl Client {
     /// many were open, which may be too low after a lost response. Requires the `admin` permission on the jobs topic.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if an event is not a dead letter of `topic`; nothing is changed then. Otherwise the same as
-    /// [`Client::pause_queue`].
+    /// [`Error::Invalid`] if an event is not a dead letter of `topic`, or its job [may have fired](Client::may_have_fired);
+    /// nothing is changed then. Otherwise the same as [`Client::pause_queue`].
     pub async fn retry_dead_letters(&self, topic: &str, letters: &[Event]) -> Result<u64, Error> {
-        self.handle_dead_letters(topic, letters, true).await
+        let offsets = dead_letter_offsets(topic, letters)?;
+        let causes: Vec<_> = letters.iter().map(|letter| letter.cause.clone()).collect();
+        let count = self.may_have_fired(topic, &causes).await?.into_iter().filter(|fired| *fired).count();
+        if count > 0 {
+            let reason = format!("is required, because {count} of {} dead-lettered jobs may have fired", letters.len());
+            return Err(Error::invalid("refire", reason));
+        }
+        self.handle_dead_letters_at(topic, &offsets, true).await
+    }
+
+    /// Like [`Client::retry_dead_letters`], but also for jobs that may have fired, which then fire again.
+    ///
+    /// # Errors
+    /// The other errors of [`Client::retry_dead_letters`].
+    pub async fn refire_dead_letters(&self, topic: &str, letters: &[Event]) -> Result<u64, Error> {
+        self.handle_dead_letters_at(topic, &dead_letter_offsets(topic, letters)?, true).await
     }
 
     /// Closes dead letters permanently and returns how many were open. Their events remain until retention ends.
     ///
     /// # Errors
-    /// Same as [`Client::retry_dead_letters`].
+    /// Same as [`Client::refire_dead_letters`].
     pub async fn drop_dead_letters(&self, topic: &str, letters: &[Event]) -> Result<u64, Error> {
-        self.handle_dead_letters(topic, letters, false).await
-    }
-
-    async fn handle_dead_letters(&self, topic: &str, letters: &[Event], retry: bool) -> Result<u64, Error> {
-        let mut by_partition = BTreeMap::<u32, Vec<u64>>::new();
-        for dead_letter in letters {
-            if dead_letter.topic.strip_suffix(".dead") != Some(topic) {
-                return Err(Error::invalid(
-                    "letters",
-                    format!("contains an event from {}, expected {topic}.dead", dead_letter.topic),
-                ));
-            }
-            by_partition.entry(dead_letter.partition).or_default().push(dead_letter.offset);
-        }
-        self.handle_dead_letters_at(topic, &by_partition, retry).await
+        self.handle_dead_letters_at(topic, &dead_letter_offsets(topic, letters)?, false).await
     }
 
     pub(super) async fn handle_dead_letters_at(
@@ -174,6 +180,19 @@ impl Client {
         let what = format!("manage queue {topic}");
         Ok(self.router().request(&Target::Any, &request, &[], 0, &what).await?.0)
     }
+}
+
+/// By partition.
+fn dead_letter_offsets(topic: &str, letters: &[Event]) -> Result<BTreeMap<u32, Vec<u64>>, Error> {
+    let mut by_partition = BTreeMap::<u32, Vec<u64>>::new();
+    for dead_letter in letters {
+        if dead_letter.topic.strip_suffix(".dead") != Some(topic) {
+            let reason = format!("contains an event from {}, expected {topic}.dead", dead_letter.topic);
+            return Err(Error::invalid("letters", reason));
+        }
+        by_partition.entry(dead_letter.partition).or_default().push(dead_letter.offset);
+    }
+    Ok(by_partition)
 }
 
 impl DeadLetters {

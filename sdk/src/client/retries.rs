@@ -1,9 +1,9 @@
 //! Retries the failed jobs that match a filter.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use arqon_proto::{Outcome, limits, parse_retry_id, previous_sweep_id, wire};
-use wire::ErrorCode;
+use wire::{ErrorCode, frame::Body};
 
 use super::Client;
 use crate::{
@@ -27,6 +27,9 @@ pub struct FailedJobs {
     topic: String,
     /// The follow-ups of joins come second, so that they wait for the retries of their jobs.
     phases: [Phase; 2],
+    /// The same for the jobs that may have fired.
+    fired: [Phase; 2],
+    refire: bool,
     filter_error: Option<String>,
 }
 
@@ -36,6 +39,12 @@ struct Phase {
     failed: BTreeMap<u32, BTreeMap<u64, u64>>,
     /// By partition of the dead-letter topic: the offsets of open dead letters.
     dead_letters: BTreeMap<u32, Vec<u64>>,
+}
+
+impl Phase {
+    fn count(&self) -> u64 {
+        self.failed.values().map(BTreeMap::len).chain(self.dead_letters.values().map(Vec::len)).sum::<usize>() as u64
+    }
 }
 
 /// The runs that ended with a failure or a dead letter, by partition and original offset.
@@ -52,6 +61,7 @@ struct FailedRun {
 impl Client {
     /// Selects the jobs of `topic` that match `filter` and whose latest run has a failed result or an open dead letter.
     /// The filter's outcomes may narrow that to one of the two. Nothing changes until [`FailedJobs::retry`].
+    /// Jobs that [may have fired](Client::may_have_fired) are left out, unless [`FailedJobs::refire`] adds them.
     ///
     /// ```no_run
     /// # async fn example(client: arqon_sdk::Client) -> Result<(), arqon_sdk::Error> {
@@ -85,27 +95,65 @@ impl Client {
             // A retry has another id and time than the job that the filter selects.
             (runs, _) = self.failed_runs(topic, &JobFilter { since: filter.since, ..all }).await?;
         }
-        let (mut phases, mut dead) = (<[Phase; 2]>::default(), BTreeMap::new());
+        let jobs = self.describe_topic(topic).await?;
+        let fired = self.fired_among(&jobs, runs.values().map(|run| run.current_offset).collect()).await?;
+        let (mut phases, mut dead) = (<[[Phase; 2]; 2]>::default(), BTreeMap::new());
         while let Some((partition, offset)) = selected.pop() {
             let Some(run) = runs.remove(&(partition, offset)) else { continue };
-            let phase = usize::from(run.is_follow_up);
+            let (kind, phase) = (usize::from(fired.contains(&run.current_offset)), usize::from(run.is_follow_up));
             match next_run((partition, offset), &run) {
                 Some(next) => selected.push(next),
-                None if run.is_dead => _ = dead.insert((partition, run.current_offset), phase),
-                None => _ = phases[phase].failed.entry(partition).or_default().insert(run.current_offset, offset),
+                None if run.is_dead => _ = dead.insert((partition, run.current_offset), (kind, phase)),
+                None => _ = phases[kind][phase].failed.entry(partition).or_default().insert(run.current_offset, offset),
             }
         }
         if !dead.is_empty() {
-            let (jobs, mut letters) =
-                (self.describe_topic(topic).await?, self.dead_letters(topic).await?.with_payload_references());
+            let mut letters = self.dead_letters(topic).await?.with_payload_references();
             while let Some(letter) = letters.next().await? {
                 let cause = letter.cause.filter(|cause| jobs.is_named_by(&cause.topic, &cause.topic_id));
-                if let Some(phase) = cause.and_then(|cause| dead.get(&(cause.partition, cause.offset))) {
-                    phases[*phase].dead_letters.entry(letter.partition).or_default().push(letter.offset);
+                if let Some(&(kind, phase)) = cause.and_then(|cause| dead.get(&(cause.partition, cause.offset))) {
+                    phases[kind][phase].dead_letters.entry(letter.partition).or_default().push(letter.offset);
                 }
             }
         }
-        Ok(FailedJobs { client: self.clone(), topic: topic.to_owned(), phases, filter_error })
+        let [phases, fired] = phases;
+        Ok(FailedJobs { client: self.clone(), topic: topic.to_owned(), phases, fired, refire: false, filter_error })
+    }
+
+    /// For each [`Event::cause`] of a result or dead letter of `topic`: whether that job may have fired hardware.
+    ///
+    /// In an exclusive queue, every job may have, however it ended and even if it is repeatable, unless the log shows that
+    /// it never had a pulse. In other queues, none has.
+    ///
+    /// # Errors
+    /// No permission to describe the topic's jobs, or a timeout.
+    pub async fn may_have_fired(&self, topic: &str, causes: &[Option<Box<wire::Cause>>]) -> Result<Vec<bool>, Error> {
+        let jobs = self.describe_topic(topic).await?;
+        let offset_of = |cause: &Option<Box<wire::Cause>>| {
+            cause.as_ref().filter(|cause| jobs.is_named_by(&cause.topic, &cause.topic_id)).map(|cause| cause.offset)
+        };
+        let offsets: Vec<_> = causes.iter().map(offset_of).collect();
+        let known = offsets.iter().flatten().copied().collect();
+        let fired = self.fired_among(&jobs, known).await?;
+        Ok(offsets.iter().map(|offset| offset.map_or(jobs.exclusive, |offset| fired.contains(&offset))).collect())
+    }
+
+    /// Those of these current offsets whose jobs may have fired. An exclusive queue has one partition.
+    async fn fired_among(&self, queue: &wire::TopicDescription, jobs: Vec<u64>) -> Result<BTreeSet<u64>, Error> {
+        if !queue.exclusive {
+            return Ok(BTreeSet::new());
+        }
+        let mut fired: BTreeSet<_> = jobs.iter().copied().collect();
+        for page in jobs.chunks(limits::JOB_LIST_COUNT_MAX as usize) {
+            let request =
+                wire::DescribeJob { topic: queue.topic.clone(), unfired_of: page.to_vec(), ..Default::default() };
+            let (Body::JobDescription(answer), _) = self.router().dispatch(Body::DescribeJob(request), &[]).await?
+            else {
+                return Err(Error::unexpected(&queue.topic));
+            };
+            answer.unfired.iter().for_each(|job| _ = fired.remove(job));
+        }
+        Ok(fired)
     }
 
     async fn failed_runs(&self, topic: &str, filter: &JobFilter) -> Result<(FailedRuns, Option<String>), Error> {
@@ -150,10 +198,24 @@ impl FailedJobs {
     /// The number of selected jobs.
     #[must_use]
     pub fn count(&self) -> u64 {
-        let counts = self.phases.iter().flat_map(|phase| {
-            phase.failed.values().map(BTreeMap::len).chain(phase.dead_letters.values().map(Vec::len))
-        });
-        counts.sum::<usize>() as u64
+        self.selected().into_iter().map(Phase::count).sum()
+    }
+
+    /// How many matching jobs [may have fired](Client::may_have_fired), whether they are selected or not.
+    #[must_use]
+    pub fn may_have_fired(&self) -> u64 {
+        self.fired.iter().map(Phase::count).sum()
+    }
+
+    /// Whether to select the jobs that may have fired too, so that they fire again.
+    #[must_use]
+    pub fn refire(self, refire: bool) -> Self {
+        Self { refire, ..self }
+    }
+
+    fn selected(&self) -> Vec<&Phase> {
+        let both = self.phases.iter().zip(&self.fired);
+        both.flat_map(|(unfired, fired)| std::iter::once(unfired).chain(self.refire.then_some(fired))).collect()
     }
 
     /// See [`crate::JobPage::filter_error`].
@@ -172,7 +234,7 @@ impl FailedJobs {
     /// call again.
     pub async fn retry(&self) -> Result<u64, Error> {
         let (producer, mut count) = (self.client.producer(&self.topic, ProducerOptions::default()).await?, 0);
-        for phase in &self.phases {
+        for phase in self.selected() {
             count += self.client.handle_dead_letters_at(&self.topic, &phase.dead_letters, true).await?;
             for (partition, offsets) in &phase.failed {
                 let mut next = 0;

@@ -1,4 +1,4 @@
-//! Administration of hardware: budgets and operator stops.
+//! Administration of hardware: budgets, open pulses and operator stops.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -10,7 +10,11 @@ use super::Client;
 use crate::{
     error::{Error, invalid_name},
     limits,
-    worker::{not_ready, options::WorkerOptions},
+    silence::{HookGuard, SilenceHook},
+    worker::{
+        not_ready,
+        options::{Replays, WorkerOptions},
+    },
 };
 
 impl Client {
@@ -28,9 +32,61 @@ impl Client {
         }
     }
 
+    /// States that the hardware of an exclusive queue is off, which closes its open pulses up to the id `through` (see
+    /// [`wire::RigState::open`]). `reason` goes into the audit log. Requires the `admin` permission on the topic.
+    ///
+    /// # Errors
+    /// As [`Client::budget`], or `UPGRADE_UNFINISHED`.
+    pub async fn acknowledge_pulses(&self, topic: &str, through: u64, reason: &str) -> Result<wire::RigState, Error> {
+        arqon_proto::check_topic(topic).map_err(invalid_name)?;
+        let request = wire::AcknowledgePulses { topic: topic.to_owned(), through, reason: reason.to_owned() };
+        match self.router().dispatch(Body::AcknowledgePulses(request), &[]).await? {
+            (Body::Rig(rig), _) => Ok(*rig),
+            _ => Err(Error::unexpected(topic)),
+        }
+    }
+
+    /// Gives the gateway `worker` of the exclusive queue `topic` a hook, until the guard is dropped. The hook runs:
+    ///
+    /// - as soon as a pulse of this gateway is interrupted;
+    /// - when such a pulse ends without confirmation (see [`crate::Pulse`]);
+    /// - when a pulse of any gateway is open and the rig is free, and so before the next job. A gateway that takes only
+    ///   `replays` may have no hardware, so it does this only once it has tried to fire.
+    ///
+    /// If it fails, it is retried, and the queue starts no job until the pulse is closed.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the queue is not exclusive or the worker has no operator id, or as [`Client::describe_topic`].
+    pub async fn set_silence_hook(
+        &self,
+        topic: &str,
+        worker: &WorkerOptions,
+        replays: Replays,
+        hook: SilenceHook,
+    ) -> Result<HookGuard, Error> {
+        worker.check()?;
+        if !self.describe_topic(topic).await?.exclusive {
+            return Err(Error::invalid("silence", format!("needs an exclusive queue, and {topic} is not one")));
+        }
+        if worker.operator_id.is_none() {
+            return Err(Error::invalid(
+                "operator_id",
+                "is missing; only a registered operator may have a silence hook",
+            ));
+        }
+        let silencer = self.session.silencers.open(self.router(), worker.request(topic, Vec::new()));
+        Ok(silencer.set_hook(hook, replays != Replays::Only))
+    }
+
+    /// Lets this client's silence hooks finish, and waits a few seconds for its pulses to be reported. Call it before the
+    /// process exits: after dropping or returning the jobs, which interrupts their pulses, and before deregistering.
+    pub async fn wait_for_pulses(&self) {
+        self.session.silencers.wait_for_pulses().await;
+    }
+
     /// Stops all operators of a type until [`Client::resume_operator`]: they get no jobs and may not fire. With `now`,
-    /// pulses in progress are interrupted too, and the response says which gateways have confirmed that. Requires
-    /// `admin:operators`.
+    /// pulses in progress are interrupted too, and only [`wire::StopStatus::silent`] says that the hardware is off.
+    /// Requires `admin:operators`.
     ///
     /// The request goes to all servers at once, so that an unresponsive one does not delay it. To avoid waiting for such a
     /// server when connecting, use [`Client::lazy`].

@@ -37,6 +37,8 @@ impl Router {
             Body::Renew(ref r) => (leader(&r.topic, r.partition), r.wait_ms, "renew leases of"),
             Body::Fire(ref f) => (leader(&f.topic, 0), 0, "record a pulse of"),
             Body::ReportPulse(ref r) => (leader(&r.topic, 0), 0, "report a pulse of"),
+            Body::SilenceRig(ref s) => (leader(&s.topic, 0), 0, "silence the rig of"),
+            Body::AcknowledgePulses(ref a) => (leader(&a.topic, 0), 0, "acknowledge the open pulses of"),
             Body::ChangeBudget(ref c) => (leader(&c.topic, 0), 0, "access the budget of"),
             Body::WatchStop(ref watch) => (Target::Any, watch.wait_ms, "look up an operator's stop"),
             Body::StopOperator(_) => (Target::Any, STOP_WAIT_MS, "stop or resume an operator"),

@@ -17,6 +17,8 @@ use crate::{
 
 /// The share of a lease period that the worker uses. The rest allows for clock drift and for silencing the hardware.
 const USABLE_SHARE: f64 = 0.8;
+/// The further share in which it may still begin to silence the hardware.
+const SILENCING_SHARE: f64 = 0.15;
 
 /// What a worker of an exclusive queue needs for each lease.
 #[derive(Debug)]
@@ -45,6 +47,8 @@ pub(super) struct LeaseState {
     pub(super) activity: Option<Activity>,
     pub(super) pulse_count: u32,
     pub(super) is_firing: bool,
+    /// A pulse has ended without confirmation, so the job may not fire again.
+    pub(super) has_left_open: bool,
     /// The report of the latest pulse, which must reach the leader before the next request about the job.
     pub(super) report: Option<JoinHandle<()>>,
 }
@@ -65,6 +69,11 @@ impl ExclusiveLease {
 
     pub(super) fn has_run_out(&self) -> bool {
         self.valid_until().is_some_and(|until| until <= Instant::now())
+    }
+
+    /// Whether the leader still keeps the rig for a pulse of this lease.
+    pub(super) fn holds_rig(&self) -> bool {
+        self.valid_until().is_some_and(|until| Instant::now() < until + self.gateway.lease.mul_f64(SILENCING_SHARE))
     }
 
     /// The leader has committed a renewal that was sent at `sent`. A lease that has run out stays lost.

@@ -220,7 +220,7 @@ impl Job {
     ///     () = sweep() => pulse.finish(Cost { joules: 1.4, ..Cost::default() }),
     ///     interruption = pulse.signal().interrupted() => {
     ///         silence();
-    ///         drop(pulse);
+    ///         pulse.confirm_silent();
     ///         return job.fail(interruption.to_string()).await;
     ///     }
     /// }
@@ -232,6 +232,21 @@ impl Job {
     /// The [`Refusal`] says whether the job should wait or fail.
     pub async fn fire(&self, worst_case: Cost, repeatable: bool) -> Result<Pulse, Refusal> {
         Pulse::begin(&self.shared, &self.grant, worst_case, repeatable).await
+    }
+
+    /// Like [`Job::fire`], for a job whose time is only an upper limit: it reserves at most the time that the budget has
+    /// left, and is interrupted after that.
+    ///
+    /// # Errors
+    /// As [`Job::fire`].
+    pub async fn fire_within_budget(&self, mut worst_case: Cost, repeatable: bool) -> Result<Pulse, Refusal> {
+        let rig = self.shared.silencer().read_rig().await?;
+        if let Some(limit) = rig.budget.and_then(|budget| budget.microseconds) {
+            // A time of zero would mean no timeout.
+            let left = limit.saturating_sub(rig.spent.unwrap_or_default().microseconds).max(1);
+            worst_case.time = worst_case.time.min(Duration::from_micros(left));
+        }
+        self.fire(worst_case, repeatable).await
     }
 
     /// Writes the result to the job's partition of `results_topic` and acknowledges the job.

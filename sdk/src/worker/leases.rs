@@ -489,7 +489,12 @@ async fn renew_batch(
             _ => return Err(Error::unexpected("the leader")),
         }
     }
-    let renewed = batch.grants.iter().filter(|_| !only_tells).filter_map(|grant| grant.exclusive.as_ref());
+    // The leader may have released the rig of a lease that it reports as lost.
+    let renewed = batch
+        .grants
+        .iter()
+        .filter(|grant| !only_tells && !grant.has(0, LOST))
+        .filter_map(|grant| grant.exclusive.as_ref());
     renewed.for_each(|lease| lease.renewed(sent));
     Ok(())
 }

@@ -72,7 +72,7 @@ impl WorkerOptions {
         }
     }
 
-    pub(super) fn check(&self) -> Result<(), Error> {
+    pub(crate) fn check(&self) -> Result<(), Error> {
         arqon_proto::check_tenant("group", &self.group).map_err(invalid_name)?;
         arqon_proto::check_tenant("worker", &self.worker).map_err(invalid_name)?;
         if let Some(operator) = &self.operator_id {

@@ -1,6 +1,8 @@
 //! A pulse: one use of the hardware behind an exclusive queue.
 
-use std::{fmt, sync::Arc, time::Duration};
+mod ending;
+
+use std::{cell::Cell, fmt, sync::Arc, time::Duration};
 
 use arqon_proto::wire::{self, ErrorCode, frame::Body};
 use tokio::{
@@ -8,14 +10,17 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
+use self::ending::{End, Ending};
 use super::{exclusive::ExclusiveLease, leases::Grant, shared::Shared};
-use crate::{
-    error::Error,
-    interlock::{Activity, Interlock},
-};
+use crate::{error::Error, interlock::Interlock, silence::SilenceHook};
 
 /// Redelivery delay when the leader does not pace the job itself.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+thread_local! {
+    /// Set during [`Pulse::cancel_handler`].
+    static IS_CANCELLING: Cell<bool> = const { Cell::new(false) };
+}
 
 /// What a pulse takes from its queue's budget.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -92,6 +97,7 @@ pub enum Interruption {
 #[derive(Clone, Debug)]
 pub struct PulseSignal {
     grant: Arc<Grant>,
+    lease: Arc<ExclusiveLease>,
     interlock: Arc<Interlock>,
     stop_count: u64,
     deadline: Option<Instant>,
@@ -111,6 +117,19 @@ impl PulseSignal {
         }
     }
 
+    /// Whether this gateway may still touch the device. Once this is `false`, for example after the process was frozen,
+    /// another gateway may be using it: call [`Pulse::leave_open`] instead of switching it off.
+    #[must_use]
+    pub fn holds_rig(&self) -> bool {
+        self.lease.holds_rig()
+    }
+
+    /// When the lease is lost unless it is renewed, for a watchdog outside this process.
+    #[must_use]
+    pub fn lease_deadline(&self) -> Option<Instant> {
+        self.lease.valid_until()
+    }
+
     /// Resolves when the hardware must be silenced.
     pub async fn interrupted(&self) -> Interruption {
         tokio::select! {
@@ -124,22 +143,28 @@ impl PulseSignal {
 
 /// Permission to use the hardware, from [`crate::Job::fire`].
 ///
-/// Dropping it says that the hardware is silent: the next job may start, and an emergency stop is confirmed. So the
-/// thread that drives the hardware should own it. Unless [`Pulse::finish`] states the actual cost, the worst case stays
-/// spent.
+/// The thread that drives the hardware should own it, and end it once it knows the state of the hardware:
+///
+/// | the hardware | call |
+/// |---|---|
+/// | is off | [`Pulse::finish`], or [`Pulse::confirm_silent`] if the worst case stays spent |
+/// | never started | [`Pulse::abandon`] |
+/// | may be on | [`Pulse::leave_open`] |
+///
+/// Dropping it is like `leave_open` during a panic, if the gateway has a [`SilenceHook`], or if the queue has
+/// `require_silence`. Otherwise it is like `confirm_silent`.
 pub struct Pulse {
     signal: PulseSignal,
-    shared: Arc<Shared>,
-    lease: Arc<ExclusiveLease>,
     runtime: Handle,
-    /// What to report when dropped.
-    report: wire::RigReport,
-    _activity: Activity,
+    /// How it has ended, if the application has said so.
+    end: Option<End>,
+    /// Taken when dropped.
+    ending: Option<Ending>,
 }
 
 impl fmt::Debug for Pulse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Pulse").field("report", &self.report).finish_non_exhaustive()
+        f.debug_struct("Pulse").field("end", &self.end).finish_non_exhaustive()
     }
 }
 
@@ -152,29 +177,35 @@ impl Pulse {
     ) -> Result<Self, Refusal> {
         let cost = worst_case.to_wire().ok_or_else(|| Error::invalid("joules", "must be finite and not negative"))?;
         let mut pulse = Self::prepare(shared, grant).await?;
-        let number = pulse.report.number;
+        let ending = pulse.ending.as_mut().expect("only a drop takes it");
+        let (number, hook) = (ending.number, ending.silencer.hook());
         let fire = wire::Fire {
             topic: shared.queue.topic.clone(),
             group: grant.queue_partition.group.to_string(),
             queue_id: grant.queue_partition.queue_id,
             lease: Some(grant.reference(0)),
             pulse: Some(wire::RigFire { number, worst_case: Some(cost), repeatable }),
-            operator_id: pulse.lease.gateway.operator_id.clone(),
-            worker: pulse.lease.gateway.worker.clone(),
+            operator_id: pulse.signal.lease.gateway.operator_id.clone(),
+            worker: pulse.signal.lease.gateway.worker.clone(),
+            has_hook: hook.is_some(),
         };
-        let fired = tokio::select! {
-            fired = shared.session.router.dispatch(Body::Fire(fire.into()), &[]) => fired,
+        let rig = tokio::select! {
+            rig = ending.silencer.call(Body::Fire(fire.into())) => rig?,
             interruption = pulse.signal.interrupted() => return Err(refusal(interruption)),
         };
-        match fired? {
-            (Body::Rig(_), _) => {}
-            _ => return Err(Error::unexpected("the leader").into()),
+        // An older cluster does not record open pulses, so there may be one before any pulse.
+        if let Some(hook) = hook.as_ref().filter(|_| rig.holder.is_none_or(|holder| holder.operator_type.is_empty()))
+            && let Some(Err(error)) = ending.silencer.run(hook, || pulse.signal.holds_rig()).await
+        {
+            let error = Error::server(ErrorCode::OperatorStopped, format!("the silence hook failed: {error}"));
+            return Err(Refusal { error, retry_in: Some(RETRY_DELAY) });
         }
-        if let Some(interruption) = pulse.interruption() {
+        if let Some(interruption) = pulse.signal.interruption() {
             return Err(refusal(interruption));
         }
-        pulse.report.unfired = false;
+        (pulse.end, ending.cost) = (None, cost);
         pulse.signal.deadline = Instant::now().checked_add(worst_case.time).filter(|_| !worst_case.time.is_zero());
+        hook.into_iter().for_each(|hook| ending.watch(hook, pulse.signal.clone()));
         Ok(pulse)
     }
 
@@ -199,15 +230,19 @@ impl Pulse {
         let mut state = lease.state();
         state.activity = None;
         let stop_count = stop_count.ok_or_else(|| refusal(Interruption::Stopped))?;
+        if state.has_left_open {
+            return Err(Error::invalid("pulse", "of this job was left open, so it may not fire again").into());
+        }
         if std::mem::replace(&mut state.is_firing, true) {
             return Err(Error::invalid("pulse", "is already in progress for this job; end it first").into());
         }
         state.pulse_count += 1;
-        // The leader may commit the pulse although its response never arrives.
-        let report = wire::RigReport { number: state.pulse_count, used: None, unfired: true };
+        let number = state.pulse_count;
         drop(state);
-        let signal = PulseSignal { grant: grant.clone(), interlock, stop_count, deadline: None };
-        Ok(Self { signal, shared: shared.clone(), lease, runtime: Handle::current(), report, _activity: activity })
+        let signal = PulseSignal { grant: grant.clone(), lease, interlock, stop_count, deadline: None };
+        let ending = Some(Ending::new(shared.clone(), signal.clone(), number, activity));
+        // The leader may commit the pulse although its response never arrives.
+        Ok(Self { signal, runtime: Handle::current(), end: Some(End::Unfired), ending })
     }
 
     /// The signal, for other threads.
@@ -222,24 +257,59 @@ impl Pulse {
         self.signal.interruption()
     }
 
-    /// Ends the pulse, and replaces its worst case in the budget by what it has used. With an invalid energy, the worst
-    /// case stays spent.
+    /// Confirms that the hardware is off, and replaces the worst case in the budget by what the pulse has used. With an
+    /// invalid energy, the worst case stays spent.
     pub fn finish(mut self, used: Cost) {
-        self.report.used = used.to_wire();
+        self.end = Some(End::Silent(used.to_wire()));
+    }
+
+    /// Confirms that the hardware is off. The worst case stays spent.
+    pub fn confirm_silent(mut self) {
+        self.end = Some(End::Silent(None));
+    }
+
+    /// States the runs and energy used so far, in case the pulse is left open. Its time is then measured.
+    pub fn set_used(&mut self, used: Cost) {
+        if let Some((ending, used)) = self.ending.as_mut().zip(used.to_wire()) {
+            ending.cost = used;
+        }
+    }
+
+    /// Ends a pulse whose hardware may still be on. The gateway's [`SilenceHook`] runs; unless that succeeds, the pulse stays
+    /// open in the log, with `reason`.
+    pub fn leave_open(mut self, reason: impl Into<String>) {
+        self.end = Some(End::Unconfirmed { reason: reason.into(), hook: None, has_failed: false });
+    }
+
+    /// Like [`Pulse::leave_open`], with a hook to use until the pulse is closed if the gateway has none. With `has_failed`,
+    /// the caller has just tried it, and `reason` is its error.
+    #[doc(hidden)]
+    pub fn leave_open_with(mut self, reason: String, hook: SilenceHook, has_failed: bool) {
+        self.end = Some(End::Unconfirmed { reason, hook: Some(hook), has_failed });
+    }
+
+    /// Drops an unfinished handler. A pulse that it owns is left open.
+    #[doc(hidden)]
+    pub fn cancel_handler<T>(handler: T) {
+        IS_CANCELLING.set(true);
+        drop(handler);
+        IS_CANCELLING.set(false);
     }
 
     /// Ends a pulse that certainly never started the hardware, for example because the device could not be opened. It
     /// costs nothing, and the job may fire later.
     pub fn abandon(mut self) {
-        self.report.unfired = true;
+        self.end = Some(End::Unfired);
     }
 }
 
 fn refusal(interruption: Interruption) -> Refusal {
     match interruption {
         Interruption::Stopped => {
-            let error =
-                Error::server(ErrorCode::OperatorStopped, "the operator is stopped until `arqon operator resume`");
+            let error = Error::server(
+                ErrorCode::OperatorStopped,
+                "this gateway has latched a stop until `arqon operator resume`",
+            );
             Refusal { error, retry_in: Some(RETRY_DELAY) }
         }
         Interruption::LeaseLost | Interruption::OutOfTime => Error::LeaseLost.into(),
@@ -248,20 +318,18 @@ fn refusal(interruption: Interruption) -> Refusal {
 
 impl Drop for Pulse {
     fn drop(&mut self) {
-        let (grant, router) = (&self.signal.grant, self.shared.session.router.clone());
-        let request = wire::ReportPulse {
-            topic: self.shared.queue.topic.clone(),
-            group: grant.queue_partition.group.to_string(),
-            queue_id: grant.queue_partition.queue_id,
-            lease: Some(grant.reference(0)),
-            report: Some(self.report),
-        };
-        let report = self.runtime.spawn(async move {
-            if let Err(error) = router.dispatch(Body::ReportPulse(request), &[]).await {
-                tracing::warn!(%error, "cannot report the end of a pulse; its worst case stays spent");
-            }
+        let Some(mut ending) = self.ending.take() else { return };
+        let is_unplanned = std::thread::panicking() || IS_CANCELLING.get();
+        let end = self.end.take().unwrap_or_else(|| match is_unplanned || ending.needs_confirmation() {
+            true => End::Unconfirmed {
+                reason: "its handler dropped it without confirmation".to_owned(),
+                hook: None,
+                has_failed: false,
+            },
+            false => End::Silent(None),
         });
-        let mut state = self.lease.state();
-        (state.is_firing, state.report) = (false, Some(report));
+        ending.stop_watching();
+        let mut state = self.signal.lease.state();
+        (state.is_firing, state.report) = (false, Some(self.runtime.spawn(ending.end(end))));
     }
 }

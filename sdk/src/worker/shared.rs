@@ -21,7 +21,7 @@ use super::{
     second_group::SecondGroup,
     settlement::{SettleRequest, Settlement},
 };
-use crate::{error::Error, session::Session};
+use crate::{error::Error, session::Session, silence::Silencer};
 
 /// A job that fails this soon after a quota refused one of its client's requests is taken to fail for that reason. It is
 /// postponed without consuming an attempt, so that a quota dead-letters nothing.
@@ -59,6 +59,10 @@ impl Shared {
     /// See [`WorkerOptions::request`].
     pub(super) fn request(&self) -> wire::Work {
         self.options.request(&self.queue.topic, self.labels.lock().unwrap_or_else(PoisonError::into_inner).clone())
+    }
+
+    pub(super) fn silencer(&self) -> Arc<Silencer> {
+        self.session.silencers.open(&self.session.router, self.request())
     }
 
     /// See [`Leases::report_starts`].

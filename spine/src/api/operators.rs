@@ -12,10 +12,12 @@ use crate::{
     metadata::has_same_topic_and_operator,
     operators::Operators,
     routing::{Router, statuses::PartitionStatuses},
+    stops::Stops,
 };
 
 /// Serves client requests for operators and their promotions.
 pub(crate) struct OperatorApi {
+    pub(super) stops: Arc<Stops>,
     pub(super) router: Arc<Router>,
     pub(super) statuses: PartitionStatuses,
     pub(super) operators: Arc<Operators>,
@@ -32,9 +34,8 @@ impl OperatorApi {
         authorize(session, &request)?;
         let is_current = self.receives_heartbeats().await;
         let operators = self.operators.list(&session.tenant);
-        let published = self.router.metadata.published();
-        let stops = published.state.operator_stops().filter(|stop| stop.tenant == session.tenant);
-        Ok(Listing { response: wire::ListOperatorsResponse { operators, stops: stops.cloned().collect() }, is_current })
+        let stops = self.stops.of_tenant(&session.tenant);
+        Ok(Listing { response: wire::ListOperatorsResponse { operators, stops }, is_current })
     }
 
     /// Promotes an operator version to take over from other versions, or undoes the last promotion.

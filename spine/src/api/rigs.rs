@@ -1,34 +1,51 @@
-//! Operations for hardware: pulses and budgets of exclusive queues, and operator stops.
+//! Operations for hardware: the pulses and budgets of exclusive queues.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use arqon_proto::{FORMAT_RIGS, Session, check_tenant, limits, wire};
-use futures_util::{StreamExt, stream::FuturesUnordered};
-use tokio::time::{Instant, sleep, timeout};
-use wire::metadata_command::Command;
+use arqon_proto::{Session, wire};
 
 use super::{Credentials, access::WorkerAccess, approvals::Approvals, authorize};
 use crate::{
-    cluster::Health,
     error::{Error, ErrorKind, error, invalid},
+    metadata::Topic,
     operators::Operators,
     partition::Clearance,
-    peer::{call_all, call_with_timeout, requests::AnnounceStop},
-    routing::Router,
-    state::{REASON_SIZE_MAX, truncated},
+    routing::{Router, leader_requests::ReadRig, placement},
     stops::Stops,
 };
 
-/// How long an emergency stop waits for the gateways to confirm it.
-const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
-const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(10);
+/// Reads the rig of an exclusive queue from its leader. The read is linearizable.
+pub(super) async fn read(router: &Router, topic: &Topic) -> Result<wire::RigState, Error> {
+    let placement = placement(topic, 0)?;
+    router.call_at_leader::<ReadRig>(placement, &wire::ReadRigRequest { group: placement.group }).await
+}
+
+/// Keeps a queue from being deleted while it is the only record that hardware may be on.
+pub(super) async fn check_no_pulse(router: &Router, tenant: &str, name: &str) -> Result<(), Error> {
+    let state = &router.metadata.published().state;
+    let keeps_pulses = state.require_format(arqon_proto::FORMAT_OPEN_PULSES).is_ok();
+    let Some(topic) = state.topic(tenant, name).filter(|topic| topic.config.exclusive && keeps_pulses) else {
+        return Ok(());
+    };
+    let rig = match read(router, topic).await {
+        // Deleting it is the way out for a halted partition.
+        Err(Error { kind: ErrorKind::Halted { .. }, .. }) => return Ok(()),
+        rig => rig?,
+    };
+    let problem = match rig.holder.is_some_and(|holder| holder.firing) {
+        true => format!("{name} has a pulse in progress; stop its operator first"),
+        false if rig.open.is_empty() => return Ok(()),
+        false => format!("{name} has an open pulse; check the hardware, then run `arqon queue acknowledge {name}`"),
+    };
+    Err(invalid("topic", problem))
+}
 
 /// Serves client requests for rigs.
 pub(crate) struct RigApi {
     pub(super) router: Arc<Router>,
     pub(super) operators: Arc<Operators>,
     pub(super) stops: Arc<Stops>,
-    pub(super) health: Arc<Health>,
+
     pub(super) access: Arc<WorkerAccess>,
     pub(super) approvals: Arc<Approvals>,
 }
@@ -43,13 +60,48 @@ impl RigApi {
             return Err(invalid("operator_id", "only a registered operator may fire, so that it can be stopped"));
         }
         let operator = self.operators.admit(session, &request.operator_id, &request.worker)?;
-        let stopped = self.stops.current(&session.tenant, &operator.operator_type).map(|stop| {
-            let name = stop.operator_type;
-            error(ErrorKind::OperatorStopped, format_args!("{name} is stopped until `arqon operator resume {name}`"))
-        });
+        let name = &operator.operator_type;
+        let check_running = || match self.stops.current(&session.tenant, name) {
+            Some(_) => Err(error(
+                ErrorKind::OperatorStopped,
+                format!("{name} is stopped until `arqon operator resume {name}`"),
+            )),
+            None => Ok(()),
+        };
         let stopped =
-            stopped.or_else(|| self.approvals.check_worker(session, &operator.operator_type, &operator.version).err());
-        partition.fire(request, Clearance { limits: operator.resource_limits.unwrap_or_default(), stopped }).await
+            check_running().and_then(|()| self.approvals.check_worker(session, name, &operator.version)).err();
+        let rig = partition
+            .fire(request, Clearance { limits: operator.resource_limits.unwrap_or_default(), stopped })
+            .await?;
+        // A pulse is committed and then reads the stops. A stop is committed and then reads the pulses. Both reads are
+        // linearizable, so at least one sees the other.
+        if !self.router.metadata.refresh().await {
+            return Err(error(
+                ErrorKind::Overloaded,
+                "cannot check for an emergency stop without a metadata leader; retry",
+            ));
+        }
+        check_running().map(|()| rig)
+    }
+
+    pub(crate) async fn silence(&self, session: &Session, request: wire::SilenceRig) -> Result<wire::RigState, Error> {
+        self.access.authorize_worker(session, &request)?;
+        let partition = self.router.partition(session, &request.topic, 0)?;
+        let operator = self.operators.admit(session, &request.operator_id, &request.worker)?;
+        let refusal = self.approvals.check_worker(session, &operator.operator_type, &operator.version).err();
+        partition.silence(request, refusal).await
+    }
+
+    pub(crate) async fn acknowledge(
+        &self,
+        session: &Session,
+        request: wire::AcknowledgePulses,
+    ) -> Result<wire::RigState, Error> {
+        authorize(session, &request)?;
+        if request.reason.trim().is_empty() {
+            return Err(invalid("reason", "the reason is empty; say how you know that the hardware is off"));
+        }
+        self.router.partition(session, &request.topic, 0)?.acknowledge_pulses(request.through).await
     }
 
     pub(crate) async fn report_pulse(
@@ -68,99 +120,5 @@ impl RigApi {
     ) -> Result<wire::RigState, Error> {
         authorize(session, &request)?;
         self.router.partition(session, &request.topic, 0)?.change_budget(request.change).await
-    }
-
-    /// Stops an operator type, or lifts its stop. See [`wire::StopOperator`].
-    ///
-    /// # Errors
-    /// VALIDATION_ERROR; UPGRADE_UNFINISHED; any error from the metadata group, except for an emergency stop.
-    pub(crate) async fn stop(&self, session: &Session, request: wire::StopOperator) -> Result<wire::StopStatus, Error> {
-        authorize(session, &request)?;
-        let stop = request.stop.filter(|stop| stop.id != 0).ok_or_else(|| invalid("stop", "a stop needs an id"))?;
-        check_tenant("operator_type", &stop.operator_type)?;
-        self.router.require_started()?;
-        self.router.metadata.published().state.require_format(FORMAT_RIGS)?;
-        let stop = wire::OperatorStop {
-            tenant: session.tenant.clone(),
-            reason: truncated(&stop.reason, REASON_SIZE_MAX).to_owned(),
-            subject: truncated(&session.subject, limits::NAME_SIZE_MAX).to_owned(),
-            time_ms: self.health.now_ms(),
-            now: stop.now || self.stops.current(&session.tenant, &stop.operator_type).is_some_and(|last| last.now),
-            ..stop
-        };
-        let wire::OperatorStop { tenant, operator_type, subject, now, lifted, .. } = &stop;
-        tracing::warn!(tenant, operator_type, subject, now, lifted, "operator stop requested");
-        let commit = async {
-            self.router.metadata.submit(Command::StopOperator(stop.clone())).await?;
-            self.router.metadata.refresh().await;
-            Ok::<_, Error>(())
-        };
-        if stop.lifted || !stop.now {
-            commit.await?;
-            if !stop.lifted {
-                // The leader of a queue may lag behind the metadata, and must not allow a pulse after the response.
-                self.stops.announce(&stop);
-                call_all::<AnnounceStop>(CONFIRMATION_TIMEOUT, &self.router.host, self.router.others(), &stop).await;
-            }
-            return Ok(wire::StopStatus { stop: self.stops.current(tenant, operator_type), ..Default::default() });
-        }
-        let (status, committed) = tokio::join!(self.silence(&stop), commit);
-        Ok(wire::StopStatus { not_stored: committed.err().map(|cause| cause.message).unwrap_or_default(), ..status })
-    }
-
-    /// Announces an emergency stop to all nodes, and collects the confirmations that gateways send to any of them.
-    async fn silence(&self, stop: &wire::OperatorStop) -> wire::StopStatus {
-        let started = Instant::now();
-        self.stops.announce(stop);
-        let call = |node, pause| async move {
-            sleep(pause).await;
-            (node, call_with_timeout::<AnnounceStop>(CONFIRMATION_TIMEOUT, &self.router.host, node, stop).await)
-        };
-        // Each node is polled on its own, so that a frozen one delays no other.
-        let mut calls: FuturesUnordered<_> =
-            self.router.others().into_iter().map(|node| call(node, Duration::ZERO)).collect();
-        let (mut elsewhere, mut status) = (BTreeSet::new(), wire::StopStatus::default());
-        let key = |gateway: &wire::Gateway| (gateway.operator_id.clone(), gateway.instance.clone());
-        loop {
-            tokio::select! {
-                Some((node, response)) = calls.next() => {
-                    elsewhere.extend(response.iter().flat_map(|status| &status.confirmed).map(key));
-                    calls.push(call(node, CONFIRMATION_INTERVAL));
-                }
-                () = sleep(CONFIRMATION_INTERVAL) => {}
-            }
-            let wire::StopStatus { mut confirmed, mut unconfirmed, .. } = self.operators.confirmations(stop);
-            confirmed.extend(unconfirmed.extract_if(.., |gateway| elsewhere.contains(&key(gateway))));
-            if confirmed.len() > status.confirmed.len() {
-                status.confirmed_ms = started.elapsed().as_millis() as u32;
-            }
-            (status.confirmed, status.unconfirmed) = (confirmed, unconfirmed);
-            if status.unconfirmed.is_empty() || started.elapsed() >= CONFIRMATION_TIMEOUT {
-                return wire::StopStatus { stop: Some(stop.clone()), ..status };
-            }
-        }
-    }
-
-    /// Records a gateway's confirmation, and waits for its type's stop to change. See [`wire::WatchStop`].
-    ///
-    /// # Errors
-    /// TARGET_NOT_FOUND if the operator never registered; OVERLOADED while this node catches up.
-    pub(crate) async fn watch_stop(
-        &self,
-        session: &Session,
-        request: wire::WatchStop,
-    ) -> Result<wire::StopStatus, Error> {
-        authorize(session, &request)?;
-        self.router.require_started()?;
-        let operator_type = if request.operator_id.is_empty() {
-            self.router.metadata.refresh().await;
-            request.operator_type
-        } else {
-            let confirmed = if request.silent { request.known } else { 0 };
-            self.operators.confirm_stop(session, &request.operator_id, &request.worker, confirmed)?
-        };
-        let wait = Duration::from_millis(request.wait_ms.min(limits::POLL_WAIT_MS_MAX).into());
-        let _is_unchanged = timeout(wait, self.stops.changed(&session.tenant, &operator_type, request.known)).await;
-        Ok(wire::StopStatus { stop: self.stops.current(&session.tenant, &operator_type), ..Default::default() })
     }
 }

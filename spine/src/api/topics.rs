@@ -68,6 +68,7 @@ impl TopicApi {
         self.router.metadata.refresh().await;
         self.check_unused_by_replays(&tenant, &name)?;
         self.check_unused_artifacts(&tenant, &name).await?;
+        super::rigs::check_no_pulse(&self.router, &tenant, &name).await?;
         let topic_id = self.router.metadata.published().state.topic(&tenant, &name).map_or(0, |topic| topic.id);
         let command = wire::DeleteTopicCommand { tenant: tenant.clone(), name: name.clone(), topic_id };
         self.router.metadata.submit(wire::metadata_command::Command::DeleteTopic(command)).await?;
@@ -191,7 +192,11 @@ impl TopicApi {
         self.router.metadata.refresh().await;
         let topic_id = self.router.current_topic(&tenant, &name)?.id;
         // An older node would ignore the change.
-        self.router.metadata.published().state.require_format(arqon_proto::FORMAT_SCHEDULES)?;
+        let format = match request.change.and_then(|change| change.require_silence) {
+            Some(true) => arqon_proto::FORMAT_OPEN_PULSES,
+            _ => arqon_proto::FORMAT_SCHEDULES,
+        };
+        self.router.metadata.published().state.require_format(format)?;
         let queue = Some(request.change.unwrap_or_default());
         let command = wire::AlterTopicCommand { tenant, name: name.clone(), topic_id, queue, ..Default::default() };
         self.router.metadata.submit(Command::AlterTopic(command)).await?;

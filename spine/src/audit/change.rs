@@ -43,6 +43,7 @@ const CHANGES: &[(&str, Class, &[&str])] = &[
     ("HandleDeadLetters", Ordinary, &["/topic"]),
     ("CancelJob", Cancel, &["/topic", "/partition", "/offset"]),
     ("ChangeBudget", Ordinary, &["/topic"]),
+    ("AcknowledgePulses", Ordinary, &["/topic"]),
     ("StopOperator", Stop, &["/stop/operator_type"]),
     ("ApplyCircuit", Ordinary, &["/name"]),
     ("DeleteCircuit", Ordinary, &["/name"]),
@@ -146,6 +147,7 @@ impl Classifier {
             Body::ChangeBudget(request) if request.change.is_some() => {
                 self.of_message("ChangeBudget", &|| request.encode_to_vec())
             }
+            Body::AcknowledgePulses(request) => self.of_message("AcknowledgePulses", &|| request.encode_to_vec()),
             Body::StopOperator(request) => self.of_message("StopOperator", &|| request.encode_to_vec()),
             Body::ReportRefusal(report) => match wire::Frame::from_wire(report.frame.clone()).ok()?.0.body? {
                 Body::ReportRefusal(_) => None,
@@ -217,6 +219,7 @@ mod tests {
         "Produce",
         "Renew",
         "ReportPulse",
+        "SilenceRig",
         "ReportRefusal",
         "ReportVerdicts",
         "WatchIdentity",

@@ -286,6 +286,10 @@ impl MetadataGroup {
         &self.admission
     }
 
+    pub(crate) fn node(&self) -> NodeId {
+        self.node
+    }
+
     /// All groups of this node.
     pub(crate) fn host(&self) -> &Host {
         &self.host

@@ -47,6 +47,7 @@ pub(super) struct Resources {
     pub host: Host,
     pub store: Store,
     pub metadata: MetadataGroup,
+    pub stops: Arc<Stops>,
     pub capacity: Arc<Capacity>,
     pub archive: Option<Arc<NodeArchive>>,
     pub certificates: Option<Arc<Certificates>>,
@@ -95,7 +96,7 @@ impl Components {
             membership: Arc::new(Membership::new(router.clone())),
             program: config.program.clone(),
         });
-        let stops = Arc::new(Stops::new(metadata.clone()));
+        let stops = resources.stops.clone();
         // Weak, because the partitions hold the quotas.
         let replicas = Arc::downgrade(&router.replicas);
         let led_size =
@@ -180,6 +181,7 @@ impl Components {
             capacity: self.resources.capacity.clone(),
             certificates: self.resources.certificates.clone(),
             operators: self.operators.clone(),
+            stops: self.resources.stops.clone(),
             clients: self.client_metrics.clone(),
             partitions: self.partition_metrics.clone(),
             quotas: QuotaMetrics(self.quotas.clone()),
@@ -233,6 +235,7 @@ impl Components {
             supervisor.spawn("health checks", monitor.clone().run(stopping.clone())),
             supervisor.spawn("readiness", self.readiness.clone().run(reports.clone())),
             supervisor.spawn("verdict log", verdict_log),
+            supervisor.spawn("operator stops", resources.stops.clone().run()),
             supervisor.spawn("quotas", self.quotas.clone().run()),
             supervisor.spawn("audit log", self.api.audit.log.clone().run()),
             supervisor.spawn(

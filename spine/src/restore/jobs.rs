@@ -7,7 +7,7 @@
 //! | any other | ready, without using up an attempt |
 
 use arqon_proto::{
-    BatchKind, Header, TopicClass, decode_stamps,
+    BatchKind, FORMAT_OPEN_PULSES, Header, TopicClass, decode_stamps,
     wire::{self, JobEnd, JobEndKind, JobScopeState, JobsCommand, Withdrawal, queue_command::Command},
 };
 use roaring::RoaringTreemap;
@@ -85,10 +85,17 @@ pub(super) fn settle(
     let jobs =
         JobsCommand { pauses: vec![wire::QueuePause { group: String::new(), paused: true }], ..Default::default() };
     apply(state, wire::ControlRecord { rig: vec![release], jobs: Some(jobs), ..Default::default() });
+    let (partition, topic) = (&tail.backup.name, &config.name);
+    let pulse = match state.format() >= FORMAT_OPEN_PULSES {
+        true => format!(
+            ". It also has an open pulse, because the hardware may still be on; a gateway's silence hook closes that, or \
+             `arqon queue acknowledge {topic} --reason TEXT`"
+        ),
+        false => String::new(),
+    };
     Ok(Some(format!(
-        "{}: {ended}. The exclusive queue is paused; check the hardware and what its budget has really spent, then run \
-         `arqon queue resume {}`",
-        tail.backup.name, config.name
+        "{partition}: {ended}. The exclusive queue is paused; check the hardware and what its budget has really spent, then \
+         run `arqon queue resume {topic}`{pulse}"
     )))
 }
 

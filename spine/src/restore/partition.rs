@@ -63,6 +63,14 @@ impl<'a> Restoring<'a> {
             let mut state = encode(&state)?;
             if tail.topic.config.exclusive {
                 jobs::mark_fired(&mut state, tail.next_offset());
+                let mut edges = self.metadata.circuits().flat_map(|circuit| &circuit.edges);
+                if edges.any(|edge| edge.to_topic == tail.topic.id) {
+                    warnings.push(format!(
+                        "{}: the circuit edges into it are stopped until `arqon circuit resume`, because their next jobs \
+                         may have fired after the backup",
+                        tail.backup.name
+                    ));
+                }
             }
             self.carry_over(tail, &mut state);
             let (partition, checkpoint) = self.seal(tail, state);
@@ -101,6 +109,10 @@ impl<'a> Restoring<'a> {
             derived.recoveries += u32::from(source.is_some_and(is_current));
         }
         for known in &mut state.edges {
+            // What the edge has yet to derive may have fired after the backup.
+            if edge(known.edge_id).is_some_and(|edge| tails_of(edge.to_topic).any(|to| to.topic.config.exclusive)) {
+                continue;
+            }
             let ends = edge(known.edge_id)
                 .into_iter()
                 .flat_map(|edge| tails_of(edge.from_topic).chain(tails_of(edge.to_topic)));

@@ -93,6 +93,8 @@ leader_requests! {
     /// Returns the last firing of each schedule.
     ScheduleStates = "schedule-states": ScheduleStatesRequest => ScheduleStatesAnswer,
         schedule_states_answer::States(wire::ScheduleStates) = schedule_states;
+    /// Returns the current state of an exclusive queue's rig.
+    ReadRig = "read-rig": ReadRigRequest => ReadRigAnswer, read_rig_answer::Rig(wire::RigState) = read_rig;
     /// Runs one step of a backup.
     ReadBackup = "backup": ReadBackupRequest => BackupAnswer, backup_answer::Part(wire::BackupPart) = Partition::back_up;
     /// Looks up an offset by time, or the first or last one.
@@ -107,6 +109,10 @@ leader_requests! {
     /// Lists the consumer groups of a topic that the partition coordinates.
     ListConsumers = "consumer-groups": ListConsumersRequest => ListConsumersAnswer,
         list_consumers_answer::Groups(wire::ConsumerGroups) = Partition::list_consumers;
+}
+
+async fn read_rig(partition: &Partition, _: &wire::ReadRigRequest) -> Result<wire::RigState, Error> {
+    partition.change_budget(None).await
 }
 
 async fn trim(partition: &Partition, request: &wire::TrimRequest) -> Result<u64, Error> {

@@ -585,3 +585,38 @@ fn format_12_checkpoint_matches_its_fixture() {
     assert!(state.jobs().expiring().iter().eq([0]));
     assert_eq!(state.oldest_artifact_ms(|topic| topic == "a.artifacts"), Some(3_600_000));
 }
+
+/// A pulse that was left open, one that was closed, and a failed hook.
+#[test]
+fn format_13_checkpoint_matches_its_fixture() {
+    use arqon_proto::wire::{
+        ClosePulses, OpenPulse, RaiseFormatCommand, RigCommand, RigFire, RigHolder, rig_command::Command as OfRig,
+    };
+    let pulse = RigFire { number: 1, worst_case: None, repeatable: true };
+    let holder = RigHolder {
+        worker: "w-1".into(),
+        operator_type: "lamp".into(),
+        pulse: Some(pulse),
+        firing: true,
+        ..Default::default()
+    };
+    let open = OpenPulse { id: 2, holder: Some(holder.clone()), reason: "killed".into(), ..Default::default() };
+    let rig = [
+        OfRig::Open(OpenPulse { recoveries: 1, ..Default::default() }),
+        OfRig::Acquire(holder),
+        OfRig::Fire(pulse),
+        OfRig::Open(open.clone()),
+        OfRig::Release(true),
+        OfRig::SilenceFailed("unplugged".into()),
+        OfRig::Close(ClosePulses { first: 0, last: 1, used: None }),
+    ];
+    let rig = rig.map(|command| RigCommand { command: Some(command) }).to_vec();
+    let raise = commands("", vec![Command::RaiseFormat(RaiseFormatCommand { format: 13 })]);
+    let written = after([raise, control(ControlRecord { rig, ..Default::default() })]).checkpoint();
+    let bytes = state_fixture("partition-state-v13.bin", &written);
+    assert_eq!(bytes, written);
+    let state = PartitionState::restore(&bytes).unwrap();
+    let status = state.rig().status();
+    assert_eq!((&status.open, status.recoveries, status.unreported), (&vec![open], 1, 1));
+    assert_eq!((&*status.silence_error, &*status.operator_types[0]), ("unplugged", "lamp"));
+}

@@ -14,6 +14,7 @@
 //!   artifacts.rs   age of the artifacts that jobs and results reference
 //!   archive.rs     the entries that are in the object store
 //!   rig.rs         exclusive queues: who has the hardware, fired jobs, the budget
+//!   rig_history.rs exclusive queues: which jobs have had a pulse, and which no group gets again
 //!   order.rs       jobs that wait for earlier jobs with the same key
 //!   history.rs     delivery history of a job
 //!   priorities.rs  cached priority lookups
@@ -47,13 +48,14 @@ mod ranges;
 mod report_zones;
 mod results;
 mod rig;
+mod rig_history;
 #[cfg(test)]
 mod tests;
 
 use arqon_proto::planted::{self, Bug};
 use arqon_proto::{
-    Batch, BatchKind, DecodeError, FORMAT_NEWEST, FORMAT_RETRIES, decode_job_stamps, decode_stamps, may_have_causes,
-    wire, wire::queue_command::Command,
+    Batch, BatchKind, DecodeError, FORMAT_NEWEST, FORMAT_OPEN_PULSES, FORMAT_RETRIES, decode_job_stamps, decode_stamps,
+    may_have_causes, wire, wire::queue_command::Command,
 };
 use arqon_proto::{Header, wire::archive_command::Command as ArchiveCommand};
 use bytes::Bytes;
@@ -78,6 +80,7 @@ use derived::Origin;
 use producers::Producers;
 use queue::Queues;
 use results::Results;
+use rig_history::RigHistory;
 
 /// Why the leader rejects a batch.
 #[derive(Clone, Debug, PartialEq)]
@@ -170,6 +173,8 @@ pub struct PartitionState {
     jobs: Jobs,
     artifacts: Artifacts,
     rig: Rig,
+    /// Present from format 13 on, once the rig has been used.
+    rig_history: Option<RigHistory>,
     report_zones: ReportZones,
     archived: Option<Archived>,
     /// 0 until the format is first raised.
@@ -210,6 +215,10 @@ impl PartitionState {
         }
         for command in &record.queue {
             if let Some(Command::RaiseFormat(raise)) = &command.command {
+                if self.format < FORMAT_OPEN_PULSES && raise.format >= FORMAT_OPEN_PULSES && self.rig.encode().is_some()
+                {
+                    self.rig_history = Some(RigHistory::after_upgrade(&self.queues, header.base_offset.0));
+                }
                 self.format = self.format.max(raise.format);
             }
         }
@@ -230,10 +239,18 @@ impl PartitionState {
         self.queues.withdraw(handled);
         let withdrawn = self.jobs.apply(command);
         self.queues.withdraw(withdrawn.iter().copied());
-        record.rig.drain(..).filter_map(|rig| rig.command).for_each(|command| self.rig.apply(command));
+        for command in record.rig.drain(..).filter_map(|rig| rig.command) {
+            if self.format >= FORMAT_OPEN_PULSES {
+                self.rig_history.get_or_insert_default().observe(&self.rig, &command, header.base_offset.0);
+            }
+            self.rig.apply(command);
+        }
         let mut outcome = self.queues.apply(&record, &self.jobs);
         if self.rig.has_fired_jobs() {
             self.end_fired_jobs(&record.queue);
+        }
+        if let Some(history) = &mut self.rig_history {
+            history.share_finished(&self.rig, &self.jobs, &mut self.queues);
         }
         self.jobs.settled(self.queues.floor(), self.format);
         outcome.withdrawn = withdrawn;
@@ -250,6 +267,7 @@ impl PartitionState {
         self.jobs.trim(start.offset);
         self.artifacts.trim(start.offset);
         self.rig.trim(start.offset);
+        self.rig_history.iter_mut().for_each(|history| history.trim(start.offset));
         self.report_zones.trim(start.index);
         self.archived.iter_mut().for_each(|archived| archived.trim(Some(start)));
     }
@@ -367,6 +385,17 @@ impl PartitionState {
         &self.rig
     }
 
+    /// In an exclusive queue: whether the log lacks evidence that the job at this current offset never had a pulse.
+    pub fn may_have_fired(&self, offset: u64) -> bool {
+        self.format < FORMAT_OPEN_PULSES
+            || self.rig_history.as_ref().is_some_and(|history| history.may_have_fired(&self.rig, offset))
+    }
+
+    /// Whether a new group passes over the jobs that other groups have finished.
+    pub fn shares_finished_jobs(&self) -> bool {
+        self.rig_history.is_some()
+    }
+
     /// Time of the newest batch in ms since 1970.
     pub fn last_time_ms(&self) -> u64 {
         self.last_time_ms
@@ -451,6 +480,7 @@ impl PartitionState {
             jobs: self.jobs.encode(),
             artifacts: self.artifacts.encode(),
             rig: self.rig.encode(),
+            rig_history: self.rig_history.as_ref().map(RigHistory::encode),
             report_zones: self.report_zones.encode(),
             archive: self.archived.as_ref().map(Archived::encode),
         };
@@ -482,6 +512,7 @@ impl PartitionState {
             report_zones: ReportZones::decode(state.report_zones),
             artifacts: Artifacts::decode(state.artifacts),
             rig: Rig::decode(state.rig.unwrap_or_default())?,
+            rig_history: state.rig_history.map(RigHistory::decode).transpose()?,
             archived: state.archive.map(Archived::decode),
             format: state.format,
         })

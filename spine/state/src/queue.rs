@@ -394,6 +394,20 @@ impl Queue {
         }
     }
 
+    /// Settles the jobs that another group has finished, except those that this one is running or ending.
+    fn settle_finished(&mut self, finished: &Offsets) {
+        let above = finished.above() - self.settled.above();
+        for offset in (self.floor()..finished.floor()).chain(above) {
+            let is_ending = self.pending.get(&offset).is_some_and(|pending| pending.end.is_some());
+            if !is_ending && !self.is_settled(offset) && self.leases.get(offset).is_none() {
+                self.pending.remove(&offset);
+                self.settle(offset, offset + 1);
+                self.any_order_end = self.any_order_end.max(offset + 1);
+            }
+        }
+        self.settled.advance_floor();
+    }
+
     /// Ends the current leases in `range` and returns them. Adds the rest of the range to `lost`.
     fn end_leases(&mut self, range: &OffsetRange, lost: &mut Vec<OffsetRange>) -> Vec<(u64, u64, Lease)> {
         let held: Vec<_> = self.leased_within(range).map(|(first, end, lease)| (first, end, lease.clone())).collect();
@@ -540,6 +554,12 @@ impl Queues {
         for queue in self.groups.values_mut() {
             jobs.clone().for_each(|offset| queue.withdraw(offset));
         }
+    }
+
+    /// Settles the finished jobs of an exclusive queue in all live groups.
+    pub(crate) fn settle_finished(&mut self, finished: &Offsets) {
+        let live = self.groups.iter_mut().filter(|(group, _)| !group.starts_with(REPLAY_GROUP));
+        live.for_each(|(_, queue)| queue.settle_finished(finished));
     }
 
     /// Marks the pending jobs in `ranges` for which `has_fired` holds as final, unless they have ended already.

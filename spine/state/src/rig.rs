@@ -2,8 +2,10 @@
 //!
 //! ```text
 //!   free --acquire--> held --fire--> firing --report--> held --release--> free
-//!                                       '-------------release-------------^   (unreported: the worst case stays spent)
+//!                                       '---open---------^   (the worst case stays spent)
 //! ```
+//!
+//! An open pulse outlives its holder, and only a `close` command removes it.
 //!
 //! The leader decides whether a pulse is allowed and when the rig is released (`partition/queue/rig.rs`).
 
@@ -20,6 +22,10 @@ use super::{
     REPLAY_GROUP,
     offsets::{to_bytes, to_offsets},
 };
+
+/// Further open pulses are merged into the oldest.
+const OPEN_COUNT_MAX: usize = 32;
+const OPERATOR_TYPE_COUNT_MAX: usize = 16;
 
 /// Empty unless the queue is exclusive.
 #[derive(Debug, Default)]
@@ -44,6 +50,12 @@ fn combine(one: Option<Cost>, other: Option<Cost>, with: fn(u64, u64) -> u64) ->
     })
 }
 
+/// The worst case of an open pulse is spent already.
+fn add_excess(spent: Option<Cost>, pulse: &wire::OpenPulse, used: Option<Cost>) -> Option<Cost> {
+    let reserved = pulse.holder.as_ref().and_then(|holder| holder.pulse?.worst_case);
+    combine(spent, combine(used, reserved, u64::saturating_sub), u64::saturating_add)
+}
+
 impl Rig {
     /// The holder, the budget and what was spent.
     pub fn status(&self) -> &wire::RigState {
@@ -59,6 +71,11 @@ impl Rig {
         !planted::has(Bug::FiresTwice) && self.fired.get(scope(group)).is_some_and(|fired| fired.contains(offset))
     }
 
+    /// The live jobs from `from` on that must not fire again.
+    pub(crate) fn fired_from(&self, from: u64) -> impl Iterator<Item = u64> {
+        self.fired.get("").into_iter().flat_map(move |fired| super::jobs::iter_from(fired, from))
+    }
+
     pub(crate) fn has_fired_jobs(&self) -> bool {
         !self.fired.is_empty()
     }
@@ -67,12 +84,44 @@ impl Rig {
         match command {
             Command::Acquire(holder) => {
                 self.release();
+
                 self.status.holder = Some(RigHolder { pulse: None, firing: false, marked_by: 0, ..holder });
             }
             Command::Fire(pulse) => self.fire(pulse),
             Command::Report(report) => self.report(report),
             Command::Release(_) => self.release(),
             Command::Budget(change) => self.change_budget(change),
+            Command::Open(pulse) => self.open(pulse),
+            Command::Close(close) => self.close(close),
+            Command::SilenceFailed(_) if self.status.open.is_empty() => {}
+            Command::SilenceFailed(error) => self.status.silence_error = error,
+        }
+    }
+
+    fn open(&mut self, pulse: wire::OpenPulse) {
+        let status = &mut self.status;
+        if let Some(holder) = status.holder.as_mut().filter(|holder| pulse.holder.as_ref() == Some(holder)) {
+            status.unreported += u64::from(holder.firing);
+            (holder.firing, holder.left_open) = (false, true);
+        }
+        if status.open.len() == OPEN_COUNT_MAX {
+            // With the later id, evidence about only the earlier pulse closes neither.
+            status.open[0].id = status.open.remove(1).id;
+            status.open[0].merged += 1;
+        }
+        status.spent = add_excess(status.spent, &pulse, pulse.used);
+        status.recoveries = status.recoveries.max(pulse.recoveries);
+        status.last_open_id += 1;
+        status.open.push(wire::OpenPulse { id: status.last_open_id, ..pulse });
+    }
+
+    fn close(&mut self, close: wire::ClosePulses) {
+        let status = &mut self.status;
+        for closed in status.open.extract_if(.., |pulse| (close.first..=close.last).contains(&pulse.id)) {
+            status.spent = add_excess(status.spent, &closed, close.used);
+        }
+        if status.open.is_empty() {
+            status.silence_error.clear();
         }
     }
 
@@ -85,6 +134,12 @@ impl Rig {
             holder.marked_by = pulse.number;
         }
         (holder.pulse, holder.firing) = (Some(pulse), true);
+        if !holder.operator_type.is_empty() {
+            let types = &mut self.status.operator_types;
+            types.retain(|known| *known != holder.operator_type);
+            types.push(holder.operator_type.clone());
+            types.drain(..types.len().saturating_sub(OPERATOR_TYPE_COUNT_MAX));
+        }
     }
 
     fn report(&mut self, report: wire::RigReport) {

@@ -154,6 +154,8 @@ pub fn frames(is_strict: bool) -> Vec<Frame> {
         HandleDeadLetters(HandleDeadLettersRequest, topic: "a.jobs") => ADMIN,
         Fire(Fire, topic: "a.jobs", group: "g") => work,
         ReportPulse(ReportPulse, topic: "a.jobs", group: "g") => work,
+        SilenceRig(SilenceRig, topic: "a.jobs", group: "g") => work,
+        AcknowledgePulses(AcknowledgePulses, topic: "a.jobs") => ADMIN,
         ChangeBudget(ChangeBudget, topic: "a.jobs") => DESCRIBE,
         ChangeBudget(ChangeBudget, topic: "a.jobs", change: wire::BudgetChange::default()) => ADMIN,
         StopOperator(StopOperator) => ADMIN_POLICIES,

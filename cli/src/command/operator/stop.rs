@@ -3,6 +3,7 @@
 use arqon_proto::wire;
 use serde_json::{Value, json};
 
+use crate::command::queue::pulses;
 use crate::connect::Connect;
 use crate::{Failure, change, output};
 
@@ -11,7 +12,7 @@ use crate::{Failure, change, output};
 pub struct StopArgs {
     #[command(flatten)]
     target: TypeArgs,
-    /// Emergency stop: also interrupt pulses in progress, and wait for the gateways to confirm
+    /// Emergency stop: also interrupt pulses in progress, and wait for evidence that they have ended
     #[arg(long)]
     now: bool,
     /// Why; shown by `arqon operator list`
@@ -36,6 +37,16 @@ fn name(gateway: &wire::Gateway) -> &str {
     if gateway.instance.is_empty() { &gateway.operator_id } else { &gateway.instance }
 }
 
+fn names(gateways: &[wire::Gateway]) -> String {
+    gateways.iter().map(name).collect::<Vec<_>>().join(", ")
+}
+
+fn pulse_document(open: &wire::QueuePulse) -> Value {
+    let mut document = open.pulse.as_ref().map(pulses::document).unwrap_or_default();
+    document["topic"] = open.topic.as_str().into();
+    document
+}
+
 fn documents(gateways: &[wire::Gateway]) -> Vec<Value> {
     gateways.iter().map(|it| json!({ "operator_id": it.operator_id, "instance": it.instance })).collect()
 }
@@ -43,42 +54,76 @@ fn documents(gateways: &[wire::Gateway]) -> Vec<Value> {
 /// Stops an operator type.
 ///
 /// # Errors
-/// The stop is not stored, or an emergency stop is not confirmed by every gateway, or concerns none.
+/// The stop is not stored, or there is no evidence that an emergency stop has silenced the hardware.
 pub async fn stop(StopArgs { target, now, reason }: StopArgs) -> Result<(), Failure> {
     let kind = &target.operator_type;
-    let status = target.connect.lazy_client()?.stop_operator(kind, now, &reason).await?;
-    let wire::StopStatus { stop, confirmed, unconfirmed, confirmed_ms, not_stored } = &status;
+    let status = match target.connect.lazy_client()?.stop_operator(kind, now, &reason).await {
+        Err(error) if now && error.is_transient() => {
+            let unchecked =
+                vec![format!("no node has answered, so {kind} may not be stopped at all; run this again ({error})")];
+            wire::StopStatus { unchecked, ..Default::default() }
+        }
+        status => status?,
+    };
+    let wire::StopStatus { stop, confirmed, unconfirmed, confirmed_ms, not_stored, silent, open, unchecked, .. } =
+        &status;
+    let is_stored = stop.is_some() && not_stored.is_empty();
     let now = stop.as_ref().map_or(now, |stop| stop.now);
     if target.json {
         output::json(&json!({
             "operator_type": kind,
             "now": now,
-            "stored": not_stored.is_empty(),
+            "stored": is_stored,
+            "silent": silent,
+            "open_pulses": open.iter().map(pulse_document).collect::<Vec<_>>(),
+            "unchecked": unchecked,
             "confirmed": documents(confirmed),
             "unconfirmed": documents(unconfirmed),
             "confirmed_ms": (!confirmed.is_empty()).then_some(confirmed_ms),
         }))?;
     } else {
-        if not_stored.is_empty() {
+        if is_stored {
             let rest = if now { "" } else { "; running jobs may finish" };
             output::line(format_args!("{kind} is stopped until `arqon operator resume {kind}`{rest}"))?;
         }
-        if !confirmed.is_empty() {
-            let names = confirmed.iter().map(name).collect::<Vec<_>>().join(", ");
+        if *silent {
+            let names = if confirmed.is_empty() { "no pulse is open".to_owned() } else { names(confirmed) };
             output::line(format_args!("silent after {confirmed_ms} ms: {names}"))?;
+        } else if now {
+            doubts(kind, &status).iter().try_for_each(|doubt| output::line(format_args!("unconfirmed: {doubt}")))?;
         }
     }
-    let mut problems = Vec::new();
-    if !unconfirmed.is_empty() {
-        let names = unconfirmed.iter().map(name).collect::<Vec<_>>().join(", ");
-        problems.push(format!("NOT CONFIRMED by {names}; check that hardware yourself (a gateway that crashed is listed for an hour, or until it is restarted)"));
-    } else if now && confirmed.is_empty() {
-        problems.push(format!("no operator of type {kind} is running; check the name with `arqon operator list`"));
+    if *silent || !now {
+        return Ok(());
     }
+    let by = if unconfirmed.is_empty() {
+        format!(": {}", doubts(kind, &status).join("; "))
+    } else {
+        format!(" by {}", names(unconfirmed))
+    };
+    let advice =
+        open.first().map(|open| format!(", then run `arqon queue acknowledge {}`", open.topic)).unwrap_or_default();
+    Err(Failure::failed(format!("NOT CONFIRMED{by}; check that hardware yourself{advice}")))
+}
+
+/// Why an emergency stop is unconfirmed. Never empty.
+fn doubts(kind: &str, status: &wire::StopStatus) -> Vec<String> {
+    let wire::StopStatus { confirmed, unconfirmed, not_stored, open, unchecked, .. } = status;
+    let open = open
+        .iter()
+        .filter_map(|it| Some(format!("{} has an open pulse: {}", it.topic, pulses::text(it.pulse.as_ref()?))));
+    let mut doubts: Vec<_> = open.chain(unchecked.iter().cloned()).collect();
     if !not_stored.is_empty() {
-        problems.push(format!("the stop could not be stored and lasts only a minute; run this again ({not_stored})"));
+        doubts.push(format!("the stop is not committed yet, and holds only where it was heard ({not_stored})"));
     }
-    if problems.is_empty() { Ok(()) } else { Err(Failure::failed(problems.join("; "))) }
+    if doubts.is_empty() {
+        doubts.push(match (confirmed.is_empty(), unconfirmed.is_empty()) {
+            (_, false) => format!("no confirmation from {}", names(unconfirmed)),
+            (true, true) => format!("no operator of type {kind} is running; check the name with `arqon operator list`"),
+            (false, true) => "the node is too old to check the log for open pulses; upgrade the cluster".to_owned(),
+        });
+    }
+    doubts
 }
 
 /// Lifts the stop of an operator type.

@@ -4,6 +4,7 @@ use arqon_admin::quantity::{MICRO, parse_micros, parse_runs, parse_seconds};
 use arqon_proto::wire;
 use serde_json::{Value, json};
 
+use super::pulses;
 use crate::connect::Connect;
 use crate::{Failure, output};
 
@@ -53,10 +54,8 @@ pub async fn budget(args: BudgetArgs) -> Result<(), Failure> {
         (unit, show(spent), limit.map(show), limit.map(|limit| show(limit.saturating_sub(spent))))
     });
     if args.json {
-        let holder = rig
-            .holder
-            .map(|it| json!({ "worker": it.worker, "group": it.group, "offset": it.offset, "firing": it.firing }));
-        let mut document = json!({ "topic": args.topic, "unreported_pulses": rig.unreported, "holder": holder });
+        let mut document = pulses::rig_document(&rig);
+        document["topic"] = args.topic.into();
         for (unit, spent, limit, left) in rows {
             document[unit] = json!({ "spent": spent, "limit": limit, "left": left });
         }
@@ -69,7 +68,8 @@ pub async fn budget(args: BudgetArgs) -> Result<(), Failure> {
         let pulses = output::counted(rig.unreported, "pulse");
         output::line(format_args!("this includes the worst case of {pulses} whose actual cost is unknown"))?;
     }
-    let Some(wire::RigHolder { worker, offset, firing, .. }) = rig.holder else { return Ok(()) };
+    pulses::rig_lines(&rig).try_for_each(output::line)?;
+    let Some(wire::RigHolder { worker, offset, firing, claim: 0, .. }) = rig.holder else { return Ok(()) };
     let activity = if firing { "is firing; its worst case is included" } else { "has the hardware" };
     output::line(format_args!("job 0/{offset} on {worker} {activity}"))
 }

@@ -36,6 +36,12 @@ pub struct SetArgs {
     /// Turn --large-payloads off
     #[arg(long)]
     no_large_payloads: bool,
+    /// Exclusive queues: start no job while a pulse is open, until a silence hook or `arqon queue acknowledge` closes it
+    #[arg(long, conflicts_with = "no_require_silence")]
+    require_silence: bool,
+    /// Turn --require-silence off
+    #[arg(long)]
+    no_require_silence: bool,
     #[command(flatten)]
     connect: Connect,
     /// Print one JSON document
@@ -51,7 +57,9 @@ pub async fn set(args: SetArgs) -> Result<(), Failure> {
     let SetArgs { topic, concurrency, rate, key_concurrency, key_rate, .. } = args;
     let switch = |on: bool, off: bool| (on || off).then_some(on);
     let (fair, large_payloads) = (switch(args.fair, args.no_fair), switch(args.large_payloads, args.no_large_payloads));
-    let request = QueueSettingsChange { concurrency, rate, key_concurrency, key_rate, fair, large_payloads };
+    let require_silence = switch(args.require_silence, args.no_require_silence);
+    let request =
+        QueueSettingsChange { concurrency, rate, key_concurrency, key_rate, fair, large_payloads, require_silence };
     let client = args.connect.client().await?;
     let before = client.queue_settings(&topic).await?;
     let only_shows = request == QueueSettingsChange::default();
@@ -74,6 +82,7 @@ pub(in crate::command) fn text(settings: &QueueSettings) -> Option<String> {
         rate("key rate", settings.key_rate),
         settings.fair.then(|| "fair".to_owned()),
         settings.large_payloads.then(|| "large payloads".to_owned()),
+        settings.require_silence.then(|| "requires silence".to_owned()),
     ];
     Some(parts.into_iter().flatten().collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty())
 }
@@ -89,6 +98,7 @@ pub(in crate::command) fn document(settings: &QueueSettings) -> Value {
         "key_rate": settings.key_rate.map(rate),
         "fair": settings.fair,
         "large_payloads": settings.large_payloads,
+        "require_silence": settings.require_silence,
     })
 }
 

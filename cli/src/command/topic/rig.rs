@@ -3,7 +3,7 @@
 use arqon_proto::wire;
 use serde_json::{Value, json};
 
-use crate::connect::Control;
+use crate::{command::queue::pulses, connect::Control};
 
 /// The unit, the amount spent and the limit of each part of the budget.
 fn budget(rig: &wire::RigState) -> [(&'static str, Value, Option<Value>); 3] {
@@ -17,10 +17,13 @@ fn budget(rig: &wire::RigState) -> [(&'static str, Value, Option<Value>); 3] {
 }
 
 /// Who has the hardware, and what it has used.
-pub(super) fn lines(rig: &wire::RigState) -> [String; 2] {
+pub(super) fn lines(rig: &wire::RigState) -> impl Iterator<Item = String> {
     let holder = rig.holder.as_ref().map_or_else(
         || "free".to_owned(),
-        |wire::RigHolder { group, offset, worker, firing, .. }| {
+        |wire::RigHolder { group, offset, worker, firing, claim, .. }| {
+            if *claim != 0 {
+                return format!("being silenced by {worker}");
+            }
             format!("{} job 0/{offset} (group {group}, worker {worker})", if *firing { "firing" } else { "held by" })
         },
     );
@@ -28,15 +31,12 @@ pub(super) fn lines(rig: &wire::RigState) -> [String; 2] {
         Some(limit) => format!("{spent} of {limit} {unit}"),
         None => format!("{spent} {unit}"),
     });
-    [format!("hardware: {holder}"), format!("spent: {}", spent.join(", "))]
+    [format!("hardware: {holder}"), format!("spent: {}", spent.join(", "))].into_iter().chain(pulses::rig_lines(rig))
 }
 
 /// The fields are named as in `arqon queue budget --json`.
 pub(super) fn document(rig: &wire::RigState) -> Value {
-    let holder = rig.holder.as_ref();
-    let holder =
-        holder.map(|it| json!({ "worker": it.worker, "group": it.group, "offset": it.offset, "firing": it.firing }));
-    let mut document = json!({ "holder": holder, "unreported_pulses": rig.unreported });
+    let mut document = pulses::rig_document(rig);
     for (unit, spent, limit) in budget(rig) {
         document[unit] = json!({ "spent": spent, "limit": limit });
     }

@@ -34,7 +34,9 @@ fn keys(kind: Kind, section: &str) -> Vec<&'static str> {
             "queue",
             "schedules",
         ],
-        (Kind::Topic, "queue") => &["concurrency", "rate", "key_concurrency", "key_rate", "fair", "large_payloads"],
+        (Kind::Topic, "queue") => {
+            &["concurrency", "rate", "key_concurrency", "key_rate", "fair", "large_payloads", "require_silence"]
+        }
         (Kind::Schedule, "spec") => return super::schedule::keys(),
         (Kind::Topic, "budget") => &["runs", "joules", "seconds"],
         (Kind::Policy, "spec") => &["module", "entrypoint", "input"],

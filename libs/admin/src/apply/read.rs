@@ -165,6 +165,7 @@ fn topic(document: &Document) -> Result<Topic, Error> {
         key_rate: document.optional("queue.key_rate", parse_rate)?,
         fair: document.optional("queue.fair", boolean)?,
         large_payloads: document.optional("queue.large_payloads", boolean)?,
+        require_silence: document.optional("queue.require_silence", boolean)?,
     };
     let schedule = |item: &Document| Ok((item.required("name", text)?, super::schedule::read(item)?));
     let schedules = document.schedules()?.iter().map(schedule).collect::<Result<_, Error>>()?;

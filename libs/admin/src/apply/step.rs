@@ -58,7 +58,7 @@ impl Step {
         all.filter(|(_, before, after)| before != after)
     }
 
-    fn edge_changes(&self) -> Vec<Change<'_>> {
+    pub fn edge_changes(&self) -> Vec<Change<'_>> {
         match &self.action {
             Action::ApplyCircuit(request) => changes(&self.edges_before, &request.edges),
             _ => Vec::new(),

@@ -24,7 +24,15 @@ pub fn non_empty(text: &str) -> Option<String> {
 
 pub fn topic(topic: &Topic) -> Fields {
     let Topic { config, keeps_unworked, budget, queue, schedules: _ } = topic;
-    let wire::QueueSettingsChange { concurrency, rate, key_concurrency, key_rate, fair, large_payloads } = *queue;
+    let wire::QueueSettingsChange {
+        concurrency,
+        rate,
+        key_concurrency,
+        key_rate,
+        fair,
+        large_payloads,
+        require_silence,
+    } = *queue;
     let count = |count: u32| (count > 0).then(|| count.to_string());
     let per_period = |rate: wire::Rate| (rate.count > 0).then(|| format_rate(rate));
     let switch = |is_on: bool| is_on.then(|| true.to_string());
@@ -53,6 +61,7 @@ pub fn topic(topic: &Topic) -> Fields {
         ("queue.key_rate", key_rate.and_then(per_period)),
         ("queue.fair", fair.and_then(switch)),
         ("queue.large_payloads", large_payloads.and_then(switch)),
+        ("queue.require_silence", require_silence.and_then(switch)),
     ])
 }
 

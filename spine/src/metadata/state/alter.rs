@@ -10,7 +10,9 @@
 use super::queue_settings;
 use std::sync::Arc;
 
-use arqon_proto::{FORMAT_ARCHIVE, FORMAT_IDENTITY, FORMAT_SCHEDULES, SYSTEM_TENANT, TopicClass, limits, wire};
+use arqon_proto::{
+    FORMAT_ARCHIVE, FORMAT_IDENTITY, FORMAT_OPEN_PULSES, FORMAT_SCHEDULES, SYSTEM_TENANT, TopicClass, limits, wire,
+};
 
 use super::{MetadataState, PARTITION_TOTAL_MAX, Topic, dead_topic};
 use crate::error::{Error, ErrorKind, error, invalid, not_found};
@@ -39,6 +41,15 @@ impl MetadataState {
             }
         }
         let queue = queue_settings::changed(topic.queue, command.queue.unwrap_or_default(), config.partitions)?;
+        if queue.require_silence {
+            self.require_format(FORMAT_OPEN_PULSES)?;
+            if !config.exclusive {
+                return Err(invalid(
+                    "require_silence",
+                    format!("require_silence needs an exclusive queue, and {name} is not one"),
+                ));
+            }
+        }
         let mut growing = Vec::new();
         if config.partitions > topic.config.partitions {
             growing = self.topics_to_grow(&config, command.empty)?;

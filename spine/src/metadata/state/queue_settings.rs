@@ -20,6 +20,7 @@ pub(super) fn changed(
         key_rate: checked_rate("key_rate", change.key_rate.or(known.key_rate))?,
         fair: change.fair.unwrap_or(known.fair),
         large_payloads: change.large_payloads.unwrap_or(known.large_payloads),
+        require_silence: change.require_silence.unwrap_or(known.require_silence),
     };
     if (1..partition_count).contains(&settings.concurrency) {
         let problem = format!(

@@ -17,6 +17,12 @@ impl MetadataState {
         self.operator_stops.iter().any(|known| is_same_type(known, stop) && known.id == stop.id)
     }
 
+    /// Whether the stop with this id was lifted, or replaced by a later one.
+    #[must_use]
+    pub fn is_stop_lifted(&self, tenant: &str, id: u64) -> bool {
+        self.operator_stops.iter().any(|stop| stop.tenant == tenant && stop.id == id && stop.lifted)
+    }
+
     pub(super) fn stop_operator(&mut self, mut stop: OperatorStop) -> Result<(), Error> {
         self.require_format(FORMAT_RIGS)?;
         check_tenant("tenant", &stop.tenant)?;

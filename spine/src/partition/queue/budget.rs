@@ -9,7 +9,8 @@ const MICRO: f64 = 1e6;
 const RETRY_AFTER_MS: u32 = 1;
 
 /// # Errors
-/// BUDGET_EXCEEDED, with a retry delay unless the pulse is larger than a whole budget. A budget of 0 makes all jobs wait.
+/// BUDGET_EXCEEDED, with a retry delay unless the pulse is larger than a whole budget. A budget that is
+/// spent, or is 0, makes all jobs wait, whatever they declare.
 pub(super) fn check(
     topic: &str,
     rig: &wire::RigState,
@@ -27,7 +28,7 @@ pub(super) fn check(
         ("joules", MICRO, cost.microjoules, spent.microjoules, microjoules_max, "the operator's max_energy_joules"),
     ];
     let errors = rows.into_iter().filter_map(|(unit, scale, cost, spent, limit, source)| {
-        let limit = limit.filter(|limit| cost > limit.saturating_sub(spent) || *limit == 0)?;
+        let limit = limit.filter(|limit| cost > limit.saturating_sub(spent) || spent >= *limit)?;
         let can_fit = cost <= limit || limit == 0;
         let [cost, spent, limit] = [cost, spent, limit].map(|amount| amount as f64 / scale);
         let message = format_args!(

@@ -1,7 +1,7 @@
 //! Builds the status of a job from the log and the applied state.
 
 use arqon_proto::{
-    JOB_ID_HEADER,
+    JOB_ID_HEADER, limits,
     wire::{JobDescription, JobProgress, JobStamp, JobState},
 };
 
@@ -60,6 +60,23 @@ pub(super) async fn describe(replica: &Replica, first: u64) -> Result<JobDescrip
         (Some(shared.state.jobs().latest_run(first)).filter(|run| *run != first), stamp.retry_of);
     out.needs = arqon_proto::labels_in(&stamp.needs).map(str::to_owned).collect();
     Ok(out)
+}
+
+/// Those of these jobs, by current offset, of which the log shows that they never fired. Any other may have (ADR 42).
+pub(super) async fn unfired(replica: &Replica, jobs: &[u64]) -> Result<Vec<u64>, Error> {
+    /// The expiry time with which a topic restore marks the jobs that must not run again.
+    const RESTORED_EXPIRY_MS: u64 = 1;
+    replica.confirm_leader().await?;
+    let retained = replica.log_start().0..replica.group.readable().borrow().next_offset.0;
+    let (recoveries, mut unfired) = (replica.settings().recoveries, Vec::new());
+    for &job in jobs.iter().take(limits::JOB_LIST_COUNT_MAX as usize) {
+        if retained.contains(&job) && read_job_stamp(replica, job).await?.expires_ms != RESTORED_EXPIRY_MS {
+            unfired.push(job);
+        }
+    }
+    let state = &replica.machine.lock().state;
+    unfired.retain(|job| state.rig().status().recoveries >= recoveries && !state.may_have_fired(*job));
+    Ok(unfired)
 }
 
 /// The earlier job that has the same id as the record at `offset`, or retries the same run.

@@ -140,6 +140,8 @@ pub(super) fn explain(replica: &Replica, state: &PartitionState, group: &GroupFa
     let has_match = workers.iter().any(|labels| labels.is_none_or(|labels| labels.meet(&job.needs)));
     let (reason, message) = if state.jobs().is_paused(group.name) {
         (WaitReason::Paused, format!("the queue is paused; run `arqon queue resume {}`", replica.topic.name))
+    } else if let Some(obstacle) = group.rig.and_then(|rig| rig.obstacle(state)) {
+        (WaitReason::Paused, obstacle)
     } else if let Some(refusal) = group.rig.and_then(|rig| rig.refusal(group.name)) {
         (WaitReason::Paused, format!("the budget is spent: {refusal}"))
     } else if let Some(due) = group.timers.and_then(|timers| timers.delays.get(job.offset)) {

@@ -10,7 +10,7 @@ use roaring::RoaringTreemap;
 use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{
-    FORMAT_JOBS, FORMAT_QUOTAS, FORMAT_RIGS, TopicClass, WorkRequestId, check_tenant, limits,
+    FORMAT_JOBS, FORMAT_OPEN_PULSES, FORMAT_QUOTAS, FORMAT_RIGS, TopicClass, WorkRequestId, check_tenant, limits,
     wire::{self, JobDescription, JobState, WorkReplays},
 };
 use tokio::{
@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use super::{
-    describe::describe,
+    describe::{describe, unfired},
     notices::Recipient,
     requests::{Cancel, DeleteGroup, Pause, Request, Settle, SettleKind, WorkReply, WorkRequest},
     rig::{Clearance, RigRequest},
@@ -194,6 +194,32 @@ impl QueueHandle {
         self.call_rig(RigRequest::Fire(request, clearance)).await
     }
 
+    /// See [`wire::SilenceRig`] and [`RigRequest::Silence`].
+    ///
+    /// # Errors
+    /// UPGRADE_UNFINISHED, `refusal`, or as [`Self::report_pulse`].
+    pub(crate) async fn silence(
+        &self,
+        request: wire::SilenceRig,
+        refusal: Option<Error>,
+    ) -> Result<wire::RigState, Error> {
+        self.replica.require_format(FORMAT_OPEN_PULSES)?;
+        check_tenant("worker", &request.worker)?;
+        if request.claim == 0 {
+            return Err(invalid("claim", "a claim needs an id"));
+        }
+        self.call_rig(RigRequest::Silence(request, refusal)).await
+    }
+
+    /// Closes the open pulses up to the id `through`.
+    ///
+    /// # Errors
+    /// UPGRADE_UNFINISHED, or as [`Self::report_pulse`].
+    pub(crate) async fn acknowledge_pulses(&self, through: u64) -> Result<wire::RigState, Error> {
+        self.replica.require_format(FORMAT_OPEN_PULSES)?;
+        self.call_rig(RigRequest::Acknowledge(through)).await
+    }
+
     /// Ends a pulse. See [`wire::ReportPulse`].
     ///
     /// # Errors
@@ -249,6 +275,12 @@ impl QueueHandle {
                 .take(CANCELLED_PAGE_COUNT)
                 .collect();
             return Ok(JobDescription { cancelled_jobs: Some(wire::CancelledJobs { offsets }), ..Default::default() });
+        }
+        if !request.unfired_of.is_empty() {
+            return Ok(JobDescription {
+                unfired: unfired(&self.replica, &request.unfired_of).await?,
+                ..Default::default()
+            });
         }
         if !request.latest_runs_of.is_empty() {
             self.replica.confirm_leader().await?;

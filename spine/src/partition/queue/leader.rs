@@ -532,6 +532,10 @@ impl QueueLeader<'_> {
                         self.replica.services.spread_groups(&self.replica.topic);
                     }
                     Command::Bury(bury) => {
+                        // In an exclusive queue, another group may have finished the job meanwhile.
+                        if let Some(timers) = self.timers.by_group.get_mut(&command.group) {
+                            lost.iter().for_each(|(offset, _)| _ = timers.dead.remove(offset));
+                        }
                         self.finalizer
                             .forget(&command.group, &leases_in(&bury.ranges).map(|(offset, _)| offset).collect());
                     }

@@ -4,8 +4,12 @@
 //! operator's heartbeats stop. So the next job is granted only when the rig is released, which happens when:
 //!
 //! - the worker has settled or returned the job and reported its pulse, or never started the job; or
-//! - the lease has ended and nothing was heard of it for a whole lease period. By then the worker has silenced the
-//!   hardware by its own clock. A new leader starts that period again.
+//! - the lease has ended and nothing was heard of it for a whole lease period. By then a worker that still runs has
+//!   stopped by its own clock. A new leader starts that period again.
+//!
+//! A release says nothing about the hardware: a pulse that was not reported stays open (`open_pulses.rs`).
+
+mod open_pulses;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -40,6 +44,10 @@ pub(crate) enum RigRequest {
     Fire(wire::Fire, Clearance),
     Report(wire::ReportPulse),
     Budget(wire::BudgetChange),
+    /// With the reason why the gateway may close only its own pulses, if there is one.
+    Silence(wire::SilenceRig, Option<Error>),
+    /// The id of the last pulse to close.
+    Acknowledge(u64),
 }
 
 /// What the node knows about the operator that wants to fire.
@@ -60,6 +68,12 @@ pub(super) struct RigKeeper<'a> {
     heard_at: Instant,
     /// The holder's worker has finished with the job, or never got it.
     is_returned: bool,
+    /// When the holder's pulse began, if that was in this term.
+    fired_at: Option<Instant>,
+    /// The holder's latest pulse that was reported, so that a delayed request cannot begin it.
+    reported_number: u32,
+    /// Until when a gateway with a silence hook is expected to claim the rig.
+    hook_expected_until: Option<Instant>,
     /// Groups that get no jobs until then.
     paused: BTreeMap<String, Instant>,
     /// By group: why the budget refused its last pulse.
@@ -67,9 +81,19 @@ pub(super) struct RigKeeper<'a> {
 }
 
 fn is_lease(holder: &RigHolder, group: &str, queue_id: u64, lease: wire::LeaseRef) -> bool {
-    holder.group == group
+    holder.claim == 0
+        && holder.group == group
         && (queue_id == 0 || queue_id == holder.queue_id)
         && (holder.offset, holder.attempt) == (lease.offset, lease.attempt)
+}
+
+fn is_reporter(holder: &RigHolder, request: &wire::ReportPulse) -> bool {
+    is_lease(holder, &request.group, request.queue_id, request.lease.unwrap_or_default())
+}
+
+/// Whether the rig has no holder and no job is leased.
+fn is_vacant(state: &PartitionState) -> bool {
+    state.rig().holder().is_none() && state.queues().all(|(_, queue)| queue.leases().is_empty())
 }
 
 fn is_still_leased(state: &PartitionState, holder: &RigHolder) -> bool {
@@ -90,6 +114,9 @@ impl<'a> RigKeeper<'a> {
             proposed: None,
             heard_at: Instant::now(),
             is_returned: false,
+            fired_at: None,
+            reported_number: 0,
+            hook_expected_until: None,
             paused: BTreeMap::new(),
             refusals: BTreeMap::new(),
         })
@@ -115,16 +142,20 @@ impl<'a> RigKeeper<'a> {
     /// Must be called after settlements and expiries are added.
     pub(super) fn add_to(&mut self, entry: &mut Entry, now: Instant) {
         self.paused.retain(|_, until| *until > now);
+        self.hook_expected_until.take_if(|until| *until <= now);
         let replica = self.replica;
         let shared = replica.machine.lock();
         let state = &shared.state;
+        if let Some(lost) = self.open_lost_pulses(state) {
+            return add(entry, lost);
+        }
         while let Some((request, reply)) = self.queued.pop_front() {
             match self.decide(state, request, now) {
-                Ok(Some(command)) => {
+                Ok(commands) if commands.is_empty() => drop(reply.send(Ok(state.rig().status().clone()))),
+                Ok(commands) => {
                     self.proposed = Some(reply);
-                    return add(entry, command);
+                    return commands.into_iter().for_each(|command| add(entry, command));
                 }
-                Ok(None) => drop(reply.send(Ok(state.rig().status().clone()))),
                 Err(cause) => drop(reply.send(Err(cause))),
             }
         }
@@ -135,26 +166,50 @@ impl<'a> RigKeeper<'a> {
             .queue
             .iter()
             .any(|it| matches!(it.command, Some(QueueCommand::Expire(wire::QueueExpire { unstarted: true, .. }))));
-        let is_silent = !is_still_leased(state, holder) && now >= self.heard_at + millis(holder.lease_ms);
-        if is_silent || (self.is_returned && !holder.firing) {
+        let has_lapsed = !is_still_leased(state, holder) && now >= self.heard_at + millis(holder.lease_ms);
+        // If nothing else holds back the next job, a pulse that was left open gets one lease period to end by itself.
+        let may_be_on =
+            holder.firing || (holder.left_open && !state.rig().status().open.is_empty() && !self.awaits_silence(state));
+        if has_lapsed || (self.is_returned && !may_be_on) {
+            self.open_unreported(state, holder).into_iter().for_each(|open| add(entry, open));
             add(entry, Command::Release(true));
         }
     }
 
-    /// The command for a request; `None` if it needs none.
-    fn decide(&mut self, state: &PartitionState, request: RigRequest, now: Instant) -> Result<Option<Command>, Error> {
+    /// The commands for a request, if it needs any.
+    fn decide(&mut self, state: &PartitionState, request: RigRequest, now: Instant) -> Result<Vec<Command>, Error> {
         match request {
-            RigRequest::Fire(fire, clearance) => self.fire(state, &fire, clearance, now),
-            RigRequest::Report(wire::ReportPulse { group, queue_id, lease, report, .. }) => {
-                let is_own = |holder: &&RigHolder| is_lease(holder, &group, queue_id, lease.unwrap_or_default());
-                Ok(state.rig().holder().filter(is_own).filter(|holder| holder.firing).and(report).map(Command::Report))
-            }
+            RigRequest::Fire(fire, clearance) => self.fire(state, &fire, clearance, now).map(Vec::from_iter),
+            RigRequest::Report(request) => Ok(self.report(state, &request, now)),
+            RigRequest::Silence(request, refusal) => self.silence(state, request, refusal, now),
+            RigRequest::Acknowledge(last) => Ok(vec![open_pulses::close_through(last)]),
             RigRequest::Budget(change) => {
                 self.paused.clear();
                 self.refusals.clear();
-                Ok(Some(Command::Budget(change)))
+                Ok(vec![Command::Budget(change)])
             }
         }
+    }
+
+    fn report(&mut self, state: &PartitionState, request: &wire::ReportPulse, now: Instant) -> Vec<Command> {
+        let Some(mut report) = request.report else { return self.leave_open(state, request, now) };
+        let rig = state.rig().status();
+        let holder = rig.holder.as_ref().filter(|holder| is_reporter(holder, request));
+        if holder.is_some() {
+            self.reported_number = self.reported_number.max(report.number);
+        }
+        let Some(pulse) = holder.filter(|holder| holder.firing).and_then(|holder| holder.pulse) else {
+            return open_pulses::close_reported(rig, request, report).into_iter().collect();
+        };
+        // A pulse that states no time must not escape a budget of time.
+        let cost = report.used.or(pulse.worst_case).unwrap_or_default();
+        if let Some(fired_at) = self.fired_at
+            && cost.microseconds == 0
+            && rig.budget.is_some_and(|budget| budget.microseconds.is_some())
+        {
+            report.used = Some(wire::Cost { microseconds: (now - fired_at).as_micros() as u64, ..cost });
+        }
+        vec![Command::Report(report)]
     }
 
     fn fire(
@@ -169,7 +224,7 @@ impl<'a> RigKeeper<'a> {
         let holder = rig.holder().filter(|holder| is_lease(holder, &fire.group, fire.queue_id, lease));
         let holder = holder.filter(|holder| !self.is_returned && is_still_leased(state, holder)).ok_or_else(lost)?;
         let last = holder.pulse.map_or(0, |last| last.number);
-        if pulse.number <= last {
+        if pulse.number <= last.max(self.reported_number) || holder.left_open {
             // A resent request gets the same response.
             return if pulse.number == last && holder.firing { Ok(None) } else { Err(lost()) };
         }
@@ -180,7 +235,11 @@ impl<'a> RigKeeper<'a> {
             let message = format_args!("job {} may have fired before, and is not repeatable", lease.offset);
             return Err(error(ErrorKind::EffectUnknown, message));
         }
-        if let Some(stopped) = clearance.stopped {
+        if fire.has_hook {
+            self.expect_hook(now);
+        }
+        let unconfirmed = || self.obstacle(state).map(|obstacle| error(ErrorKind::OperatorStopped, obstacle));
+        if let Some(stopped) = clearance.stopped.or_else(unconfirmed) {
             self.paused.insert(fire.group.clone(), now + STOP_PAUSE);
             return Err(stopped);
         }
@@ -192,7 +251,7 @@ impl<'a> RigKeeper<'a> {
                 self.refusals.insert(fire.group.clone(), cause.message.clone());
             }
         })?;
-        self.heard_at = now;
+        (self.heard_at, self.fired_at) = (now, Some(now));
         Ok(Some(Command::Fire(pulse)))
     }
 
@@ -204,8 +263,12 @@ impl<'a> RigKeeper<'a> {
 
     /// Whether a job may be granted.
     pub(super) fn is_free(&self) -> bool {
-        let shared = self.replica.machine.lock();
-        shared.state.rig().holder().is_none() && shared.state.queues().all(|(_, queue)| queue.leases().is_empty())
+        let state = &self.replica.machine.lock().state;
+        // The proposed request may claim the rig, or open a pulse.
+        self.proposed.is_none()
+            && is_vacant(state)
+            && !self.awaits_silence(state)
+            && self.open_lost_pulses(state).is_none()
     }
 
     /// Why the budget refused the group's last pulse, if it did.
@@ -221,6 +284,8 @@ impl<'a> RigKeeper<'a> {
     /// Gives the rig to the lease that this entry grants.
     pub(super) fn acquire(&mut self, served: &Assignment, entry: &mut Entry, now: Instant) {
         let [lease] = &served.granted.leases[..] else { panic!("an exclusive queue grants one job at a time") };
+        let keeps_pulses = open_pulses::are_kept(&self.replica.machine.lock().state);
+        let operator = served.waiting.operator.as_ref().filter(|_| keeps_pulses);
         let holder = RigHolder {
             group: served.group.clone(),
             queue_id: served.granted.queue_id,
@@ -228,10 +293,15 @@ impl<'a> RigKeeper<'a> {
             attempt: lease.attempt,
             worker: served.waiting.owner.worker.clone(),
             lease_ms: lease.lease_ms,
+            operator_type: operator.map(|(operator_type, _)| operator_type.clone()).unwrap_or_default(),
             ..Default::default()
         };
-        add(entry, Command::Acquire(holder));
-        (self.heard_at, self.is_returned) = (now, false);
+        add(entry, self.hand_to(holder, now));
+    }
+
+    fn hand_to(&mut self, holder: RigHolder, now: Instant) -> Command {
+        (self.heard_at, self.is_returned, self.fired_at, self.reported_number) = (now, false, None, 0);
+        Command::Acquire(holder)
     }
 
     /// The grant had no effect, so no worker has the job.
@@ -254,7 +324,7 @@ impl<'a> RigKeeper<'a> {
 
     /// When the rig may be released or a group's pause ends, if that is after `now`.
     pub(super) fn next_wake(&self, now: Instant) -> Option<Instant> {
-        let silent_at = self.replica.machine.lock().state.rig().holder().map(|it| self.heard_at + millis(it.lease_ms));
-        self.paused.values().copied().chain(silent_at).filter(|at| *at > now).min()
+        let lapses_at = self.replica.machine.lock().state.rig().holder().map(|it| self.heard_at + millis(it.lease_ms));
+        self.paused.values().copied().chain(lapses_at).chain(self.hook_expected_until).filter(|at| *at > now).min()
     }
 }

@@ -38,6 +38,7 @@ use crate::{
     ports::client::metrics::Metrics,
     quotas::QuotaMetrics,
     routing::{Router, halted::halted_partitions, statuses::PartitionStatuses},
+    stops::Stops,
     traces::Tracer,
 };
 
@@ -51,6 +52,7 @@ pub(crate) struct MetricSources {
     pub capacity: Arc<Capacity>,
     pub certificates: Option<Arc<Certificates>>,
     pub operators: Arc<Operators>,
+    pub stops: Arc<Stops>,
     pub clients: Arc<Metrics>,
     pub partitions: Arc<PartitionMetrics>,
     pub quotas: QuotaMetrics,
@@ -130,6 +132,11 @@ impl Collector for MetricSources {
         out.halted(self)?;
         operators::encode(&mut out, self)?;
         cluster::encode(&mut out, &self.router)?;
+        out.gauge(
+            "operator_stops_uncommitted",
+            "Emergency stops that this node acts on but could not commit yet",
+            self.stops.uncommitted_count() as i64,
+        )?;
         out.gauge("operators_live", "Operator instances with a recent heartbeat", self.operators.live_count() as i64)
     }
 }
@@ -283,6 +290,15 @@ impl MetricWriter<'_> {
                 Some((labels, catch_panic_sync(|| Ok(partition.status())).ok()?))
             })
             .collect();
+        let rigs = || statuses.iter().filter_map(|(labels, status)| Some((labels[..2].to_vec(), status.rig.as_ref()?)));
+        let open = rigs().map(|(labels, rig)| (labels, rig.open.iter().map(|it| 1 + it.merged as i64).sum::<i64>()));
+        self.gauges("rig_open_pulses", "Pulses of an exclusive queue without evidence that the hardware is off", open)?;
+        let failed = rigs().map(|(labels, rig)| (labels, i64::from(!rig.silence_error.is_empty())));
+        self.gauges(
+            "rig_silence_failed",
+            "1 while an exclusive queue starts no job because a silence hook has failed",
+            failed,
+        )?;
         type Read = fn(&wire::PartitionStatus) -> u64;
         let gauges: [(&str, &str, Read); 5] = [
             ("partition_leader", "1 if this node leads the partition", |status| u64::from(status.leader)),

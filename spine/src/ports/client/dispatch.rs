@@ -33,10 +33,16 @@ pub(super) async fn dispatch(
         }
         Body::ListSchedules(request) => api.schedules.list(session, request).await.map(Body::ScheduleList),
         Body::Fire(request) => api.rigs.fire(session, *request).await.map(Box::new).map(Body::Rig),
-        Body::ReportPulse(request) => api.rigs.report_pulse(credentials, request).await.map(Box::new).map(Body::Rig),
+        Body::ReportPulse(request) => api.rigs.report_pulse(credentials, *request).await.map(Box::new).map(Body::Rig),
+        Body::SilenceRig(request) => api.rigs.silence(session, *request).await.map(Box::new).map(Body::Rig),
+        Body::AcknowledgePulses(request) => api.rigs.acknowledge(session, request).await.map(Box::new).map(Body::Rig),
         Body::ChangeBudget(request) => api.rigs.change_budget(session, request).await.map(Box::new).map(Body::Rig),
-        Body::StopOperator(request) => api.rigs.stop(session, request).await.map(Box::new).map(Body::StopStatus),
-        Body::WatchStop(request) => api.rigs.watch_stop(session, request).await.map(Box::new).map(Body::StopStatus),
+        Body::StopOperator(request) => {
+            Box::pin(api.stops.stop(session, request)).await.map(Box::new).map(Body::StopStatus)
+        }
+        Body::WatchStop(request) => {
+            Box::pin(api.stops.watch(session, request)).await.map(Box::new).map(Body::StopStatus)
+        }
         Body::ConsumerSync(request) => api.groups.sync_consumer(session, *request).await.map(Body::ConsumerAssignment),
         Body::CreateTopic(request) => api.topics.get_or_create(session, request).await.map(Body::TopicDescription),
         Body::PauseQueue(request) => api.queues.pause(session, request).await.map(Body::QueuePaused),

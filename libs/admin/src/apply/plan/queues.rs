@@ -19,6 +19,7 @@ impl Planner<'_> {
             key_rate: change.key_rate.or(current.key_rate),
             fair: change.fair.or(current.fair),
             large_payloads: change.large_payloads.or(current.large_payloads),
+            require_silence: change.require_silence.or(current.require_silence),
         };
         let fields = |queue| write::topic(&Topic { queue, ..Topic::default() });
         let action = Action::ConfigureQueue(wire::ConfigureQueue { topic: name.to_owned(), change: Some(change) });
