@@ -80,8 +80,8 @@ console:
 # Worker services, by name.
 operators: {}
 #  genesis:
-#    kind: http                   # http or grpc: the shim. daemon: an operator of this repository that is written
-#                                 # in Rust. custom: any other; it gets ARQON_SERVER, ARQON_CA and ARQON_TOKEN_FILE
+#    kind: http                   # http or grpc: the shim. daemon: an operator of this repository.
+#                                 # custom: any other; it gets ARQON_SERVER, ARQON_CA and ARQON_TOKEN_FILE
 #    version: 1.0.0
 #    type: genesis                # default: the name
 #    replicas: 1
@@ -95,7 +95,7 @@ operators: {}
 #    env: []
 #    resources: {}
 #    egress: []
-#    terminationGracePeriodSeconds: 30    # must exceed drain_ms
+#    terminationGracePeriodSeconds: 150   # must exceed drain_ms, plus 30 s for a silence hook
 #    autoscaling:                 # a KEDA ScaledObject, instead of replicas
 #      {tenant: default, minReplicas: 1, maxReplicas: 10, backlogPerReplica: 20}
 

@@ -61,6 +61,16 @@ def test_staging_mirrors_production(rendered):
         assert len({(REPOSITORY / stage / "bus/policies" / name).read_bytes() for stage in STAGES}) == 1
 
 
+def test_a_pod_must_outlast_its_drain_and_silence_hook():
+    values = [f"--values={REPOSITORY}/staging/{name}.yaml" for name in ("values", "operators/genesis")]
+    helm = ["helm", "template", "arqonbus", CHART, *values]
+    hook = "--set=operators.genesis.config.silence_url=http://127.0.0.1:3000/off"
+    grace = "--set=operators.genesis.terminationGracePeriodSeconds=45"
+    run(*helm, hook)
+    run(*helm, grace)
+    assert "30 s for its silence hook" in run(*helm, hook, grace, fails=True)
+
+
 def test_production_is_locked_down(rendered):
     production = rendered["production"]
     auth = tomllib.loads(production["ConfigMap", "arqonbus-node"]["data"]["config.toml"])["auth"]

@@ -4,10 +4,15 @@
 {{- $image := dict "root" .root "image" .root.Values.image "key" "image" }}
 {{- $drain := dig "config" "drain_ms" 0 (deepCopy .values) }}
 {{- $drain = kindIs "string" $drain | ternary $drain (printf "%dms" (int64 $drain)) }}
-{{- $grace := .values.terminationGracePeriodSeconds | default 30 | int64 }}
+{{- $grace := .values.terminationGracePeriodSeconds | default 150 | int64 }}
 {{- $epoch := toDate "2006" "2000" }}
 {{- if ge (sub (dateModify (nospace $drain) $epoch | unixEpoch | int64) (unixEpoch $epoch | int64)) $grace }}
   {{- fail (printf "%s.config.drain_ms is %s, but the pod is killed after %d s; raise %s.terminationGracePeriodSeconds" $key $drain $grace $key) }}
+{{- end }}
+{{- $hasHook := pick (.values.config | default dict) "silence_url" "silence_method" }}
+{{- $drain = hasKey (.values.config | default dict) "drain_ms" | ternary $drain "20s" }}
+{{- if and $hasHook (ge (sub (dateModify (nospace $drain) $epoch | unixEpoch | int64) (unixEpoch $epoch | int64)) (sub $grace 30)) }}
+  {{- fail (printf "%s needs %s to drain and 30 s for its silence hook, but the pod is killed after %d s; raise %s.terminationGracePeriodSeconds" $key $drain $grace $key) }}
 {{- end }}
 {{- with .values.image }}{{ $image = dict "root" $.root "image" . "key" (print $key ".image") }}{{ end -}}
 ---
