@@ -91,3 +91,15 @@ pub async fn wait_closed() -> Failure {
 pub fn is_closed(failure: &Failure) -> bool {
     failure.to_string() == OUTPUT_CLOSED
 }
+
+/// Reports how many jobs of a bulk action may have fired. `otherwise` is what becomes of them without `--refire`.
+pub(crate) fn warn_of_fired(count: u64, refire: bool, otherwise: &str) {
+    let jobs = counted(count, "job");
+    match count {
+        0 => {}
+        _ if refire => eprintln!("arqon: warning: {jobs} may have fired, and will fire again"),
+        _ => {
+            eprintln!("arqon: warning: {otherwise}: {jobs} that may have fired; pass --refire to fire such jobs again")
+        }
+    }
+}

@@ -5,10 +5,12 @@ mod dry_run;
 use std::path::PathBuf;
 
 use arqon_admin::apply::{Files, Plan, Request, Step, Verb};
+use arqon_admin::circuit::Refire;
 use serde_json::{Value, json};
 
 use crate::connect::ConnectControl;
 use crate::output::counted;
+use crate::progress::warn;
 use crate::{Failure, confirm, output};
 
 /// Arguments of `arqon apply`.
@@ -34,6 +36,9 @@ pub struct ApplyArgs {
     /// Let --prune delete all of the tenant's topics
     #[arg(long, requires = "prune")]
     force: bool,
+    /// Let edges send past events to an exclusive queue, although their jobs may have fired
+    #[arg(long)]
+    refire: bool,
     #[command(flatten)]
     connect: ConnectControl,
     /// Print one JSON document
@@ -61,6 +66,9 @@ pub async fn apply(args: ApplyArgs) -> Result<(), Failure> {
             plan.tenant
         )));
     }
+    let refire = Refire { is_allowed: args.refire || args.dry_run, progress: &warn };
+    let edges: Vec<_> = plan.steps.iter().flat_map(Step::edge_changes).collect();
+    refire.check_changes(&mut *args.connect.control().await?, &edges).await?;
     let deletion_count = count(&plan, Verb::Delete);
     if deletion_count > 0 && !args.dry_run && !args.yes {
         let objects = counted(deletion_count, "object");

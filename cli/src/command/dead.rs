@@ -9,7 +9,7 @@ use arqon_expressions::{Expression, ResultType};
 use arqon_sdk::{Client, DeadLetters, wire};
 
 use self::entry::DeadLetterEvent;
-use self::handle::HandleArgs;
+use self::handle::{HandleArgs, RetryArgs};
 use self::list::ListArgs;
 use self::show::ShowArgs;
 use crate::Failure;
@@ -31,7 +31,7 @@ pub enum DeadCommand {
         Each dead letter becomes exactly one new job with its attempt count reset, even if the command is\n\
         run repeatedly. Asks for confirmation when run in a terminal."
     )]
-    Retry(HandleArgs),
+    Retry(RetryArgs),
     /// Discard dead letters permanently; their events remain until the topic's retention removes them
     #[command(
         after_help = "Examples:\n  arqon dead drop demo.jobs\n  arqon dead drop demo.jobs --where 'event.key == \"test\"' --yes\n\n\
@@ -63,8 +63,8 @@ pub async fn dead(command: DeadCommand) -> Result<(), Failure> {
     match command {
         DeadCommand::List(args) => list::list(args).await,
         DeadCommand::Show(args) => show::show(args).await,
-        DeadCommand::Retry(args) => handle::handle(args, true).await,
-        DeadCommand::Drop(args) => handle::handle(args, false).await,
+        DeadCommand::Retry(args) => handle::handle(args.handle, true, args.refire).await,
+        DeadCommand::Drop(args) => handle::handle(args, false, false).await,
     }
 }
 

@@ -52,7 +52,7 @@ pub enum TopicCommand {
     Backup(BackupArgs),
     /// Create a topic from a backup; if interrupted, run the command again
     #[command(after_help = "Example: arqon topic restore ./demo.events-backup --as demo.restored\n\n\
-        Schedules are restored paused. So is an exclusive queue, because a backup does not record which jobs have fired.")]
+        Schedules are restored paused. So is an exclusive queue, whose jobs are restored as expired if they may have fired.")]
     Restore(RestoreArgs),
     /// Delete a topic and all its events
     #[command(after_help = "Example: arqon topic delete demo.jobs --all\n\n\

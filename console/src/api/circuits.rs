@@ -1,5 +1,6 @@
 //! Circuits.
 
+use arqon_admin::circuit::Refire;
 use arqon_proto::wire;
 use axum::http::StatusCode;
 use futures_util::future::FutureExt;
@@ -35,6 +36,9 @@ pub(super) async fn change(call: Call) -> Result<Value, Error> {
     let changed = match super::action(&call, &[("pause", true), ("resume", false)])? {
         true => control!(call, pause_circuit, wire::PauseCircuitRequest { name, edge }).await?,
         false => {
+            let (mut control, progress) = (call.control.clone(), call.progress());
+            let refire = Refire { is_allowed: false, progress: &progress };
+            refire.check_resume(&mut control, &name, &edge, wire::EdgeStart::Cursor).await?;
             control!(call, resume_circuit, wire::ResumeCircuitRequest { name, edge, ..Default::default() }).await?
         }
     };

@@ -52,7 +52,8 @@ pub(super) async fn list(call: Call) -> Result<Value, Error> {
             "reason": letter.headers.get(REASON_HEADER).map_or("", String::as_str),
         }));
     }
-    Ok(json!({ "count": int64(count), "dead_letters": rows, "cursor": cursor, "until": until }))
+    let exclusive = call.client().describe_topic(call.required("topic")?).await?.exclusive;
+    Ok(json!({ "count": int64(count), "exclusive": exclusive, "dead_letters": rows, "cursor": cursor, "until": until }))
 }
 
 /// The ranges of open dead letters before `end`.
@@ -64,6 +65,30 @@ fn open_ranges(letters: &wire::DeadLetters, end: u64) -> Vec<Range<u64>> {
     }
     open.push(start..end);
     open
+}
+
+/// Refuses to retry jobs that may have fired, unless the request has `refire`.
+async fn check_fired(
+    call: &Call,
+    listed: wire::ListDeadLettersResponse,
+    selected: &BTreeMap<u32, Vec<Range<u64>>>,
+) -> Result<(), Error> {
+    let (mut letters, mut causes) =
+        (DeadLetters::new(call.client().clone(), listed).with_payload_references(), Vec::new());
+    while let Some(letter) = letters.next().await? {
+        if selected.get(&letter.partition).into_iter().flatten().any(|range| range.contains(&letter.offset)) {
+            causes.push(letter.cause);
+        }
+    }
+    let fired = call.client().may_have_fired(call.required("topic")?, &causes).await?;
+    let count = fired.into_iter().filter(|fired| *fired).count();
+    let problem = format!("{count} of {} dead-lettered jobs may have fired", causes.len());
+    match (count, call.flag("refire")?) {
+        (0, _) => {}
+        (_, true) => call.warnings.add(format_args!("{problem}, and will fire again")),
+        (_, false) => return Err(Error::invalid("refire", format_args!("is required, because {problem}"))),
+    }
+    Ok(())
 }
 
 pub(super) async fn change(call: Call) -> Result<Value, Error> {
@@ -82,6 +107,9 @@ pub(super) async fn change(call: Call) -> Result<Value, Error> {
         let (partition, end) = parse_position("until", text)?;
         let letters = listed.partitions.iter().find(|at| at.partition == partition);
         selected.extend(letters.map(|letters| (partition, open_ranges(letters, end))));
+    }
+    if retry && call.client().describe_topic(topic).await?.exclusive {
+        check_fired(&call, listed, &selected).await?;
     }
     let mut changed = 0;
     for (partition, ranges) in selected {

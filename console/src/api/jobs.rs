@@ -233,7 +233,11 @@ pub(super) async fn retry(call: Call) -> Result<Value, Error> {
     let delivered_at = failed.cause.as_ref().map_or(position.offset, |cause| cause.offset);
     let expression = Some(format!("event.partition == {} && event.offset == {delivered_at}", position.partition));
     let filter = JobFilter { expression, since: Some(before(since_ms)), ..Default::default() };
-    let count = client.failed_jobs(topic, &filter).await?.retry().await?;
+    let selected = client.failed_jobs(topic, &filter).await?.refire(true);
+    if selected.may_have_fired() > 0 && !call.flag("refire")? {
+        return Err(Error::invalid("refire", "is required, because the job may have fired"));
+    }
+    let count = selected.retry().await?;
     let retry = match job.describe().await?.latest_run.filter(|run| *run != position.offset) {
         Some(offset) => Some(at_offset(&position, offset)),
         None => search_retry(&call, &position, &failed).await?,

@@ -80,6 +80,10 @@ pub(super) async fn start(call: Call) -> Result<Reply, Error> {
     let (from, to) = (call.parse("from", parse_point)?, call.parse("to", parse_point)?);
     let request = wire::StartReplayRequest { spec: Some(spec), from: from.map(Into::into), to: to.map(Into::into) };
     let replay = Replay::from(control!(call, start_replay, request).await?);
+    if let Some(warning) = replay.effects_warning() {
+        let baseline = if call.get("baseline").is_some() { ", and so does its baseline" } else { "" };
+        call.warnings.add(format_args!("{warning}{baseline}"));
+    }
     if !replay.trimmed.is_empty() {
         call.warnings.add(format_args!("retention has removed older jobs of {source}, so the range may be incomplete"));
     }

@@ -125,10 +125,12 @@ pub(super) async fn retry(call: Call) -> Result<Value, Error> {
     let (topic, is_confirmed, (filter, until)) =
         (call.required("topic")?, call.flag("confirm")?, bounded_filter(&call)?);
     call.require(Need::Topic(Verb::Publish, topic)).await?;
-    let failed = call.client().failed_jobs(topic, &filter).await?;
+    let failed = call.client().failed_jobs(topic, &filter).await?.refire(call.flag("refire")?);
     warn_of(&call, failed.filter_error());
     let changed = if is_confirmed { failed.retry().await? } else { 0 };
-    Ok(json!({ "matched": failed.count(), "changed": changed, "until": until }))
+    Ok(
+        json!({ "matched": failed.count(), "may_have_fired": failed.may_have_fired(), "changed": changed, "until": until }),
+    )
 }
 
 pub(super) async fn cancel(call: Call) -> Result<Value, Error> {

@@ -2,6 +2,7 @@ import { CircleCheck, RotateCcw, Trash2 } from "lucide-preact";
 import type { JSX } from "preact";
 import { post } from "../api";
 import { ask, Command, done } from "../components/commands";
+import { Checkbox, type Values } from "../components/form";
 import { Card } from "../components/layout";
 import { Empty, Loaded } from "../components/states";
 import { Table } from "../components/table";
@@ -16,17 +17,30 @@ export function DeadLetters({ topic }: { topic: string }): JSX.Element {
   const { cursor } = current().query;
   const listed = useGet("/queues/{topic}/dead-letters", { topic, cursor });
   const canChange = useCan()("admin", topic);
+  const isExclusive = listed.data?.exclusive;
   const commands = (amount: string, selection: { positions?: string[]; until?: string[] }): JSX.Element => {
     const [what, suffix] = [counted(amount, "dead letter"), selection.until ? " all…" : ""];
-    const change = (action: "retry" | "drop") => async (): Promise<void> => {
-      const response = await post("/queues/{topic}/dead-letters", { topic, action, ...selection });
-      done(`${action === "retry" ? "Retried" : "Dropped"} ${counted(response.changed, "dead letter")}.`, response);
-    };
+    const change =
+      (action: "retry" | "drop") =>
+      async ({ refire }: Values): Promise<void> => {
+        const response = await post("/queues/{topic}/dead-letters", {
+          topic,
+          action,
+          ...selection,
+          refire: Boolean(refire),
+        });
+        done(`${action === "retry" ? "Retried" : "Dropped"} ${counted(response.changed, "dead letter")}.`, response);
+      };
     const retry = (): void =>
       ask({
         title: `Retry ${what}?`,
         confirm: "Retry",
-        body: <p>Each goes back to {topic} as a new job, with all its attempts.</p>,
+        body: (
+          <>
+            <p>Each goes back to {topic} as a new job, with all its attempts.</p>
+            {isExclusive && <Checkbox name="refire">Refire the jobs that may have fired</Checkbox>}
+          </>
+        ),
         run: change("retry"),
       });
     const drop = (): void =>
@@ -39,7 +53,7 @@ export function DeadLetters({ topic }: { topic: string }): JSX.Element {
       });
     return (
       <>
-        <Command icon={RotateCcw} run={selection.until ? retry : change("retry")}>
+        <Command icon={RotateCcw} run={selection.until || isExclusive ? retry : () => change("retry")({})}>
           Retry{suffix}
         </Command>
         <Command icon={Trash2} run={drop}>

@@ -1,6 +1,6 @@
 import { Ban, GitFork, RotateCcw } from "lucide-preact";
 import type { JSX } from "preact";
-import { parsePosition, post, type Schemas } from "../api";
+import { ApiError, parsePosition, post, type Schemas } from "../api";
 import { ask, Command, done } from "../components/commands";
 import { Field, type Values } from "../components/form";
 import { Card, Facts, Page } from "../components/layout";
@@ -68,11 +68,17 @@ export function Job({ position }: { position: string }): JSX.Element {
   const at = parsePosition(position);
   const loading = useGet(PATH, at, (job) => (job.ended && job.warnings.length === 0 ? Infinity : 1_000));
   const [job, can] = [loading.data, useCan()];
-  const retry = async (): Promise<void> => {
-    const response = await post(`${PATH}/retry`, at);
+  const resubmit = async (refire: boolean): Promise<void> => {
+    const response = await post(`${PATH}/retry`, { ...at, refire });
     done(`${response.duplicate ? "Already retried" : "Retried"} as ${response.position}.`, response);
     go(link(`jobs/${response.position}`));
   };
+  const retry = (): Promise<void> =>
+    resubmit(false).catch((error: unknown) => {
+      if (!(error instanceof ApiError && error.message.startsWith("refire:"))) throw error;
+      const body = <p>This job may have fired. A retry drives the hardware again.</p>;
+      ask({ title: `Fire ${position} again?`, confirm: "Fire again", tone: "danger", body, run: () => resubmit(true) });
+    });
   const cancel = async ({ reason }: Values): Promise<void> =>
     done("Cancelled the job.", await post(`${PATH}/cancel`, { ...at, reason }));
   const askToCancel = (): void =>

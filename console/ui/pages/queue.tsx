@@ -3,7 +3,7 @@ import { Ban, ListChecks, RotateCcw } from "lucide-preact";
 import type { JSX } from "preact";
 import { get, post, type Schemas } from "../api";
 import { ask, Command, done } from "../components/commands";
-import { applyFilters, Field, Filters, type Values } from "../components/form";
+import { applyFilters, Checkbox, Field, Filters, type Values } from "../components/form";
 import { Card, Page, Tabs } from "../components/layout";
 import { Publish } from "../components/publish";
 import { Empty, Loaded, Notice } from "../components/states";
@@ -35,11 +35,11 @@ const STATES: [string, string][] = [
 /** Counts the jobs that match, and asks before it changes them. */
 async function changeMatching(action: "retry" | "cancel", topic: string, filter: Filter): Promise<void> {
   const [path, isRetry] = [`/queues/{topic}/jobs/${action}` as const, action === "retry"];
-  const { matched, until, warnings } = await post(path, { topic, ...filter });
+  const { matched, until, warnings, may_have_fired: fired = 0 } = await post(path, { topic, ...filter });
   const what = counted(matched, isRetry ? "failed job" : "open job");
   const verb = isRetry ? "Retry" : "Cancel";
-  const run = async ({ reason }: Values): Promise<void> => {
-    const response = await post(path, { topic, ...filter, until, reason, confirm: true });
+  const run = async ({ reason, refire }: Values): Promise<void> => {
+    const response = await post(path, { topic, ...filter, until, reason, refire: Boolean(refire), confirm: true });
     const others = response.matched - response.changed;
     done(
       `${isRetry ? "Retried" : "Cancelled"} ${counted(response.changed, "job")}${others > 0 ? `; ${count(others)} had already ${isRetry ? "been retried" : "ended"}` : ""}.`,
@@ -66,14 +66,19 @@ async function changeMatching(action: "retry" | "cancel", topic: string, filter:
       {warnings.map((warning) => (
         <Notice severity="warn">{warning}</Notice>
       ))}
+      {fired > 0 && (
+        <Checkbox name="refire" required={matched === 0}>
+          Also refire {counted(fired, "job")} that may have fired
+        </Checkbox>
+      )}
       {!isRetry && matched > 0 && (
         <Field name="reason" label="Reason" placeholder="optional; stored in each job's result" />
       )}
     </>
   );
   ask({
-    title: matched > 0 ? `${verb} ${what}?` : `Nothing to ${action}`,
-    confirm: matched > 0 ? `${verb} ${counted(matched, "job")}` : undefined,
+    title: fired > 0 ? "Retry failed jobs?" : matched > 0 ? `${verb} ${what}?` : `Nothing to ${action}`,
+    confirm: fired > 0 ? verb : matched > 0 ? `${verb} ${counted(matched, "job")}` : undefined,
     tone: isRetry ? "primary" : "danger",
     body,
     run,

@@ -3,6 +3,7 @@
 mod files;
 pub(crate) mod manifest;
 pub(crate) mod plan;
+mod refire;
 pub(crate) mod source;
 
 use std::sync::LazyLock;
@@ -12,6 +13,7 @@ use serde_json::{Map, Value, json};
 
 pub use self::files::Files;
 pub use self::plan::{Change, Plan, changes};
+pub use self::refire::Refire;
 pub use self::source::Source;
 use crate::{Control, Error};
 
@@ -56,7 +58,7 @@ pub async fn describe(control: &mut Control, name: &str) -> Result<(wire::Circui
 /// # Errors
 /// It does not exist, or the control plane is unreachable or rejects the request.
 pub async fn pause(control: &mut Control, name: String, edge: String) -> Result<(wire::Circuit, bool), Error> {
-    let is_changed = edges_before(control, &name, &edge).await?.iter().any(|edge| !edge.paused);
+    let is_changed = edges_before(control, &name, &edge).await?.iter().any(|(_, edge)| !edge.paused);
     let request = control.request(wire::PauseCircuitRequest { name, edge });
     let circuit = control.client().pause_circuit(request).await?.into_inner().circuit.unwrap_or_default();
     Ok((circuit, is_changed))
@@ -80,22 +82,28 @@ pub async fn resume(
     name: String,
     edge: String,
     from: wire::EdgeStart,
+    refire: Refire<'_>,
 ) -> Result<Resumed, Error> {
     let before = edges_before(control, &name, &edge).await?;
+    refire.check_resume(control, &name, &edge, from).await?;
     // An edge may have stopped in a partition whose leader does not respond.
-    let may_have_stopped = before.iter().any(|edge| edge.stopped || !edge.silent.is_empty());
-    let is_changed = may_have_stopped || before.iter().any(|edge| edge.paused);
+    let may_have_stopped = before.iter().any(|(_, edge)| edge.stopped || !edge.silent.is_empty());
+    let is_changed = may_have_stopped || before.iter().any(|(_, edge)| edge.paused);
     let request = control.request(wire::ResumeCircuitRequest { name, edge, from: from.into() });
     let circuit = control.client().resume_circuit(request).await?.into_inner().circuit.unwrap_or_default();
     Ok(Resumed { circuit, is_changed, may_have_stopped })
 }
 
 /// The status of the edges that `pause` or `resume` is about to change: the named one, or all that the Spine runs.
-async fn edges_before(control: &mut Control, circuit: &str, edge: &str) -> Result<Vec<wire::EdgeStatus>, Error> {
+async fn edges_before(
+    control: &mut Control,
+    circuit: &str,
+    edge: &str,
+) -> Result<Vec<(wire::EdgeSpec, wire::EdgeStatus)>, Error> {
     let (circuit, edges) = describe(control, circuit).await?;
     let edges = circuit.edges.into_iter().zip(edges);
     let named = edges.filter(|(spec, _)| spec.operator.is_empty() && (edge.is_empty() || spec.name == edge));
-    Ok(named.map(|(_, status)| status).collect())
+    Ok(named.collect())
 }
 
 /// A circuit as JSON.

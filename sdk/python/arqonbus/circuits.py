@@ -26,12 +26,13 @@ class Circuits:
         self._admin = Admin(bus._connection, control)
 
     def apply(
-        self, manifest: Mapping[str, Any] | str | os.PathLike[str], *, dry_run: bool = False
+        self, manifest: Mapping[str, Any] | str | os.PathLike[str], *, dry_run: bool = False, refire: bool = False
     ) -> builtins.list[dict[str, Any]]:
         """Creates or updates circuits, and returns the changes to each. If one is invalid, none is applied.
 
         `manifest` is a dict, YAML text or a path. A string is a path if it is one line that ends in `.yaml`, `.yml`
-        or `.json`. `dry_run` only validates.
+        or `.json`. `dry_run` only validates. `refire` lets edges send past events to an exclusive queue, although
+        their jobs may have fired.
         """
         file, text = None, ""
         if isinstance(manifest, Mapping):
@@ -43,7 +44,7 @@ class Circuits:
             text = manifest
         else:
             file = os.path.abspath(manifest)
-        return list(self._admin.run("apply_circuits", file=file, text=text, dry_run=bool(dry_run)))
+        return list(self._admin.run("apply_circuits", file=file, text=text, dry_run=bool(dry_run), refire=bool(refire)))
 
     def list(self) -> builtins.list[dict[str, Any]]:
         """Returns each circuit's name (`circuit`), `revision`, `edges` and `paused` edges."""
@@ -58,10 +59,15 @@ class Circuits:
         return dict(self._admin.run("pause_circuit", name=name, edge=edge or ""))
 
     def resume(
-        self, name: str, edge: str | None = None, *, start: Literal["cursor", "earliest", "latest"] = "cursor"
+        self,
+        name: str,
+        edge: str | None = None,
+        *,
+        start: Literal["cursor", "earliest", "latest"] = "cursor",
+        refire: bool = False,
     ) -> dict[str, Any]:
         """Resumes a circuit or one edge. Paused edges continue at their offset, and stopped edges at `start`."""
-        return dict(self._admin.run("resume_circuit", name=name, edge=edge or "", start=start))
+        return dict(self._admin.run("resume_circuit", name=name, edge=edge or "", start=start, refire=bool(refire)))
 
     def delete(self, name: str) -> None:
         """Deletes a circuit with its revisions and offsets. Its topics and their events are kept."""

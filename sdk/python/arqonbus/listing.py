@@ -9,7 +9,7 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple, TypedDict, Unpack
 
 from . import _core
-from .connection import Connection
+from .connection import Connection, logger
 from .dispatcher import outcome
 from .errors import Invalid, NotFound
 from .event import millis
@@ -77,15 +77,21 @@ class JobPage(NamedTuple):
 class FailedJobsBase:
     """Properties shared by `FailedJobs` and `AsyncFailedJobs`."""
 
-    def __init__(self, core: _core.FailedJobs) -> None:
+    def __init__(self, core: _core.FailedJobs, topic: str, refire: bool) -> None:
         """Use `BusClient.failed_jobs`."""
         self._core = core
         _warn_of(core.filter_error)
+        warn_of_fired(topic, core.may_have_fired, refire)
 
     @property
     def count(self) -> int:
         """The number of selected jobs."""
         return self._core.count
+
+    @property
+    def may_have_fired(self) -> int:
+        """How many matching jobs of an exclusive queue may have fired. They are selected only with `refire=True`."""
+        return self._core.may_have_fired
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}(count={self.count})"
@@ -107,6 +113,13 @@ class AsyncFailedJobs(FailedJobsBase):
 
     async def retry(self) -> int:
         return await outcome(self._core.retry())
+
+
+def warn_of_fired(topic: str, count: int, refire: bool) -> None:
+    """Logs how many jobs of a bulk action may have fired."""
+    if count:
+        effect = "selected to fire again" if refire else "left out; pass refire=True to fire such jobs again"
+        logger.warning("%s: %d %s that may have fired: %s", topic, count, "job" if count == 1 else "jobs", effect)
 
 
 def _warn_of(filter_error: str | None) -> bool:
@@ -198,9 +211,14 @@ class ListingMixin:
         """
         return JobHandle(_found(_core.job_by_id(self._connection.core, topic, job_id).wait(), topic, job_id))
 
-    def failed_jobs(self, topic: str, **options: Unpack[JobFilter]) -> FailedJobs:
-        """Selects the jobs that match a `JobFilter` and whose latest run failed or was dead-lettered, for `retry()`."""
-        return FailedJobs(_core.failed_jobs(self._connection.core, topic, _plain(options)).wait())
+    def failed_jobs(self, topic: str, *, refire: bool = False, **options: Unpack[JobFilter]) -> FailedJobs:
+        """Selects the jobs that match a `JobFilter` and whose latest run failed or was dead-lettered, for `retry()`.
+
+        Jobs of an exclusive queue that may have fired are left out, unless `refire` is set.
+        """
+        return FailedJobs(
+            _core.failed_jobs(self._connection.core, topic, _plain(options), refire).wait(), topic, refire
+        )
 
 
 class AsyncListingMixin:
@@ -226,5 +244,7 @@ class AsyncListingMixin:
         job = await outcome(_core.job_by_id(self._connection.core, topic, job_id))
         return AsyncJobHandle(_found(job, topic, job_id))
 
-    async def failed_jobs(self, topic: str, **options: Unpack[JobFilter]) -> AsyncFailedJobs:
-        return AsyncFailedJobs(await outcome(_core.failed_jobs(self._connection.core, topic, _plain(options))))
+    async def failed_jobs(self, topic: str, *, refire: bool = False, **options: Unpack[JobFilter]) -> AsyncFailedJobs:
+        return AsyncFailedJobs(
+            await outcome(_core.failed_jobs(self._connection.core, topic, _plain(options), refire)), topic, refire
+        )

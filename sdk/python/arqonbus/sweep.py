@@ -24,7 +24,7 @@ from .errors import BusError, Invalid, JobFailed, NoResult
 from .event import JobOptions, new_event
 from .handles import result_of
 from .job import run_blocking
-from .listing import Pager
+from .listing import Pager, warn_of_fired
 from .signals import DeferredInterrupts
 from .wakeup import watch
 
@@ -154,6 +154,8 @@ class SweepJob:
     job_id: str = ""
     repeats: int = 0
     """The last part of its id. Clients up to 0.3.0 retry a point under the next number, without a link."""
+    awaited_run: tuple[int, int] | None = None
+    """The existing run whose result it waits for, if it was not submitted."""
 
 
 class CancelCounts(NamedTuple):
@@ -163,11 +165,12 @@ class CancelCounts(NamedTuple):
     running: int
 
 
-def check_queue(topic: _core.Topic) -> None:
+def check_queue(topic: _core.Topic) -> _core.Topic:
     if topic.topic_class != "jobs":
         raise Invalid(
             f"topic: {topic.name} is not a jobs topic; use a name that ends in .jobs", "INVALID", field="topic"
         )
+    return topic
 
 
 class SweepBase(ABC):
@@ -177,15 +180,17 @@ class SweepBase(ABC):
         self,
         core: _core.Client,
         producer: _core.Producer,
-        topic: str,
+        queue: _core.Topic,
         parameters: Iterable[Parameters],
         name: str | None,
         operator_version: str | None,
         under_way: int,
         progress: Progress,
+        refire: bool,
         options: JobOptions,
     ) -> None:
-        """Use `BusClient.map`. The first jobs are submitted here."""
+        """Use `BusClient.map`."""
+        topic = queue.name
         for option in ("job_id", "event_id"):
             if option in options:
                 raise Invalid(
@@ -197,14 +202,18 @@ class SweepBase(ABC):
             raise Invalid("under_way must be 1 or more", "INVALID", field="under_way")
         self.topic, self._name, self._options = topic, name, options
         self._operator_version = operator_version
+        self._is_exclusive, self._refire = queue.exclusive, refire
+        self.may_have_fired = 0
+        """How many failed or outdated points so far may have fired before. They run again only with `refire=True`."""
+        self._reported_fired = 0
         self.operator_versions: Counter[str] = Counter()
         """How many of the successful results so far each operator version has produced."""
         self._parameters: Iterator[Parameters] | None = iter(parameters)
         self._waiting: dict[int, SweepJob] = {}
         self._occurrences: Counter[str] = Counter()
         self._client, self._listing = core, Pager(topic, None, {})
-        self._listed: dict[str, int] = {}
-        """The partitions of the jobs of this name, and of unlinked retries, by id, as far as they are listed."""
+        self._listed: dict[str, tuple[int, int]] = {}
+        """The latest runs of the jobs of this name, and of unlinked retries, by id, as far as they are listed."""
         self._in_flight_max = under_way
         self._mailbox = _core.Mailbox()
         self._submitter = _core.Submitter(core, producer, self._mailbox)
@@ -218,6 +227,12 @@ class SweepBase(ABC):
         total = len(parameters) if isinstance(parameters, Sized) else None
         self._line = ProgressLine(topic, total, progress is True)
         self._bar = progress(total=total, desc=topic) if callable(progress) else None
+
+    async def _start(self) -> None:
+        """Submits the first jobs."""
+        if self._is_exclusive and self._name is not None:
+            # The bus deduplicates an id only for a day. After that, submitting a point would fire it again.
+            await self._list_back_to(None)
         self._submit_more()
 
     @abstractmethod
@@ -262,16 +277,21 @@ class SweepBase(ABC):
         return f"{name}/{digest}/{self._occurrences[digest]}"
 
     def _submit(self, job: SweepJob, job_id: str = "", retry_of: tuple[str, int, int] | None = None) -> None:
-        options = self._options.copy()
-        if job_id:
-            options["job_id"] = job_id
-        self._submitter.submit(job.number, new_event(job.parameters, **options), retry_of)
+        job.awaited_run = self._listed.get(job_id) if self._is_exclusive else None
+        if job.awaited_run is None:
+            options = self._options.copy()
+            if job_id:
+                options["job_id"] = job_id
+            self._submitter.submit(job.number, new_event(job.parameters, **options), retry_of)
+        elif outcome := self._client.job(self.topic, *job.awaited_run).result().start(self._mailbox, job.number):
+            self._ready.append((job.number, outcome))
         self._waiting[job.number] = job
 
     async def _on_outcome(self, job: SweepJob, outcome: _core.Outcome) -> None:
         """Ends a job, or retries it if its latest run is not from this sweep and has an outdated result."""
         try:
-            ended, earlier_run = cast("tuple[_core.Event | str, tuple[int, int] | None]", outcome.get())
+            answer = (outcome.get(), job.awaited_run) if job.awaited_run else outcome.get()
+            ended, earlier_run = cast("tuple[_core.Event | str, tuple[int, int] | None]", answer)
         except Invalid as problem:
             self._end(job, None, problem)
             return
@@ -283,18 +303,23 @@ class SweepBase(ABC):
             error, is_outdated = problem, problem.code != "SETTLED"
         try:
             if job.job_id and earlier_run and is_outdated and not self._is_cancelled:
-                await self._retry(job, *earlier_run)
+                await self._retry(job, ended, *earlier_run)
         finally:
             if job.number not in self._waiting:
                 self._end(job, ended if isinstance(ended, _core.Event) else None, error)
 
-    async def _retry(self, job: SweepJob, partition: int, offset: int) -> None:
+    async def _retry(self, job: SweepJob, ended: _core.Event | str, partition: int, offset: int) -> None:
         """Retries a run. If an older client has done so without a link, submits that job's id to get its outcome."""
         can_list = await self._list_back_to(f"{job.job_id}/0")
+        may_have_fired = await self._may_have_fired(ended)
         if self._is_cancelled:
             return
         retry_id, repeat_id = f"retry-{partition}-{offset}", f"{job.job_id}/{job.repeats + 1}"
-        if self._listed.get(retry_id, partition) != partition:
+        if may_have_fired and retry_id not in self._listed and repeat_id not in self._listed:
+            self.may_have_fired += 1
+            if not self._refire:
+                return
+        if retry_id in self._listed and (self._is_exclusive or self._listed[retry_id][0] != partition):
             self._submit(job, retry_id)
         elif retry_id not in self._listed and (repeat_id in self._listed or not can_list):
             job.repeats += 1
@@ -302,8 +327,14 @@ class SweepBase(ABC):
         else:
             self._submit(job, retry_of=(self.topic, partition, offset))
 
-    async def _list_back_to(self, job_id: str) -> bool:
-        """Continues the listing, newest first, to this job. Returns `False` if the cluster is too old to list jobs."""
+    async def _may_have_fired(self, ended: _core.Event | str) -> bool:
+        if not self._is_exclusive or isinstance(ended, str):
+            return self._is_exclusive
+        (answers,) = await self._all([_core.may_have_fired(self._client, self.topic, [ended])])
+        return any(answers)
+
+    async def _list_back_to(self, job_id: str | None) -> bool:
+        """Continues the listing, newest first, to this job or its end. Returns `False` if the cluster cannot list jobs."""
         while job_id not in self._listed and not self._listing.is_finished:
             try:
                 (page,) = await self._all([self._listing.request(self._client)])
@@ -315,7 +346,7 @@ class SweepBase(ABC):
                 raise
             for listed in self._listing.advance(page).jobs:
                 if listed.retry_of is None and listed.job_id.startswith((f"{self._name}/", "retry-")):
-                    self._listed[listed.job_id] = listed.partition
+                    self._listed.setdefault(listed.job_id, (listed.partition, listed.latest_run or listed.offset))
         return True
 
     def _count_version(self, version: str) -> None:
@@ -353,6 +384,8 @@ class SweepBase(ABC):
         self._submit_more()
         if not self._waiting:
             self._line.end()
+            warn_of_fired(self.topic, self.may_have_fired - self._reported_fired, self._refire)
+            self._reported_fired = self.may_have_fired
             if self._bar is not None:
                 self._bar.close()
                 self._bar = None
@@ -407,6 +440,7 @@ class SweepBase(ABC):
     async def _cancel(self) -> CancelCounts:
         self._parameters, self._is_cancelled = None, True
         (jobs,) = await self._all([self._submitter.handles()])
+        jobs += [self._client.job(self.topic, *job.awaited_run) for job in self._waiting.values() if job.awaited_run]
         cancelled, running = 0, 0
         for first in range(0, len(jobs), CANCEL_BATCH_SIZE):
             handles = jobs[first : first + CANCEL_BATCH_SIZE]

@@ -7,6 +7,7 @@ use pyo3::prelude::*;
 
 use crate::{
     client::Client,
+    event::Event,
     handle::{JobHandle, Progress},
     pending::Pending,
     process::ProcessLocal,
@@ -103,11 +104,18 @@ pub fn job_by_id(client: &Client, topic: String, job_id: String) -> PyResult<Pen
 }
 
 #[pyfunction]
-pub fn failed_jobs(client: &Client, topic: String, filter: Filter) -> PyResult<Pending> {
+pub fn failed_jobs(client: &Client, topic: String, filter: Filter, refire: bool) -> PyResult<Pending> {
     let client = client.inner()?.clone();
-    Ok(Pending::new(
-        async move { Ok(FailedJobs(ProcessLocal::new(client.failed_jobs(&topic, &filter.checked()?).await?))) },
-    ))
+    Ok(Pending::new(async move {
+        Ok(FailedJobs(ProcessLocal::new(client.failed_jobs(&topic, &filter.checked()?).await?.refire(refire))))
+    }))
+}
+
+#[pyfunction]
+pub fn may_have_fired(client: &Client, topic: String, ends: Vec<PyRef<'_, Event>>) -> PyResult<Pending> {
+    let client = client.inner()?.clone();
+    let causes: Vec<_> = ends.iter().map(|end| end.inner().cause.clone()).collect();
+    Ok(Pending::new(async move { client.may_have_fired(&topic, &causes).await }))
 }
 
 #[pyclass(frozen, module = "arqonbus._core")]
@@ -118,6 +126,11 @@ impl FailedJobs {
     #[getter]
     fn count(&self) -> PyResult<u64> {
         Ok(self.0.get()?.count())
+    }
+
+    #[getter]
+    fn may_have_fired(&self) -> PyResult<u64> {
+        Ok(self.0.get()?.may_have_fired())
     }
 
     #[getter]

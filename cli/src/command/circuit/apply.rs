@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
-use arqon_admin::circuit::{Files, Source};
+use arqon_admin::circuit::{Files, Refire, Source};
 
 use crate::connect::ConnectControl;
+use crate::progress::warn;
 use crate::{Failure, output};
 
 /// Arguments of `arqon circuit apply`.
@@ -16,6 +17,9 @@ pub struct ApplyArgs {
     /// Validate and show the changes without applying them
     #[arg(long)]
     dry_run: bool,
+    /// Let edges send past events to an exclusive queue, although their jobs may have fired
+    #[arg(long)]
+    refire: bool,
     #[command(flatten)]
     connect: ConnectControl,
     /// Print one JSON document per circuit
@@ -33,7 +37,10 @@ pub async fn apply(args: ApplyArgs) -> Result<(), Failure> {
         files.add(&Source::read(path)?)?;
     }
     let mut control = args.connect.control().await?;
-    for plan in files.plans(&mut control).await? {
+    let plans = files.plans(&mut control).await?;
+    let refire = Refire { is_allowed: args.refire || args.dry_run, progress: &warn };
+    refire.check_plans(&mut control, &plans).await?;
+    for plan in plans {
         if !args.json {
             plan.lines().into_iter().try_for_each(output::line)?;
         }

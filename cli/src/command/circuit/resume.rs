@@ -1,9 +1,10 @@
 //! `arqon circuit resume`.
 
-use arqon_admin::circuit::{self, Resumed, circuit_document};
+use arqon_admin::circuit::{self, Refire, Resumed, circuit_document};
 use arqon_proto::wire::EdgeStart;
 
 use crate::connect::ConnectControl;
+use crate::progress::warn;
 use crate::{Failure, change, output};
 
 /// Where a stopped edge restarts.
@@ -27,6 +28,9 @@ pub struct ResumeArgs {
     /// Where stopped edges restart; paused edges always continue from their current offset
     #[arg(long, value_name = "WHERE", default_value = "cursor")]
     from: Start,
+    /// Let edges send past events to an exclusive queue, although their jobs may have fired
+    #[arg(long)]
+    refire: bool,
     #[command(flatten)]
     connect: ConnectControl,
     /// Print one JSON document
@@ -46,8 +50,9 @@ pub async fn resume(args: ResumeArgs) -> Result<(), Failure> {
         Start::Latest => EdgeStart::Latest,
     };
     let edge = args.edge.unwrap_or_default();
+    let refire = Refire { is_allowed: args.refire, progress: &warn };
     let Resumed { circuit, is_changed, may_have_stopped } =
-        circuit::resume(&mut control, args.circuit, edge.clone(), from).await?;
+        circuit::resume(&mut control, args.circuit, edge.clone(), from, refire).await?;
     if args.json {
         return change::json(circuit_document(&circuit), Some(is_changed));
     }

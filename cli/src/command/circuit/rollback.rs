@@ -1,9 +1,10 @@
 //! `arqon circuit rollback`.
 
-use arqon_admin::circuit::Plan;
+use arqon_admin::circuit::{Plan, Refire};
 use arqon_proto::wire::ApplyCircuitRequest;
 
 use crate::connect::ConnectControl;
+use crate::progress::warn;
 use crate::{Failure, output};
 
 /// Arguments of `arqon circuit rollback`.
@@ -17,6 +18,9 @@ pub struct RollbackArgs {
     /// Show the changes without applying them
     #[arg(long)]
     dry_run: bool,
+    /// Let edges send past events to an exclusive queue, although their jobs may have fired
+    #[arg(long)]
+    refire: bool,
     #[command(flatten)]
     connect: ConnectControl,
     /// Print one JSON document
@@ -32,6 +36,8 @@ pub async fn rollback(args: RollbackArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let request = ApplyCircuitRequest { name: args.circuit, rollback_to: args.to, ..Default::default() };
     let plan = Plan::dry_run(&mut control, request, &[]).await?;
+    let refire = Refire { is_allowed: args.refire || args.dry_run, progress: &warn };
+    refire.check_plans(&mut control, std::slice::from_ref(&plan)).await?;
     if !args.json {
         plan.lines().into_iter().try_for_each(output::line)?;
     }

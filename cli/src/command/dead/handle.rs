@@ -26,21 +26,43 @@ pub struct HandleArgs {
     json: bool,
 }
 
+/// Arguments of `arqon dead retry`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct RetryArgs {
+    #[command(flatten)]
+    pub(super) handle: HandleArgs,
+    /// Also retry the jobs of an exclusive queue that may have fired
+    #[arg(long)]
+    pub(super) refire: bool,
+}
+
 /// Retries or drops the selected dead letters.
 ///
 /// # Errors
 /// The user did not confirm, the topic is not a jobs topic, or the cluster is unreachable or rejects the request. It is
 /// safe to run the command again.
-pub async fn handle(args: HandleArgs, retry: bool) -> Result<(), Failure> {
+pub async fn handle(args: HandleArgs, retry: bool, refire: bool) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let (letters, client) = (entry::listed(&mut control, &args.topic).await?, args.connect.client().await?);
-    let (mut selected, mut count): (BTreeMap<u32, Vec<u64>>, u64) = (BTreeMap::new(), 0);
+    let may_fire = retry && client.describe_topic(&args.topic).await?.exclusive;
+    let (mut positions, mut causes) = (Vec::new(), Vec::new());
     let chosen = args.selection.read(&client, letters, false, |dead_letter| {
-        selected.entry(dead_letter.0.partition).or_default().push(dead_letter.0.offset);
-        count += 1;
+        positions.push((dead_letter.0.partition, dead_letter.0.offset));
+        causes.extend(may_fire.then_some(dead_letter.0.cause));
         Ok(())
     });
     chosen.await?;
+    let mut have_fired = client.may_have_fired(&args.topic, &causes).await?.into_iter();
+    let (mut selected, mut count, mut fired) = (BTreeMap::<u32, Vec<u64>>::new(), 0_u64, 0);
+    for (partition, offset) in positions {
+        let has_fired = have_fired.next() == Some(true);
+        fired += u64::from(has_fired);
+        if refire || !has_fired {
+            selected.entry(partition).or_default().push(offset);
+            count += 1;
+        }
+    }
+    output::warn_of_fired(fired, refire, "left out");
     let counted = output::counted(count, "dead letter");
     if count > 0 && !args.yes {
         let what = if retry { "Retry" } else { "Drop" };
@@ -66,13 +88,18 @@ pub async fn handle(args: HandleArgs, retry: bool) -> Result<(), Failure> {
         }
     }
     if args.json {
-        return change::json(
-            json!({ "topic": args.topic, "action": if retry { "retry" } else { "drop" }, "count": done }),
-            Some(done > 0),
-        );
+        let mut document =
+            json!({ "topic": args.topic, "action": if retry { "retry" } else { "drop" }, "count": done });
+        if may_fire {
+            document["may_have_fired"] = fired.into();
+        }
+        return change::json(document, Some(done > 0));
     }
     if done == 0 && count > 0 && retry {
         return output::line(format_args!("closed {counted} of {}, whose jobs were already retried", args.topic));
+    }
+    if done == 0 && fired > 0 {
+        return change::unchanged(format_args!("all matching jobs of {} may have fired", args.topic));
     }
     if done == 0 {
         return change::unchanged(format_args!("{} has no open dead letters{}", args.topic, args.selection.suffix()));

@@ -31,6 +31,9 @@ pub struct RestoreArgs {
     /// Accept jobs whose artifacts or joined jobs are not in the backup; those that cannot run are restored as expired
     #[arg(long)]
     allow_missing: bool,
+    /// Run the jobs of an exclusive queue that may have fired, instead of restoring them as expired
+    #[arg(long)]
+    refire: bool,
     #[command(flatten)]
     connect: ConnectControl,
     /// Print one JSON document
@@ -52,6 +55,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Failure> {
         replication: args.replication,
         allow_unfinished: args.unfinished,
         allow_missing: args.allow_missing,
+        refire: args.refire,
         joined: joined.collect(),
     };
     let bars = Bars::new();
@@ -61,6 +65,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let report = restore.run(&client, &mut control, &progress).await?;
     warn_about_hardware(&report);
+    output::warn_of_fired(report.may_have_fired, args.refire, "restored as expired");
     for name in &report.schedules {
         eprintln!("arqon: schedule {name} is restored paused; start it with `arqon schedule resume {name}`");
     }
@@ -75,6 +80,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Failure> {
             "partitions": partition_count,
             "exclusive": report.is_exclusive,
             "paused": report.has_paused,
+            "may_have_fired": report.may_have_fired,
             "paused_schedules": report.schedules,
         }));
     }
@@ -99,9 +105,6 @@ fn warn_about_hardware(RestoreReport { topic, is_exclusive, has_paused, .. }: &R
         );
     }
     if *has_paused {
-        eprintln!(
-            "arqon: warning: {topic} is paused, because a backup does not record which jobs have fired. Cancel those \
-             that must not fire again with `arqon job cancel`, then run `arqon queue resume {topic}`"
-        );
+        eprintln!("arqon: warning: {topic} is paused; check the hardware, then run `arqon queue resume {topic}`");
     }
 }

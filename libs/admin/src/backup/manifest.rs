@@ -75,6 +75,9 @@ pub struct Partition {
     /// rejects a manifest with this field.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub cancelled: BTreeSet<u64>,
+    /// During a restore: the offsets of the jobs that must not run, because they may have fired.
+    #[serde(skip)]
+    pub fired: BTreeSet<u64>,
 }
 
 /// One file of batches. The times are Unix milliseconds; both are 0 if there are no batches.

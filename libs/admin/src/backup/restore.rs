@@ -4,13 +4,14 @@
 //! sequence numbers start at 0 in each partition. An interrupted restore can therefore be rerun: events already in the
 //! topic are recognized by that ID and are not written twice.
 
+mod fired;
 mod merge;
 mod references;
 mod restored;
 mod rewrite;
 mod writer;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 
 use arqon_proto::{LARGE_PAYLOAD_HEADER, TopicClass, artifacts_topic_of, limits, results_topic_of, wire};
@@ -40,6 +41,8 @@ pub struct RestoreOptions {
     pub allow_unfinished: bool,
     /// Whether to accept jobs whose artifacts or joined jobs cannot be restored.
     pub allow_missing: bool,
+    /// Whether the jobs of an exclusive queue that may have fired run again. Otherwise they are restored as expired.
+    pub refire: bool,
     /// The backups of restored queues whose jobs the follow-ups wait for, each with its new name if it has one.
     pub joined: Vec<(PathBuf, Option<String>)>,
 }
@@ -63,6 +66,8 @@ pub struct RestoreReport {
     pub is_exclusive: bool,
     /// Whether this run paused the queue. It does before it writes a job to an exclusive queue.
     pub has_paused: bool,
+    /// How many of the jobs that this run wrote may have fired before.
+    pub may_have_fired: u64,
     /// The schedules that this run created. They are paused.
     pub schedules: Vec<String>,
 }
@@ -118,10 +123,20 @@ impl Restore {
         let config = topic_config(manifest, name, self.options.replication);
         let class = if config.class.is_empty() { TopicClass::of(name).name() } else { &config.class }.to_owned();
         let planned = wire::TopicDescription { topic: name.to_owned(), class, ..Default::default() };
+        let target = client.describe_topic(name).await.unwrap_or(planned);
+        let (mut manifest, mut fired) = (manifest.clone(), BTreeSet::new());
+        // An exclusive queue has one partition.
+        if let Some(saved) = manifest.partitions.first_mut().filter(|_| target.exclusive || config.exclusive) {
+            fired = block_in_place(|| fired::may_have_fired(&self.dir, saved))?;
+            if !self.options.refire {
+                saved.fired.clone_from(&fired);
+            }
+        }
+        let manifest = &manifest;
         let mut references = References {
             client,
             dir: &self.dir,
-            target: Restored::new(manifest, client.describe_topic(name).await.unwrap_or(planned)),
+            target: Restored::new(manifest, target),
             joined: self.joined_queues(client).await?,
             artifacts_of: name.to_owned(),
             topic_ids: HashMap::new(),
@@ -180,6 +195,10 @@ impl Restore {
             original_retention_bytes: manifest.settings.config.retention_bytes,
             is_exclusive: topic.exclusive,
             has_paused,
+            may_have_fired: manifest
+                .partitions
+                .first()
+                .map_or(0, |saved| fired.range(saved.first_offset() + present..).count() as u64),
             schedules,
         })
     }
@@ -205,7 +224,8 @@ impl Restore {
     /// Checks the references of all jobs before anything is changed. Returns whether any has a large payload.
     async fn check_jobs(&self, references: &mut References<'_>, progress: ProgressFn<'_>) -> Result<bool, Error> {
         let (mut has_large_payloads, mut count, mut first) = (false, 0, None);
-        for saved in &self.manifest.partitions {
+        let manifest = references.target.manifest;
+        for saved in &manifest.partitions {
             for piece in pieces(&self.dir, saved, true, 0) {
                 let (sequence, Piece::Record(job, _)) = piece? else { continue };
                 has_large_payloads |= header(&job, LARGE_PAYLOAD_HEADER).is_some();

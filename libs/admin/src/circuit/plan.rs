@@ -120,7 +120,7 @@ impl Plan {
         Self { request: ApplyCircuitRequest { expected_revision, ..request }, before, after, warnings }
     }
 
-    fn changes(&self) -> Vec<Change<'_>> {
+    pub(super) fn changes(&self) -> Vec<Change<'_>> {
         changes(self.before.as_ref().map_or(&[], |before| &before.edges), &self.after)
     }
 

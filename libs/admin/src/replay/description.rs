@@ -157,6 +157,13 @@ impl Replay {
         self.spec.ranges.iter().map(count).sum()
     }
 
+    /// For a replay with effects: a warning that says how many jobs repeat theirs.
+    pub fn effects_warning(&self) -> Option<String> {
+        let wire::ReplaySpec { name, source, ranges, effects, .. } = &self.spec;
+        let count = self.job_count().unwrap_or_else(|| ranges.iter().map(|range| range.end - range.first).sum());
+        effects.then(|| format!("replay {name} repeats the side effects of up to {count} jobs of {source}"))
+    }
+
     /// Whether a live worker may accept its jobs.
     pub fn has_workers(&self) -> bool {
         !self.operators.is_empty() && self.worker_count != Some(0)

@@ -156,6 +156,9 @@ async fn start_one(
     {
         progress(Progress::Notice(format!("replay {} is waiting: {reason}", replay.spec.name)));
     }
+    if let Some(warning) = replay.effects_warning() {
+        progress(Progress::Warning(warning));
+    }
     if !replay.trimmed.is_empty() {
         progress(Progress::Notice(incomplete_range(connect, &replay).await));
     }

@@ -7,7 +7,7 @@ use std::{
     path::PathBuf,
 };
 
-use arqon_admin::circuit::{self, Source, circuit_document};
+use arqon_admin::circuit::{self, Refire, Source, circuit_document};
 use arqon_admin::replay::{self, DiffOptions, PromoteOptions, Replay, StartOptions};
 use arqon_admin::{Connector, Error, Progress, ProgressFn, STALE_WARNING, is_stale, parse_point};
 use arqon_proto::wire;
@@ -17,11 +17,11 @@ use serde_json::{Value, json};
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Request {
-    ApplyCircuits { file: Option<PathBuf>, text: String, dry_run: bool },
+    ApplyCircuits { file: Option<PathBuf>, text: String, dry_run: bool, refire: bool },
     ListCircuits {},
     DescribeCircuit { name: String },
     PauseCircuit { name: String, edge: String },
-    ResumeCircuit { name: String, edge: String, start: String },
+    ResumeCircuit { name: String, edge: String, start: String, refire: bool },
     DeleteCircuit { name: String },
     StartReplay(Box<Start>),
     ReplayStatus { name: String, wait: bool },
@@ -55,12 +55,14 @@ impl Request {
         // Connects only when it is awaited, after the arguments are checked.
         let control = cluster.control();
         Ok(match self {
-            Self::ApplyCircuits { file, text, dry_run } => {
+            Self::ApplyCircuits { file, text, dry_run, refire } => {
                 let (mut files, mut documents) = (circuit::Files::default(), Vec::new());
                 let inline = Source { name: "standard input".into(), text, lines_before: 0 };
                 files.add(&file.as_deref().map_or(Ok(inline), Source::read)?)?;
                 let control = &mut control.await?;
-                for plan in files.plans(control).await? {
+                let plans = files.plans(control).await?;
+                Refire { is_allowed: refire || dry_run, progress }.check_plans(control, &plans).await?;
+                for plan in plans {
                     documents.push(plan.document(if dry_run {
                         None
                     } else {
@@ -86,10 +88,12 @@ impl Request {
                 let (circuit, is_changed) = circuit::pause(&mut control.await?, name, edge).await?;
                 changed(circuit_document(&circuit), is_changed)
             }
-            Self::ResumeCircuit { name, edge, start } => {
+            Self::ResumeCircuit { name, edge, start, refire } => {
                 let from = wire::EdgeStart::from_str_name(&format!("EDGE_START_{}", start.to_uppercase()));
                 let from = named("start", from.ok_or("expected cursor, earliest or latest".to_owned()))?;
-                let resumed = circuit::resume(&mut control.await?, name, edge, from).await?;
+                let resumed =
+                    circuit::resume(&mut control.await?, name, edge, from, Refire { is_allowed: refire, progress })
+                        .await?;
                 changed(circuit_document(&resumed.circuit), resumed.is_changed)
             }
             Self::DeleteCircuit { name } => {

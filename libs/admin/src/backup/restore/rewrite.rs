@@ -5,6 +5,7 @@
 //! | a delay or TTL, relative to when the job was published | an absolute due or expiry time |
 //! | a scheduled job, and the copies written when it came due | one job id for all, and the copies are expired, so it runs once |
 //! | a cancelled job | expired, so that no worker starts it before the restore has cancelled it |
+//! | a job that may have fired | expired, unless the restore is to fire it again |
 //! | a job id that was used again after its deduplication window | the id with a suffix, so the job is not taken for a duplicate |
 //! | a job of a fair queue that takes its submitter's turns | a fairness key for that submitter |
 //!
@@ -138,7 +139,7 @@ impl<'a> Rewriter<'a> {
 
         // The id alone does not stop a copy that a later restore adds after the id was forgotten.
         let is_copy = origin.is_some_and(|origin| origin.offset >= self.saved.first_offset());
-        if is_copy || self.saved.cancelled.contains(&offset) {
+        if is_copy || self.saved.cancelled.contains(&offset) || self.saved.fired.contains(&offset) {
             expires_ms = EXPIRED_MS;
         }
         if expires_ms == EXPIRED_MS || (has_expiry && expires_ms > 0) {
