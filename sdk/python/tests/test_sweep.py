@@ -138,7 +138,7 @@ def test_each_rerun_retries_once_with_its_own_options(bus: BusClient, jobs: str)
 def test_a_point_ends_at_its_first_result_or_when_all_groups_have_settled_it(bus: BusClient, jobs: str) -> None:
     sweep = bus.map(jobs, numbers(3), name="groups")
     with bus.worker(jobs, group="audit") as audit, bus.worker(jobs) as worker:
-        audited, worked = list(islice(audit, 3)), list(islice(worker, 3))
+        audited, worked = ({job.event.offset: job for job in islice(it, 3)} for it in (audit, worker))
         for job in audited[1], audited[2], worked[2]:
             job.ack()
         worked[0].complete({})
