@@ -5,6 +5,7 @@ ARQON_PROGRAM names the `arqon` binary. The Rust daemons are expected beside it.
 
 import json
 import os
+import re
 import signal
 import subprocess
 from itertools import count
@@ -84,3 +85,24 @@ def daemon(environment, tmp_path):
         finally:
             process.kill()
             process.stdout.close()
+
+
+@pytest.fixture
+def self_test(tmp_path):
+    """Runs `command --self-test` without a bus. Returns its failed checks, by name."""
+
+    def run(command, config, env=None):
+        (file := tmp_path / "self-test.toml").write_text(config)
+        ended = subprocess.run(
+            [*command, "--config", file, "--self-test"],
+            env=os.environ | {"TMPDIR": str(tmp_path)} | (env or {}),
+            capture_output=True,
+            text=True,
+            timeout=120,
+            check=False,
+        )
+        failed = dict(re.findall(r"^FAIL +(.+?): (.*)", ended.stdout, re.MULTILINE))
+        assert ended.stdout and ended.returncode == bool(failed), ended.stderr
+        return failed
+
+    return run

@@ -5,7 +5,14 @@
 
     daemon.main("resistor", create_handler, job_schema=Path("job.schema.json"), settings_schema=SETTINGS)
 
-It needs the `jsonschema` package: install `arqonbus[daemon]`.
+A handler that drives hardware is a callable object, which may have two more methods:
+
+- `silence()` is the gateway's silence hook (`SubscribeOptions.silence`);
+- `self_test()` is a generator of `Check`s for `--self-test`.
+
+Creating the handler must not touch the device, because another gateway may be using it.
+
+Install `arqonbus[daemon]` for the dependencies of this module.
 """
 
 from __future__ import annotations
@@ -16,25 +23,30 @@ import json
 import logging
 import math
 import re
+import signal
 import sys
 import tomllib
-from collections.abc import Callable, Mapping
-from contextlib import suppress
-from dataclasses import dataclass
+from collections.abc import Callable, Generator, Mapping
+from contextlib import ExitStack, closing, suppress
+from dataclasses import dataclass, replace
 from importlib.metadata import version
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from jsonschema import Draft202012Validator
 from jsonschema.exceptions import best_match
 
+from ._admin_port import Access, AdminPort
 from .client import BusClient
 from .errors import BusError, Invalid
 from .event import new_event
 from .job import JobMessage
-from .operator import PROVENANCE_KEYS, Handler, OperatorOptions
+from .operator import PROVENANCE_KEYS, Handler, OperatorOptions, SubscribeOptions
 
-__all__ = ["Config", "Handler", "Schema", "load", "main", "run"]
+if TYPE_CHECKING:
+    from ._metrics import Metrics
+
+__all__ = ["Check", "Config", "Handler", "Schema", "load", "main", "run"]
 
 VALUE_LENGTH_MAX = 60
 """An error shows this much of a value."""
@@ -55,7 +67,17 @@ COMMON_KEYS = {
     "lease_ms": _DURATION | {"default": 10_000},
     "drain_ms": _DURATION | {"default": 20_000},
     "replays": {"enum": ["no", "also", "only"], "default": "also"},
+    **dict.fromkeys(("admin_listen", "admin_token_file", "admin_certificate_file", "admin_key_file"), _TEXT),
+    **{key: {"type": "boolean"} for key in ("admin_tls", "dev")},
 }
+KEY_DEPENDENCIES = (
+    ("admin_certificate_file", "admin_key_file"),
+    ("admin_key_file", "admin_certificate_file"),
+    ("admin_tls", "admin_certificate_file"),
+    ("admin_certificate_file", "admin_listen"),
+    ("admin_token_file", "admin_listen"),
+)
+SELF_TEST_WARNING = "A self-test drives the device, without budgets or emergency stops. Stop its gateways first."
 
 
 class Schema:
@@ -141,6 +163,9 @@ def load(operator_type: str, path: Path | None, settings_schema: Mapping[str, An
     Schema({"properties": COMMON_KEYS | {"settings": settings}, "additionalProperties": False}).check(keys, str(path))
     if "token" in keys and ("token_file" in keys or not isinstance(keys["token"], str)):
         raise Invalid("token: set either token, as a string, or token_file", "INVALID", field="token")
+    for key, needed in KEY_DEPENDENCIES:
+        if keys.get(key) and needed not in keys:
+            raise Invalid(f"{key}: needs {needed}", "INVALID", field=key)
     for key in ("lease_ms", "drain_ms"):
         keys[key] = _milliseconds(key, keys[key])
     return Config(operator_type, keys, keys.pop("settings"), Path() if path is None else path.parent)
@@ -166,6 +191,14 @@ def _checked(handler: Handler, schema: Schema) -> Handler:
     return handle
 
 
+def _metrics() -> Metrics:
+    try:
+        from ._metrics import Metrics
+    except ModuleNotFoundError as problem:
+        raise Invalid(f"admin_listen: {problem}; install arqonbus[daemon]", "INVALID", field="admin_listen") from None
+    return Metrics()
+
+
 def run(
     config: Config,
     handler: Handler,
@@ -174,7 +207,7 @@ def run(
     hardware_profile: str = "cpu",
     exclusive: bool = False,
 ) -> None:
-    """Processes jobs until SIGINT or SIGTERM. Prints `{"ready": true, ...}` when it first takes jobs.
+    """Processes jobs until a signal stops it. Prints `{"ready": true, ...}` when it first takes jobs.
 
     `handler` gets only jobs that fit `job_schema`, with its defaults filled in. If it raises `Invalid`, the job fails
     with that message. A dict that it returns gets the `job_id`. With `exclusive`, any other queue is refused.
@@ -193,27 +226,70 @@ def run(
         if key in keys:
             options[key] = keys[key]
 
+    subscription: SubscribeOptions = {
+        "schema": f"{schema}.job.v1",
+        "group": keys.get("group", operator_type),
+        "lease": keys["lease_ms"] / 1_000,
+        "replays": keys["replays"],
+    }
+    if silence := getattr(handler, "silence", None):
+        subscription["silence"] = silence
+    handler = _checked(handler, Schema(job_schema))
+    admin = AdminPort(Access(keys, config.directory), _metrics()) if "admin_listen" in keys else None
+
     def report_ready() -> None:
         # A closed pipe is no reason to stop.
         with suppress(OSError):
-            print(json.dumps({"ready": True, "operator": operator_id}), flush=True)
+            print(json.dumps({"ready": True, "operator": operator_id, "admin": admin and admin.address}), flush=True)
 
     token = keys.get("token", files.get("token_file"))
-    name = f"{operator_type}-operator"
-    with BusClient.connect(keys.get("servers") or None, token=token, ca=files.get("ca_file"), name=name) as bus:
+    servers, name = keys.get("servers") or None, f"{operator_type}-operator"
+    with ExitStack() as stack:
+        if admin:
+            stack.enter_context(admin)
+        bus = stack.enter_context(BusClient.connect(servers, token=token, ca=files.get("ca_file"), name=name))
         if exclusive and not bus.describe_topic(topic).exclusive:
             advice = f"hardware needs a queue from `arqon topic create {topic} --exclusive`"
             raise Invalid(f"{topic} is not exclusive; {advice}", "INVALID", field="jobs_topic")
         bus.register_operator(operator_id, operator_type, **options)
-        bus.subscribe(
-            topic,
-            _checked(handler, Schema(job_schema)),
-            schema=f"{schema}.job.v1",
-            group=keys.get("group", operator_type),
-            lease=keys["lease_ms"] / 1_000,
-            replays=keys["replays"],
-        )
+        if admin:
+            stack.enter_context(admin.metrics.watching(bus, topic))
+            handler = admin.metrics.counted(handler)
+        bus.subscribe(topic, handler, **subscription)
         bus.run_forever(drain=keys["drain_ms"] / 1_000, on_ready=report_ready)
+
+
+@dataclass(frozen=True)
+class Check:
+    """One line of a self-test."""
+
+    name: str
+    passed: bool
+    finding: str
+    """What was observed."""
+    remedy: str = ""
+    """What to do. Shown only if the check has failed."""
+
+    def __str__(self) -> str:
+        remedy = f"; {self.remedy}" if self.remedy and not self.passed else ""
+        return f"{'ok' if self.passed else 'FAIL':<6}{self.name}: " + " ".join(f"{self.finding}{remedy}".split())
+
+
+def _self_test(handler: Handler) -> bool:
+    """Prints the handler's checks, and returns whether it has some and all have passed."""
+    self_test: Callable[[], Generator[Check]] | None = getattr(handler, "self_test", None)
+    if self_test is None:
+        raise Invalid("--self-test: this operator has none", "INVALID", field="self_test")
+    print(SELF_TEST_WARNING, file=sys.stderr)
+    # An exception lets the test's `finally` clauses switch the device off.
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT):
+        signal.signal(number, lambda number, _: sys.exit(128 + number))
+    outcomes = set()
+    with closing(self_test()) as checks:
+        for check in checks:
+            print(check, flush=True)
+            outcomes.add(check.passed)
+    return outcomes == {True}
 
 
 def main(
@@ -225,16 +301,27 @@ def main(
     hardware_profile: str = "cpu",
     exclusive: bool = False,
     description: str | None = None,
+    program: str | None = None,
+    defaults: Mapping[str, str] | None = None,
 ) -> None:
-    """Parses `--config FILE`, starts logging, and calls `load` and `run`. Exits with code 1 after a `BusError`."""
-    parser = argparse.ArgumentParser(f"{operator_type}-operator", description=description)
+    """Parses `--config FILE` and `--self-test`, starts logging, and calls `load` and `run`.
+
+    `program` is the command's name, by default `TYPE-operator`. `defaults` may set `operator_id` and `jobs_topic` for
+    files that omit them. Exits with code 1 after a `BusError` or a failed self-test.
+    """
+    parser = argparse.ArgumentParser(program or f"{operator_type}-operator", description=description)
     explanation = "configuration file (TOML); without one, ARQON_SERVER and ARQON_TOKEN select the bus"
     parser.add_argument("--config", type=Path, metavar="FILE", help=explanation)
-    path = parser.parse_args().config
+    explanation = f"check the device and exit; needs no bus. {SELF_TEST_WARNING}"
+    parser.add_argument("--self-test", action="store_true", help=explanation if exclusive else argparse.SUPPRESS)
+    arguments = parser.parse_args()
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     try:
-        config = load(operator_type, path, settings_schema)
+        config = load(operator_type, arguments.config, settings_schema)
+        config = replace(config, common={**(defaults or {}), **config.common})
         handler = create_handler(config)
+        if arguments.self_test:
+            sys.exit(0 if _self_test(handler) else 1)
         run(config, handler, job_schema=job_schema, hardware_profile=hardware_profile, exclusive=exclusive)
     except BusError as problem:
         sys.exit(f"{parser.prog}: {problem}")

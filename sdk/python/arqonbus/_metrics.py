@@ -1,0 +1,123 @@
+"""A daemon's metrics and readiness, with the names of the Rust daemons (`operators/src/framework/metrics.rs`)."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
+from prometheus_client.openmetrics.exposition import generate_latest
+
+from . import _core
+from .client import BusClient
+from .connection import logger
+from .errors import BusError
+from .job import JobMessage, Retry, Task
+from .operator import Handler
+from .pulse import DeviceUnavailable, PulseInterrupted, PulseRefused
+
+PROBE_SECONDS = 2.0
+"""The interval and the timeout of the requests that show whether the bus is reachable."""
+
+
+class Metrics:
+    """The metrics and readiness of one daemon."""
+
+    def __init__(self) -> None:
+        self._registry = registry = CollectorRegistry()
+        self._jobs = Counter("arqon_operator_jobs", "Jobs finished by this process", ["end"], registry=registry)
+        self._running = Gauge("arqon_operator_running_jobs", "Jobs running now", registry=registry)
+        self._duration = Histogram(
+            "arqon_operator_job_duration_seconds",
+            "Time in the handler",
+            buckets=[0.001 * 2**power for power in range(22)],
+            registry=registry,
+        )
+        self._heartbeat_failures = Counter(
+            "arqon_operator_heartbeat_failures", "Registrations and heartbeats that failed", registry=registry
+        )
+        for end in ("done", "failed", "retried", "returned", "lost"):
+            self._jobs.labels(end)
+        self._bus: BusClient | None = None
+        self._outage = self._not_approved = ""
+
+    def text(self) -> str:
+        """All values in the OpenMetrics format."""
+        return str(generate_latest(self._registry), "utf-8")  # type: ignore[no-untyped-call]
+
+    def not_ready(self) -> str:
+        """Why the daemon takes no jobs, or empty."""
+        if self._bus is None:
+            return "not registered"
+        if (run := self._bus._operator.run) is None or run.shutdown.has_begun:
+            return "not taking jobs"
+        return self._outage or self._not_approved
+
+    def counted(self, handler: Handler) -> Handler:
+        def handle(bus: BusClient, job: JobMessage) -> object:
+            try:
+                with self._running.track_inprogress(), self._duration.time():
+                    returned = handler(bus, job)
+            except BaseException as problem:
+                self._jobs.labels(_end(job, problem)).inc()
+                raise
+            self._jobs.labels(_end(job, returned)).inc()
+            return returned
+
+        return handle
+
+    @contextmanager
+    def watching(self, bus: BusClient, topic: str) -> Iterator[None]:
+        """Follows the state of a registered operator."""
+        self._bus, ended = bus, threading.Event()
+
+        def probe() -> None:
+            while not ended.wait(PROBE_SECONDS):
+                try:
+                    bus._connection.core.describe_topic(topic).wait(PROBE_SECONDS)
+                    self._outage = ""
+                except BusError as problem:
+                    self._outage = f"not taking jobs: cannot reach {topic}: {problem}"
+
+        threading.Thread(target=probe, name="arqonbus-readiness", daemon=True).start()
+        level = logger.level
+        if not logger.isEnabledFor(logging.INFO):
+            logger.setLevel(logging.INFO)
+        logger.addFilter(self._observe)
+        try:
+            yield
+        finally:
+            logger.removeFilter(self._observe)
+            logger.setLevel(level)
+            ended.set()
+
+    def _observe(self, record: logging.LogRecord) -> bool:
+        """The Rust client reports heartbeats and approval to Python only through its log."""
+        message = record.getMessage()
+        if message.startswith("cannot publish the heartbeat"):
+            self._heartbeat_failures.inc()
+        elif message.startswith("NOT_APPROVED"):
+            self._not_approved = message
+        elif message.startswith("the worker is approved"):
+            self._not_approved = ""
+        return True
+
+
+def _end(job: JobMessage, returned: object) -> str:
+    """The `end` label for what a handler has returned or raised."""
+    if isinstance(job._task, Task) and job._task.has_result:
+        return "done"
+    if job.is_lost:
+        return "lost"
+    is_postponed = isinstance(returned, DeviceUnavailable | PulseRefused) and returned.retry_in is not None
+    if is_postponed or isinstance(returned, Retry | PulseInterrupted):
+        return "retried"
+    if isinstance(returned, _core.NewEvent):
+        has_failed = returned.as_event(job.event.topic).job_error is not None
+    elif isinstance(returned, dict):
+        has_failed = bool(returned.get("error"))
+    else:
+        has_failed = returned is None or isinstance(returned, BaseException)
+    return "failed" if has_failed else "done"
