@@ -26,7 +26,7 @@ def one_thread(monkeypatch):
 @pytest.fixture
 def variational(monkeypatch):
     monkeypatch.syspath_prepend(FOLDER)
-    return importlib.import_module("variational")
+    return importlib.import_module("arqonbus_qml.variational")
 
 
 def chain(length, **couplings):
