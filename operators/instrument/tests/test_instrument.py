@@ -1,10 +1,14 @@
 """The daemon against its pyvisa-sim device, which is served on a socket so that tests can watch and unplug it."""
 
 import json
+import os
+import signal
 import socket
 import socketserver
 import sys
+import termios
 import threading
+import time
 from contextlib import suppress
 from pathlib import Path
 
@@ -20,14 +24,17 @@ SLOW_SWEEP = SWEEP | {"settle_seconds": 60}
 TIMEOUT = 30
 
 
-class Meter(socketserver.TCPServer):
+class Meter(socketserver.ThreadingTCPServer):
     """The simulated source meter. It refuses connections until `plug_in`."""
+
+    daemon_threads = True
 
     def __init__(self):
         super().__init__(("127.0.0.1", 0), Session, bind_and_activate=False)
         self.server_bind()
-        self.device = get_devices(HERE / "simulator.yaml", False)["GPIB0::24::INSTR"]
+        self.device = get_devices(HERE / "arqonbus_instrument/simulator.yaml", False)["GPIB0::24::INSTR"]
         self.commands, self.changed, self.thread = [], threading.Condition(), None
+        self.hang_up_at, self.ignored, self.connection_count = None, None, 0
 
     def plug_in(self):
         self.server_activate()
@@ -38,6 +45,8 @@ class Meter(socketserver.TCPServer):
         with self.changed:
             self.commands.append(command)
             self.changed.notify_all()
+            if command == self.ignored:
+                return b""
             self.device.write(f"{command}\n".encode())
             return b"".join(iter(lambda: self.device.read()[0], b""))
 
@@ -51,8 +60,11 @@ class Meter(socketserver.TCPServer):
 
 class Session(socketserver.StreamRequestHandler):
     def handle(self):
+        self.server.connection_count += 1
         with suppress(ConnectionError):
             for line in self.rfile:
+                if line.decode().strip() == self.server.hang_up_at:
+                    return
                 self.request.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
                 self.wfile.write(self.server.exchange(line.decode().strip()))
 
@@ -67,12 +79,14 @@ def meter():
 
 @pytest.fixture
 def jobs(bus, prefix):
-    return bus.create_topic(f"{prefix}.jobs", exclusive=True).name
+    name = bus.create_topic(f"{prefix}.jobs", exclusive=True).name
+    bus.configure_queue(name, require_silence=True)
+    return name
 
 
 @pytest.fixture
-def start(meter, daemon, jobs):
-    config = f"""
+def config(meter, jobs):
+    return f"""
         jobs_topic = "{jobs}"
         calibration = "cal-7"
         lease_ms = "3s"
@@ -81,7 +95,18 @@ def start(meter, daemon, jobs):
         library = "@py"
         amps_max = 5
     """
+
+
+@pytest.fixture
+def start(daemon, config):
     return lambda: daemon(COMMAND, config)
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + TIMEOUT
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.02)
 
 
 def validate(kind, document):
@@ -98,12 +123,14 @@ def error_of(job):
 def test_sweep_bad_jobs_stop_and_replay(bus, arqon, meter, start, jobs):
     meter.plug_in()
     start()
+    assert meter.connection_count == 0
     validate("job", SWEEP)
     result = bus.submit(jobs, SWEEP).result(TIMEOUT)
     measured = result.json()
     validate("result", measured)
     assert (measured["volts"], measured["amps"]) == ([-1, 0, 1, 2], [-0.001, 0, 0.001, 0.002])
     assert (result.instrument, result.calibration, measured["simulated"]) == ("SIM-0001", "cal-7", False)
+    assert "limited_points" not in measured
     assert not meter.is_on()
 
     meter.commands.clear()
@@ -124,11 +151,25 @@ def test_sweep_bad_jobs_stop_and_replay(bus, arqon, meter, start, jobs):
     budget = bus.budget(jobs)
     assert (budget.runs.spent, budget.joules.spent) == (1, pytest.approx(measured["joules"], abs=1e-6))
 
+    limited = bus.submit(jobs, SWEEP | {"limit_amps": 0.002}).result(TIMEOUT).json()
+    validate("result", limited)
+    assert limited["limited_points"] == [3]
+    for reading, error in [
+        ("+9.9E37", "overflow"),
+        ("-9.9E37", "overflow"),
+        ("nan", "overflow"),
+        ("x", "not a number"),
+    ]:
+        meter.device.add_dialogue(":READ?", reading)
+        assert error in error_of(bus.submit(jobs, SWEEP))
+        assert not meter.is_on()
+    meter.commands.clear()
+
     slow = bus.submit(jobs, SLOW_SWEEP)
     meter.wait_for(":OUTP 1")
     try:
         status = bus.stop_operator("instrument", now=True)
-        assert (len(status.confirmed), meter.is_on()) == (1, False)
+        assert (status.silent, meter.is_on()) == (True, False)
         assert "EFFECT_UNKNOWN" in error_of(slow)
     finally:
         bus.resume_operator("instrument")
@@ -138,6 +179,7 @@ def test_sweep_bad_jobs_stop_and_replay(bus, arqon, meter, start, jobs):
 def test_jobs_wait_for_an_absent_and_then_busy_instrument(bus, meter, start, jobs):
     submitted = [bus.submit(jobs, SWEEP) for _ in range(2)]
     process = start()
+    wait_until(lambda: "refused" in process.log.read_text())
     meter.exchange(":OUTP 1")
     meter.plug_in()
     meter.wait_for(":OUTP?", count=2)
@@ -145,26 +187,117 @@ def test_jobs_wait_for_an_absent_and_then_busy_instrument(bus, meter, start, job
     meter.exchange(":OUTP 0")
     results = [job.result(TIMEOUT) for job in submitted]
     assert [(result.offset, result.outcome) for result in results] == [(0, "succeeded"), (1, "succeeded")]
-    assert "refused" in process.log.read_text()
     assert "is in use: its output is on" in process.log.read_text()
 
 
 @pytest.mark.full
-def test_output_is_off_after_a_bad_reading_and_after_the_restart_of_a_killed_gateway(bus, meter, start, jobs):
+def test_output_is_off_after_a_dropped_connection_and_after_a_killed_gateway(bus, meter, start, jobs):
     meter.plug_in()
     process = start()
-    meter.device.add_dialogue(":READ?", "garbage")
-    assert "garbage" in error_of(bus.submit(jobs, SWEEP))
+    meter.hang_up_at = ":READ?"
+    assert "EFFECT_UNKNOWN" in error_of(bus.submit(jobs, SWEEP))
     assert not meter.is_on()
 
     slow = bus.submit(jobs, SLOW_SWEEP)
     meter.wait_for(":OUTP 1", count=2)
     process.kill()
-    assert meter.is_on()
+    meter.ignored = ":OUTP 0"
     start()
+    wait_until(lambda: "the output is still on" in (bus.budget(jobs).silence_error or ""))
+    assert bus.budget(jobs).open_pulses
+    meter.ignored = None
+    wait_until(lambda: not bus.budget(jobs).open_pulses)
     assert not meter.is_on()
     assert "EFFECT_UNKNOWN" in error_of(slow)
     assert meter.commands.count(":OUTP 1") == 2
+
+
+@pytest.mark.full
+def test_neither_a_standby_nor_a_woken_gateway_touches_the_instrument(bus, meter, start, jobs):
+    meter.plug_in()
+    frozen = start()
+    bus.submit(jobs, SLOW_SWEEP)
+    meter.wait_for(":SYST:ERR?", count=2)
+    start()
+    assert (meter.connection_count, meter.is_on()) == (1, True)
+
+    frozen.send_signal(signal.SIGSTOP)
+    second = bus.submit(jobs, SLOW_SWEEP)
+    meter.wait_for(":SYST:ERR?", count=4)
+    meter.commands.clear()
+    frozen.send_signal(signal.SIGCONT)
+    frozen.terminate()
+    frozen.wait(TIMEOUT)
+    assert meter.commands == []
+    second.cancel()
+    wait_until(lambda: not meter.is_on())
+
+
+@pytest.mark.full
+def test_a_late_reading_on_a_serial_line_is_not_taken_for_another_answer(bus, meter, daemon, jobs):
+    """The first reading arrives after its timeout, and looks like an output that is off. The output sticks."""
+    instrument, port = os.openpty()
+
+    def serve():
+        late, is_first = b"", True
+        with suppress(OSError), open(instrument, newline="\r") as commands:
+            for command in commands:
+                answer = meter.exchange(command.strip()).replace(b"\n", b"\r")
+                if is_first and command == ":READ?\r":
+                    late, is_first = b"0\r", False
+                else:
+                    os.write(instrument, late + answer)
+                    late = b""
+
+    threading.Thread(target=serve, daemon=True).start()
+    config = rf"""
+        jobs_topic = "{jobs}"
+        [settings]
+        resource = "ASRL{os.ttyname(port)}::INSTR"
+        library = "@py"
+        baud_rate = 57600
+        read_termination = "\r"
+        write_termination = "\r"
+        timeout_seconds = 1
+        reading_seconds = 1
+    """
+    daemon(COMMAND, config)
+    meter.ignored = ":OUTP 0"
+    assert "EFFECT_UNKNOWN" in error_of(bus.submit(jobs, SWEEP))
+    assert "the output is still on" in bus.budget(jobs).silence_error
+    meter.ignored = None
+    assert bus.submit(jobs, SWEEP).result(TIMEOUT).json()["amps"] == [-0.001, 0, 0.001, 0.002]
+    assert termios.tcgetattr(port)[4] == termios.B57600
+    os.close(port)
+
+
+@pytest.mark.full
+def test_self_test_names_what_is_wrong(meter, config, self_test):
+    def failed(reading_seconds=2):
+        return self_test(COMMAND, f"{config}reading_seconds = {reading_seconds}")
+
+    assert "refused" in failed()["connection"]
+    meter.plug_in()
+    assert (failed(), meter.is_on()) == ({}, False)
+    assert "raise settings.reading_seconds" in failed(1e-9)["speed"]
+    meter.ignored = ":OUTP 1"
+    assert "interlock" in failed()["reading"]
+    meter.ignored = ":OUTP 0"
+    assert "by hand" in failed()["silence"]
+    meter.ignored = None
+    assert (list(failed()), meter.is_on()) == (["idle"], True)
+
+
+@pytest.mark.full
+def test_settings_that_cannot_work_are_refused(daemon, config):
+    for text, error in [
+        (f"{config}baud_rate = 9600", "settings.baud_rate: "),
+        (f"{config}reading_seconds = 3", "settings.reading_seconds: is 3, the limit is 2"),
+        (config.replace("TCPIP::", ""), "settings.resource: "),
+    ]:
+        refused = daemon(COMMAND, text, wait=False)
+        assert refused.wait(TIMEOUT) == 1
+        assert error in refused.log.read_text()
 
 
 @pytest.mark.full
