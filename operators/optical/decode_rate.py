@@ -4,8 +4,8 @@ import tempfile
 from pathlib import Path
 
 import numpy as np
-from frames import CHECKSUM_SIZE, Receiver, split
-from simulator import Distortion, Simulator
+from arqonbus_optical.frames import CHECKSUM_SIZE, Receiver, split
+from arqonbus_optical.simulator import Distortion, Simulator
 
 FRAME_COUNT = 100
 CHUNK_SIZE = 512

@@ -12,9 +12,10 @@ import threading
 import time
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
-from arqonbus import JobFailed
+from arqonbus import JobFailed, StreamChunk, StreamEnd, StreamGap, StreamStart
 
 pytestmark = pytest.mark.full
 
@@ -32,13 +33,19 @@ def one_thread(monkeypatch):
 @pytest.fixture
 def frames(monkeypatch):
     monkeypatch.syspath_prepend(FOLDER)
-    return importlib.import_module("frames")
+    return importlib.import_module("arqonbus_optical.frames")
 
 
 @pytest.fixture
 def queue(bus, prefix):
     bus.create_topic(f"{prefix}.jobs", exclusive=True)
+    bus.configure_queue(f"{prefix}.jobs", require_silence=True)
     return f"{prefix}.jobs"
+
+
+@pytest.fixture
+def streams(bus, prefix):
+    return bus.create_topic(f"{prefix}.streams").name
 
 
 def config(queue, settings=""):
@@ -103,9 +110,8 @@ def test_the_simulator_decodes_charges_the_budget_and_stores_its_video(bus, daem
 
     bus.get_artifact(result["capture"], tmp_path / "capture.avi")
     receiver = frames.Receiver(0, 20)
-    with importlib.import_module("video").pictures_from(str(tmp_path / "capture.avi")) as pictures:
-        for picture in pictures:
-            receiver.scan(picture)
+    for picture in importlib.import_module("arqonbus_optical.video").pictures_in(tmp_path / "capture.avi"):
+        receiver.scan(picture)
     assert receiver.message() == base64.b64decode(job["data"])
 
     for bad, error in [
@@ -140,6 +146,59 @@ def test_a_camera_without_a_display_is_refused_at_startup(daemon, queue):
     assert "there is no display" in process.log.read_text()
 
 
+def test_a_stalled_bus_leaves_a_gap_in_the_stream_and_does_not_block_the_capture(bus, streams, frames):
+    import cv2
+    import numpy as np
+    from arqonbus_optical.stream import BACKLOG_MAX, PictureStream
+
+    captured = threading.Event()
+
+    def begin_stream(*arguments, **options):
+        assert captured.wait(30)
+        return bus.begin_stream(*arguments, **options)
+
+    with PictureStream(SimpleNamespace(begin_stream=begin_stream), streams, "slow") as stream:
+        for level in range(BACKLOG_MAX + 4):
+            stream(np.full((8, 8), 10 * level, np.uint8))
+        stream(np.random.default_rng(0).integers(0, 256, (2_000, 2_000), np.uint8))
+        captured.set()
+    _, gap, *chunks, end = bus.read_streams(streams, "slow")
+    assert (gap, end) == (StreamGap("slow", 0, 5), StreamEnd("slow", BACKLOG_MAX + 5, None))
+    *small, large = (cv2.imdecode(np.frombuffer(chunk.payload, np.uint8), cv2.IMREAD_GRAYSCALE) for chunk in chunks)
+    assert [round(picture.mean() / 10) for picture in small] == list(range(5, BACKLOG_MAX + 4))
+    assert large.shape == (1_000, 1_000)
+
+
+def test_camera_controls_are_read_back_and_dropped_pictures_are_counted(frames):
+    import cv2
+    from arqonbus_optical.camera import Camera, CameraError
+
+    sent = frames.split(bytes(400), 7, 128)
+
+    class Capture(dict):
+        """Like a V4L2 driver, it clamps a control without an error."""
+
+        def __init__(self):
+            self.pictures = zip([0, 100, 133, 233, 266], [b"first", *sent])
+
+        def set(self, key, value):
+            self[key] = min(value, 250) if key == cv2.CAP_PROP_FOCUS else value
+            return True
+
+        def read(self):
+            self[cv2.CAP_PROP_POS_MSEC], frame = next(self.pictures)
+            return True, frames.render(frame, 400) // (1 if frame == sent[0] else 2)
+
+    settings = {"camera": 0, "frame_timeout": 10, "warm_up_seconds": 0, "focus": 30}
+    with pytest.raises(CameraError, match="settings.focus: camera 0 rejects 300"):
+        Camera(Capture(), settings | {"focus": 300}, lambda: None)
+    camera = Camera(capture := Capture(), settings, lambda: None)
+    assert (capture[cv2.CAP_PROP_FRAME_WIDTH], capture[cv2.CAP_PROP_AUTOFOCUS]) == (1280, 0)
+    display = SimpleNamespace(side=400, show=lambda *_: None)
+    camera.film(display, sent, frames.Receiver(7, len(sent)), lambda _: None, lambda: None)
+    assert camera.defects() == {"pictures_saturated": 1, "pictures_dropped": 2}
+
+
 class Bench:
     """A virtual X server, and a camera that films it: a named pipe of YUV4MPEG2 video."""
 
@@ -156,14 +215,15 @@ class Bench:
         return self.picture().count(255) > 10_000
 
     @contextmanager
-    def filming(self, *, is_covered=False):
+    def filming(self, *, gain=1.0):
         """Plugs the camera in for one job."""
+        levels = bytes(int(level * gain) for level in range(256))
 
         def film():
             with suppress(BrokenPipeError), self.camera.open("wb") as pipe:
                 pipe.write(f"YUV4MPEG2 W{SIDE} H{SIDE} F30:1 Ip A1:1 Cmono\n".encode())
                 while self.camera.exists():
-                    pipe.write(b"FRAME\n" + (bytes(SIDE * SIDE) if is_covered else self.picture()))
+                    pipe.write(b"FRAME\n" + self.picture().translate(levels))
 
         os.mkfifo(self.camera)
         threading.Thread(target=film, daemon=True).start()
@@ -191,6 +251,7 @@ def test_a_job_waits_for_the_camera_and_its_replay_does_not(bench, bus, arqon, d
     with bench.filming():
         result = result_of(handle)
     assert (result["data"], result["simulated"], result["frames_decoded"]) == (job["data"], False, 4)
+    assert result["pictures_saturated"] >= 4
     wait_until(lambda: not bench.is_lit())
 
     arqon("replay", "start", "--source", queue, "--operator", "nvm-optical", "--wait")
@@ -201,11 +262,11 @@ def test_a_job_waits_for_the_camera_and_its_replay_does_not(bench, bus, arqon, d
 
 def test_an_emergency_stop_blanks_the_display(bench, bus, daemon, queue):
     daemon(COMMAND, config(queue, bench.settings), env=bench.environment)
-    with bench.filming(is_covered=True):
+    with bench.filming(gain=0):
         handle = bus.submit(queue, data_job(10_000))
         wait_until(bench.is_lit)
         try:
-            assert not bus.stop_operator("nvm", now=True).unconfirmed
+            assert bus.stop_operator("nvm", now=True).silent
             assert not bench.is_lit()
         finally:
             bus.resume_operator("nvm")
@@ -215,7 +276,7 @@ def test_an_emergency_stop_blanks_the_display(bench, bus, daemon, queue):
 
 def test_a_repeatable_job_survives_unplugging_the_camera(bench, bus, daemon, queue):
     process = daemon(COMMAND, config(queue, bench.settings), env=bench.environment)
-    with bench.filming(is_covered=True):
+    with bench.filming(gain=0):
         handle = bus.submit(queue, {"text": "again", "repeatable": True})
         wait_until(bench.is_lit)
     wait_until(lambda: "the camera stopped delivering pictures" in process.log.read_text())
@@ -227,8 +288,52 @@ def test_a_repeatable_job_survives_unplugging_the_camera(bench, bus, daemon, que
 def test_the_display_blanks_itself_while_the_operator_is_frozen(bench, bus, daemon, queue):
     settings = bench.settings.replace("frame_timeout = 10", "frame_timeout = 1")
     process = daemon(COMMAND, config(queue, settings), env=bench.environment)
-    with bench.filming(is_covered=True):
+    with bench.filming(gain=0):
         bus.submit(queue, data_job(10_000))
         wait_until(bench.is_lit)
         process.send_signal(signal.SIGSTOP)
         wait_until(lambda: not bench.is_lit())
+
+
+def test_pictures_are_streamed_during_the_capture(bench, bus, daemon, queue, streams):
+    daemon(COMMAND, config(queue, bench.settings.replace("timeout = 10", "timeout = 1")), env=bench.environment)
+    reader = bus.read_streams(streams, "live")
+    with bench.filming(gain=0):
+        bus.submit(queue, data_job(30_000) | {"job_id": "live"})
+        assert [type(reader.next(60)) for _ in range(2)] == [StreamStart, StreamChunk]
+        wait_until(bench.is_lit)
+    assert "the camera stopped delivering pictures" in list(reader)[-1].error
+
+
+def test_a_standby_closes_the_pulse_of_a_frozen_gateway_only_once_its_window_is_gone(bench, bus, daemon, queue):
+    text = f'lease_ms = "3s"\n{config(queue, bench.settings)}'
+    frozen = daemon(COMMAND, text, env=bench.environment)
+    with bench.filming(gain=0):
+        bus.submit(queue, data_job(10_000))
+        wait_until(bench.is_lit)
+        daemon(COMMAND, text, env=bench.environment)
+        window = int(subprocess.check_output(["ps", "-o", "pid=", "--ppid", str(frozen.pid)]))
+        frozen.send_signal(signal.SIGSTOP)
+        os.kill(window, signal.SIGSTOP)
+        try:
+            wait_until(lambda: "does not close" in (bus.budget(queue).silence_error or ""))
+            assert bus.budget(queue).open_pulses
+        finally:
+            os.kill(window, signal.SIGCONT)
+        wait_until(lambda: not bus.budget(queue).open_pulses)
+        assert not bench.is_lit()
+    with bench.filming():
+        assert result_of(bus.submit(queue, {"text": "standby"}))["text"] == "standby"
+
+
+def test_self_test_names_what_is_wrong(bench, self_test):
+    def failed(gain, settings=bench.settings):
+        with bench.filming(gain=gain):
+            return self_test(COMMAND, config("unused.jobs", settings), bench.environment)
+
+    assert self_test(COMMAND, (FOLDER / "optical.toml").read_text()) == {}
+    assert failed(0.8) == {}
+    assert list(failed(1.0)) == ["exposure"]
+    assert list(failed(0, bench.settings.replace("timeout = 10", "timeout = 0.1"))) == ["light", "link"]
+    assert "delivers 480x480, not 1920x1080" in failed(0.8, f"{bench.settings}camera_size = [1920, 1080]")["camera"]
+    assert "rejects 30" in failed(0.8, f"{bench.settings}focus = 30")["camera"]

@@ -6,8 +6,9 @@ from pathlib import Path
 
 import cv2
 import numpy as np
-from frames import Picture, Receiver, render
-from video import PICTURES_PER_SECOND, pictures_from, recording
+
+from .frames import Picture, Receiver, render
+from .video import PICTURES_PER_SECOND, Sink, pictures_in, recording
 
 SIDE = 720
 """The width and height of the display and of the camera's pictures, in pixels."""
@@ -50,17 +51,23 @@ class Simulator:
     distortion: Distortion
     seed: int
 
-    def transmit(self, frames: list[bytes], receiver: Receiver, capture: Path, check: Callable[[], None]) -> float:
+    def transmit(
+        self,
+        frames: list[bytes],
+        receiver: Receiver,
+        capture: Path,
+        check: Callable[[], None],
+        stream: Sink | None = None,
+    ) -> float:
         """Films `frames` into the file `capture` and scans that. Returns the simulated duration in seconds."""
         random = np.random.default_rng(self.seed)
-        with recording(capture, (SIDE, SIDE)) as video:
+        with recording(capture, (SIDE, SIDE), stream) as record:
             for frame in frames:
                 shown = render(frame, SIDE)
                 for _ in range(PICTURES_PER_FRAME):
                     check()
-                    video.write(self.distortion.apply(shown, random))
-        with pictures_from(str(capture)) as pictures:
-            for picture in pictures:
-                check()
-                receiver.scan(picture)
+                    record(self.distortion.apply(shown, random))
+        for picture in pictures_in(capture):
+            check()
+            receiver.scan(picture)
         return len(frames) * PICTURES_PER_FRAME / PICTURES_PER_SECOND

@@ -1,0 +1,1 @@
+"""The optical operator of ArqonBus."""
