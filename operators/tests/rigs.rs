@@ -136,13 +136,10 @@ async fn only_a_repeatable_or_abandoned_pulse_lets_a_job_fire_again() {
     let error = error_of(&handle).await;
     assert!(error.starts_with("EFFECT_UNKNOWN") && error.ends_with("the cable came off"), "{error}");
 
-    lab.submit().await;
-    let mut second = lab.gateway("b", "a-second-group", LONG_LEASE).await;
-    let job = next(&mut second).await;
-    // It gets the first job only in the moment between that job's result and its settlement.
-    if job.event.offset == 0 {
-        assert_eq!(job.fire(JOULE, false).await.unwrap_err().error.code(), Some(ErrorCode::EffectUnknown));
-    }
+    let job = next(&mut lab.gateway("b", "a-second-group", LONG_LEASE).await).await;
+    // The code depends on whether the first group has settled the job yet.
+    let refusal = job.fire(JOULE, false).await.unwrap_err();
+    assert!(matches!(refusal.error.code(), Some(ErrorCode::LeaseLost | ErrorCode::EffectUnknown)), "{refusal}");
     assert_eq!(lab.rig().await.spent.unwrap().runs, 2);
 }
 
@@ -280,6 +277,23 @@ async fn a_spent_budget_refuses_a_pulse_that_declares_no_cost() {
         job.fire(Cost::default(), false).await.unwrap().finish(JOULE);
         assert_eq!(job.fire(Cost::default(), false).await.unwrap_err().error.code(), Some(ErrorCode::BudgetExceeded));
     }
+}
+
+#[tokio::test]
+async fn a_group_that_never_fires_gets_every_job_and_takes_none_away() {
+    let lab = Lab::start(1).await;
+    lab.submit().await;
+    let mut logger = lab.gateway("early", "early", LONG_LEASE).await;
+    next(&mut logger).await.ack().await.unwrap();
+    let mut gateway = lab.gateway("a", "g", LONG_LEASE).await;
+    let job = next(&mut gateway).await;
+    job.fire(JOULE, false).await.unwrap().abandon();
+    job.put_back().await.unwrap();
+    drop(job);
+    let job = next(&mut gateway).await;
+    job.fire(JOULE, false).await.unwrap().finish(JOULE);
+    job.finish(NewEvent::new("{}")).await.unwrap();
+    assert_eq!(next(&mut lab.gateway("late", "late", LONG_LEASE).await).await.event.offset, 0);
 }
 
 /// Available while it is plugged in.

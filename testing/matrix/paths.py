@@ -139,7 +139,7 @@ def archive(run):
     """A new group runs the jobs once they, their artifacts and their first results have left the disk."""
 
     def answer_unfired(run):
-        """No group gets a job again that a gateway has finished."""
+        """No gateway fires a job again that another has finished."""
         with run.bus.worker(run.jobs, group="first", parallelism=1) as worker:
             for _, job in zip(range(run.job_count), worker, strict=False):
                 job.complete()

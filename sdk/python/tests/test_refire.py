@@ -14,7 +14,7 @@ from urllib.request import ProxyHandler, Request, build_opener
 
 import pytest
 
-from arqonbus import BusClient, BusError, Invalid
+from arqonbus import BusClient, BusError, Invalid, PulseRefused
 from arqonbus.circuits import Circuits
 from arqonbus.testing import LocalBus
 
@@ -152,10 +152,14 @@ def test_other_groups_pass_over_finished_jobs(lab: Lab) -> None:
     lab.work(4)
     with lab.bus.worker(lab.jobs, group="g") as worker:
         next(iter(worker)).put_back()
+    with pytest.raises(PulseRefused, match="another group has finished"):
+        lab.work(1, "renamed")
     assert lab.drain("renamed") == ["fire waiting"]
     assert lab.drain() == []
     for group in "g", "renamed":
         lab.arqon("group", "delete", lab.jobs, group, "--yes")
+    with pytest.raises(PulseRefused, match="another group has finished"):
+        lab.work(1)
     assert lab.drain() == []
     assert lab.bus.offset_at(f"{lab.name}.results", 0, "latest") == 8
 

@@ -391,9 +391,9 @@ impl PartitionState {
             || self.rig_history.as_ref().is_some_and(|history| history.may_have_fired(&self.rig, offset))
     }
 
-    /// Whether a new group passes over the jobs that other groups have finished.
-    pub fn shares_finished_jobs(&self) -> bool {
-        self.rig_history.is_some()
+    /// In an exclusive queue: whether a gateway has finished the live job at this offset, so that no other may fire it.
+    pub fn is_finished_by_gateway(&self, offset: u64) -> bool {
+        self.rig_history.as_ref().is_some_and(|history| history.is_finished(offset))
     }
 
     /// Time of the newest batch in ms since 1970.

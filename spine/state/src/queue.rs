@@ -556,10 +556,9 @@ impl Queues {
         }
     }
 
-    /// Settles the finished jobs of an exclusive queue in all live groups.
-    pub(crate) fn settle_finished(&mut self, finished: &Offsets) {
-        let live = self.groups.iter_mut().filter(|(group, _)| !group.starts_with(REPLAY_GROUP));
-        live.for_each(|(_, queue)| queue.settle_finished(finished));
+    /// Settles the finished jobs of an exclusive queue in the groups that fire.
+    pub(crate) fn settle_finished(&mut self, fires: impl Fn(&str) -> bool, finished: &Offsets) {
+        self.groups.iter_mut().filter(|(group, _)| fires(group)).for_each(|(_, queue)| queue.settle_finished(finished));
     }
 
     /// Marks the pending jobs in `ranges` for which `has_fired` holds as final, unless they have ended already.

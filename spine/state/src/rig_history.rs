@@ -1,7 +1,7 @@
 //! What has become of the live jobs of an exclusive queue, over all its groups (ADR 42).
 //!
-//! A job is *finished* once a gateway's group has settled it, and then every group passes over it. A group that never
-//! fires, such as one that only logs jobs, cannot take a waiting job away from the gateway.
+//! A job is *finished* once a gateway's group has settled it, and then all gateways' groups pass over it. A group that
+//! never fires, such as one that only logs jobs, gets every job and takes none away from the gateway.
 
 use std::collections::BTreeSet;
 
@@ -44,27 +44,37 @@ impl RigHistory {
             || live_pulse(rig).is_some_and(|holder| holder.offset == offset)
     }
 
+    pub(crate) fn is_finished(&self, offset: u64) -> bool {
+        self.finished.contains(offset)
+    }
+
     /// Takes note of a command before `rig` applies it. A pulse is recorded when it ends, unless it never started.
     pub(crate) fn observe(&mut self, rig: &Rig, command: &Command, log_end: u64) {
         match command {
             Command::Report(report) if report.unfired => return,
             Command::Budget(_) | Command::Close(_) | Command::SilenceFailed(_) => return,
             Command::Open(pulse) if pulse.recoveries > rig.status().recoveries => self.recorded_from = log_end,
+            Command::Fire(_) => {
+                let groups = rig.holder().map(|holder| holder.group.clone());
+                self.gateway_groups.extend(groups.filter(|group| !group.starts_with(REPLAY_GROUP)));
+            }
             _ => {}
         }
         if let Some(holder) = live_pulse(rig) {
             self.pulsed.insert(holder.offset);
-            self.gateway_groups.insert(holder.group.clone());
         }
     }
 
-    /// Settles the finished jobs in all live groups.
+    /// Settles the finished jobs in the gateways' groups.
     pub(crate) fn share_finished(&mut self, rig: &Rig, jobs: &Jobs, queues: &mut Queues) {
         self.gateway_groups.retain(|group| queues.get(group).is_some());
         let from = self.finished.floor();
         // These must not fire, whichever group has settled them.
         let retried = jobs.retried(from).map(|run| jobs.current_offset(run));
-        let spent: Vec<_> = rig.fired_from(from).chain(retried).filter(|job| !self.finished.contains(*job)).collect();
+        // The holder may still report that its pulse never started.
+        let undecided = live_pulse(rig).map(|holder| holder.offset);
+        let fired = rig.fired_from(from).filter(|job| Some(*job) != undecided);
+        let spent: Vec<_> = fired.chain(retried).filter(|job| !self.finished.contains(*job)).collect();
         for (group, queue) in queues.iter().filter(|(group, _)| !group.starts_with(REPLAY_GROUP)) {
             let mut settled: RoaringTreemap = spent.iter().filter(|job| queue.is_settled(**job)).collect();
             if self.gateway_groups.contains(group) {
@@ -74,7 +84,7 @@ impl RigHistory {
             settled.iter().for_each(|job| _ = self.finished.insert(job));
         }
         self.finished.advance_floor();
-        queues.settle_finished(&self.finished);
+        queues.settle_finished(|group| self.gateway_groups.contains(group), &self.finished);
     }
 
     pub(crate) fn trim(&mut self, log_start: u64) {

@@ -203,9 +203,9 @@ impl<'a> Grants<'a> {
         let replays = self.replica.replays.borrow().clone();
         let accepts_live_jobs = |waiting: &WorkRequest| waiting.accepts_live_jobs(&replays);
         let next = next_of(worker_queue, 0, accepts_live_jobs);
-        let (is_paused, is_known, shares_finished) = {
-            let state = &self.replica.machine.lock().state;
-            (state.jobs().is_paused(group), state.queue(group).is_some(), state.shares_finished_jobs())
+        let (is_paused, is_known) = {
+            let shared = self.replica.machine.lock();
+            (shared.state.jobs().is_paused(group), shared.state.queue(group).is_some())
         };
         if next.is_none() || (is_paused && is_known) || !self.may_serve(group) {
             return Vec::new();
@@ -222,9 +222,8 @@ impl<'a> Grants<'a> {
                 .map(|(ticket, waiting)| (ticket, waiting, Err(full())))
                 .collect();
         };
-        if is_paused || (shares_finished && !is_known) {
-            // Normally the first grant creates the queue. But a paused group must retain its jobs, and a new group of an
-            // exclusive queue must first pass over the finished ones.
+        if is_paused {
+            // Normally the first grant creates the queue. Create it now, or nothing would retain the group's jobs.
             let pass = wire::QueuePass { end: target.floor, start: target.floor, queue_id: target.queue_id };
             self.skipped.passes.push((group.to_owned(), pass));
             return Vec::new();

@@ -28,7 +28,7 @@ use super::{
 use crate::{
     error::{Error, ErrorKind, error, invalid},
     partition::{Replica, replay::Replay},
-    state::{PartitionState, REPLAY_GROUP},
+    state::{PartitionState, REPLAY_GROUP, ranges_of},
 };
 
 /// How long a group gets no jobs after a pulse exceeded the budget, unless the budget changes. Otherwise the job would
@@ -150,6 +150,11 @@ impl<'a> RigKeeper<'a> {
             return add(entry, lost);
         }
         while let Some((request, reply)) = self.queued.pop_front() {
+            if let RigRequest::Fire(fire, _) = &request
+                && self.pass_over(state, fire, entry)
+            {
+                return drop(reply.send(Err(error(ErrorKind::LeaseLost, "another group has finished this job"))));
+            }
             match self.decide(state, request, now) {
                 Ok(commands) if commands.is_empty() => drop(reply.send(Ok(state.rig().status().clone()))),
                 Ok(commands) => {
@@ -174,6 +179,25 @@ impl<'a> RigKeeper<'a> {
             self.open_unreported(state, holder).into_iter().for_each(|open| add(entry, open));
             add(entry, Command::Release(true));
         }
+    }
+
+    /// If another group has finished the job that wants to fire, settles it without a result. An empty pulse records that
+    /// its group is a gateway's, which passes over all finished jobs from then on.
+    fn pass_over(&mut self, state: &PartitionState, fire: &wire::Fire, entry: &mut Entry) -> bool {
+        let lease = fire.lease.unwrap_or_default();
+        let is_unfired =
+            |holder: &RigHolder| is_lease(holder, &fire.group, fire.queue_id, lease) && holder.pulse.is_none();
+        let is_finished = !fire.group.starts_with(REPLAY_GROUP)
+            && state.is_finished_by_gateway(lease.offset)
+            && state.rig().holder().is_some_and(is_unfired);
+        if is_finished {
+            add(entry, Command::Fire(wire::RigFire { number: 1, worst_case: None, repeatable: true }));
+            add(entry, Command::Report(wire::RigReport { number: 1, used: None, unfired: true }));
+            let ranges = ranges_of([(lease.offset, lease.attempt)]);
+            entry.add_internal(&fire.group, QueueCommand::Ack(wire::QueueAck { ranges }));
+            self.is_returned = true;
+        }
+        is_finished
     }
 
     /// The commands for a request, if it needs any.
