@@ -113,6 +113,8 @@ paths:
     post:
       operationId: retryJob
       summary: Resubmit a job whose latest run failed or was dead-lettered
+      requestBody:
+        content: { application/json: { schema: { type: object, properties: { refire: { type: boolean, description: Required if the job may have fired. } } } } }
       responses:
         "200":
           description: OK
@@ -161,6 +163,7 @@ paths:
                 required: [count, dead_letters, cursor, until]
                 properties:
                   count: { $ref: "#/components/schemas/Int64" }
+                  exclusive: { type: boolean, description: "The queue is exclusive, so a retry may need refire." }
                   dead_letters:
                     type: array
                     items:
@@ -181,6 +184,7 @@ paths:
               required: [action]
               properties:
                 action: { enum: [retry, drop] }
+                refire: { type: boolean, description: Required to retry jobs that may have fired. }
                 positions: { type: array, items: { type: string }, description: PARTITION/OFFSET in the dead-letter topic. }
                 until: { type: array, items: { type: string }, description: "From a listing, instead of positions." }
       responses:
@@ -192,7 +196,7 @@ paths:
     parameters: [{ $ref: "#/components/parameters/topic" }]
     get:
       operationId: getBudget
-      summary: Get the budget of an exclusive queue
+      summary: Get the budget and the open pulses of an exclusive queue
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/RigState" } } } }
         default: { $ref: "#/components/responses/Error" }
@@ -209,6 +213,25 @@ paths:
                 microjoules: { type: string }
                 microseconds: { type: string }
                 reset: { type: boolean, description: Forget what has been spent. }
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/RigState" } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /queues/{topic}/acknowledge:
+    parameters: [{ $ref: "#/components/parameters/topic" }]
+    post:
+      operationId: acknowledgePulses
+      summary: State that the hardware of an exclusive queue is off
+      description: Closes its open pulses, so that waiting jobs may fire.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [through, reason]
+              properties:
+                through: { type: string, description: The id of the last pulse that was open before you checked. Later ones stay open. }
+                reason: { type: string, description: "How you know, for the audit log." }
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/RigState" } } } }
         default: { $ref: "#/components/responses/Error" }
@@ -483,7 +506,7 @@ paths:
     post:
       operationId: stopOperator
       summary: Stop an operator type
-      description: Check `unconfirmed` and `not_stored` in the response.
+      description: After an emergency stop, only `silent` says that the hardware is off. Otherwise see `open`, `unchecked`, `unconfirmed` and `not_stored`.
       requestBody:
         content:
           application/json:
@@ -810,12 +833,14 @@ components:
         until: { type: string, description: As since. }
         where: { type: string, description: A CEL expression over `event` and its JSON payload `data`. }
         reason: { type: string, description: For a cancellation. }
+        refire: { type: boolean, description: Also retry the jobs of an exclusive queue that may have fired. }
         confirm: { type: boolean, description: "Without it, the jobs are only counted." }
     Selected:
       type: object
       required: [matched, changed, until]
       properties:
         matched: { type: integer }
+        may_have_fired: { type: integer, description: "For a retry. Without refire, these jobs are not in matched." }
         changed: { type: integer }
         until: { $ref: "#/components/schemas/Int64", description: "Send it with confirm, to exclude jobs submitted since the count." }
     LineageNode:
@@ -853,6 +878,7 @@ components:
             running: { $ref: "#/components/schemas/Int64" }
             scheduled: { $ref: "#/components/schemas/Int64" }
             paused: { type: array, items: { type: string }, description: Paused groups. The empty name means all. }
+            open_pulses: { type: [integer, "null"], description: Null unless the queue is exclusive and has a leader. }
             dead_letters: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }] }
     VersionReport:
       type: object

@@ -71,6 +71,7 @@ pub(crate) fn dispatch(operation_id: &str, call: Call) -> BoxFuture<'static, Res
         "changeQueue" => queues::change,
         "getBudget" => queues::budget,
         "changeBudget" => queues::change_budget,
+        "acknowledgePulses" => queues::acknowledge,
         "listSchedules" => queues::schedules,
         "changeSchedule" => queues::change_schedule,
         "runSchedule" => queues::run_schedule,

@@ -322,6 +322,7 @@ test("every command refuses a read token, and every operation refuses a missing 
     startReplay: { source: "rig.jobs", operator: "rig@2" },
     promoteReplay: { retire: ["1"] },
     changeBudget: { runs: 1 },
+    acknowledgePulses: { through: "1", reason: "unplugged" },
   };
   for (const { id, method, path } of contract.operations.filter(({ id }) => !id.startsWith("sign"))) {
     const filled = path

@@ -1,7 +1,7 @@
 /** Drives Chromium through the console's main tasks. The tests share a cluster, and later ones show the data of earlier ones. */
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { readFileSync, writeFileSync } from "node:fs";
+import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import { after, before, test } from "node:test";
@@ -339,6 +339,44 @@ task("a user replays jobs on a new version, reviews the worst change, promotes i
   await press("Undo promotion");
   await confirm("Undo");
   assert.equal(await servedBy(), "1");
+});
+
+task("a stop is unconfirmed after a gateway dies in a pulse, until an administrator acknowledges it", async () => {
+  await cluster.arqon(["topic", "create", "pump.jobs", "--exclusive"]);
+  await cluster.arqon(["queue", "set", "pump.jobs", "--require-silence"]);
+  const fired = join(cluster.directory, "fired");
+  const gateway = cluster.worker("pump.jobs", "pump@1", `touch ${fired}; while echo; do sleep 0.1; done`, [
+    "--lease",
+    "3s",
+  ]);
+  await cluster.arqon(["publish", "pump.jobs"], "{}");
+  while (!existsSync(fired)) await page.waitForTimeout(50);
+  gateway.kill("SIGKILL");
+  const standby = cluster.worker("pump.jobs", "pump@1", "cat", ["--silence", "echo valve stuck >&2; exit 1"]);
+  const stop = async (): Promise<void> => {
+    await open("operators");
+    const card = page.locator("section", { has: page.getByRole("heading", { name: "pump" }) });
+    await card.getByRole("button", { name: "Emergency stop" }).click();
+    await confirm("Stop now");
+  };
+  await stop();
+  await see(/The stop of pump is unconfirmed.*pump.jobs\/0\/0 on /);
+  await press("Dismiss");
+  await see(/the silence hook failed on .*valve stuck/);
+  standby.kill();
+  await once(standby, "exit");
+
+  await open("");
+  await page.getByRole("link", { name: "pump.jobs has an open pulse" }).click();
+  await page.getByRole("link", { name: "Partitions" }).click();
+  await see("no job starts while a pulse is open");
+  await press("Acknowledge…");
+  await page.getByLabel("Reason").fill("closed the valve by hand");
+  await confirm("It is off");
+  await see("Acknowledged 1 pulse of pump.jobs");
+  await stop();
+  await see("pump was silent after");
+  await cluster.arqon(["topic", "delete", "pump.jobs", "--yes"]);
 });
 
 task("an administrator stops an operator, and changes a budget, a circuit, a group and a schedule", async () => {

@@ -1,4 +1,4 @@
-//! Pausing queues; their budgets and schedules.
+//! Pausing queues; their budgets, open pulses and schedules.
 
 use std::time::UNIX_EPOCH;
 
@@ -30,6 +30,12 @@ pub(super) async fn change_budget(call: Call) -> Result<Value, Error> {
     let reset = if call.flag("reset")? { uuid::Uuid::new_v4().as_u64_pair().1 } else { 0 };
     let change = wire::BudgetChange { limits: Some(limits), reset };
     Ok(to_json(&call.client().budget(call.required("topic")?, Some(change)).await?))
+}
+
+pub(super) async fn acknowledge(call: Call) -> Result<Value, Error> {
+    let through = call.number("through", 1..=u64::MAX)?.ok_or_else(|| Error::invalid("through", "is required"))?;
+    let (topic, reason) = (call.required("topic")?, call.required("reason")?);
+    Ok(to_json(&call.client().acknowledge_pulses(topic, through, reason).await?))
 }
 
 pub(super) async fn schedules(call: Call) -> Result<Value, Error> {

@@ -89,6 +89,7 @@ async fn row(call: &Call, topic: &wire::TopicDescription, since_ms: u64) -> Resu
             "ready": int64(ready),
             "running": int64(running),
             "scheduled": int64(sum(|leader| leader.scheduled)),
+            "open_pulses": leaders.iter().find_map(|leader| leader.rig.as_ref()).map(|rig| rig.open.len()),
             "paused": BTreeSet::from_iter(leaders.iter().flat_map(|leader| &leader.paused)),
             "dead_letters": listed.ok().map(|listed| int64(DeadLetters::new(call.client().clone(), listed).count())),
         });

@@ -9,13 +9,14 @@ import { Notice, type Severity } from "./states";
 interface Toast {
   severity: Severity;
   text: string;
+  details: string[];
 }
 
 const TOAST_MS = 6_000;
 const TOAST_COUNT_MAX = 4;
 
-export function toast(severity: Severity, text: string): void {
-  signals.dispatchEvent(new CustomEvent<Toast>("toast", { detail: { severity, text } }));
+export function toast(severity: Severity, text: string, details: string[] = []): void {
+  signals.dispatchEvent(new CustomEvent<Toast>("toast", { detail: { severity, text, details } }));
 }
 
 /** Reports a command's success, and the warnings of its response. */
@@ -45,6 +46,13 @@ export function Toasts(): JSX.Element {
           <button class="quiet" aria-label="Dismiss" onClick={() => dismiss(toast)}>
             <X size={14} />
           </button>
+          {toast.details.length > 0 && (
+            <ul>
+              {toast.details.map((detail) => (
+                <li>{detail}</li>
+              ))}
+            </ul>
+          )}
         </Notice>
       ))}
     </section>

@@ -8,7 +8,17 @@ const STATES_BY_TONE = {
   good: ["succeeded", "met", "production", "live", "ready", "allow", "active", "promoted", "equal", "enforced"],
   info: ["running", "staging", "firing", "newly fixed", "allow with redaction"],
   warn: ["retrying", "paused", "expired", "changed", "quarantine", "not ready", "leaving", "missing"],
-  bad: ["failed", "dead", "dead-lettered", "violated", "stopped", "block", "unreachable", "newly failing"],
+  bad: [
+    "failed",
+    "dead",
+    "dead-lettered",
+    "violated",
+    "stopped",
+    "block",
+    "unreachable",
+    "newly failing",
+    "unconfirmed",
+  ],
 };
 
 export function toneOf(state: string): string {

@@ -39,6 +39,7 @@ export function clusterFindings(cluster: Schemas["ClusterStatusResponse"]): Find
 export function topicFindings({ topic, refuses, queue }: Schemas["TopicStatistics"]): Finding[] {
   const [ready, dead, isPaused] = [Number(queue?.ready ?? 0), Number(queue?.dead_letters ?? 0), queue?.paused.length];
   return findings([
+    [queue?.open_pulses, "bad", `${topic} has an open pulse, so its hardware may be on`, link(`topics/${topic}`)],
     [refuses, "bad", `${topic} rejects writes: ${refuses ?? ""}`, link(`topics/${topic}`, { tab: "partitions" })],
     [dead, "bad", `${topic} has ${counted(dead, "dead letter")}`, link(`jobs/${topic}`, { tab: "dead-letters" })],
     [isPaused, "warn", `${topic} is paused, with ${counted(ready, "job")} waiting`, topicLink(topic)],

@@ -11,6 +11,7 @@ import { Badge, PositionLink, topicLink, Usage } from "../components/values";
 import { count, decimal } from "../format";
 import { useGet, useLoad } from "../polling";
 import { useCan } from "../session";
+import { OpenPulses } from "./open-pulses";
 
 type Row = Schemas["RigState"] & { topic: string };
 
@@ -20,6 +21,17 @@ const LIMITS = [
   ["microjoules", "Joules", 1e6],
   ["microseconds", "Seconds", 1e6],
 ] as const;
+
+function hardware({ topic, holder, open }: Row): JSX.Element {
+  if (!holder) return open.length > 0 ? <Badge state="unconfirmed" /> : <span class="muted">idle</span>;
+  if (holder.claim !== "0") return <Badge state="silencing" />;
+  return (
+    <>
+      <Badge state={holder.firing ? "firing" : open.length > 0 ? "unconfirmed" : "running"} />{" "}
+      <PositionLink position={`${topic}/0/${holder.offset}`} />
+    </>
+  );
+}
 
 function edit({ topic, budget }: Row): void {
   const shown = ([name, , scale]: (typeof LIMITS)[number]): string =>
@@ -69,6 +81,9 @@ export function Budgets(): JSX.Element | null {
   if (topics.length === 0) return null;
   return (
     <Card title="Hardware budgets" flush>
+      {budgets.data?.rows.map((row) => (
+        <OpenPulses key={row.topic} topic={row.topic} rig={row} />
+      ))}
       <Loaded from={budgets}>
         {({ rows }) => (
           <Table
@@ -77,19 +92,7 @@ export function Budgets(): JSX.Element | null {
             rowKey={(row) => row.topic}
             columns={[
               { title: "Queue", cell: ({ topic }) => <a href={topicLink(topic)}>{topic}</a> },
-              {
-                title: "Hardware",
-                kind: "fill",
-                cell: ({ topic, holder }) =>
-                  holder ? (
-                    <>
-                      <Badge state={holder.firing ? "firing" : "running"} />{" "}
-                      <PositionLink position={`${topic}/0/${holder.offset}`} />
-                    </>
-                  ) : (
-                    <span class="muted">idle</span>
-                  ),
-              },
+              { title: "Hardware", kind: "fill", cell: hardware },
               ...LIMITS.map(([name, title, scale]) => ({
                 title,
                 cell: ({ spent, budget }: Row) => (

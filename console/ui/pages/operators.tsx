@@ -13,17 +13,30 @@ import { useGet } from "../polling";
 import { current } from "../router";
 import { useCan } from "../session";
 import { Budgets } from "./budgets";
+import { describePulse } from "./open-pulses";
 
-/** An emergency stop counts only if it is stored and every running gateway has confirmed it. */
+/** Why an emergency stop is not silent. */
+function doubts(type: string, { open, unchecked, unconfirmed, not_stored }: Schemas["StopStatus"]): string[] {
+  const gateways = unconfirmed.map((gateway) => gateway.instance).filter(Boolean);
+  const reasons = [
+    ...open.flatMap(({ topic, pulse }) => (pulse ? [describePulse(topic, pulse)] : [])),
+    ...unchecked,
+    gateways.length > 0 ? `No confirmation from ${gateways.join(", ")}` : "",
+    not_stored && `The stop is not committed yet: ${not_stored}`,
+  ].filter(Boolean);
+  return reasons.length > 0 ? reasons : [`The cluster has no evidence about the hardware of ${type}`];
+}
+
 async function stop(type: string, now: boolean, reason?: string): Promise<void> {
   const status = await post("/operators/{type}/stop", { type, now, reason });
-  const unconfirmed = status.unconfirmed.map((gateway) => gateway.instance || gateway.operator_id);
-  if (unconfirmed.length > 0) toast("bad", `NOT CONFIRMED by ${unconfirmed.join(", ")}. Check that hardware yourself.`);
-  else if (now && status.confirmed.length === 0) toast("warn", `No process of ${type} is running to confirm the stop.`);
-  else if (!status.not_stored)
-    done(now ? `${type} was silent after ${status.confirmed_ms} ms.` : `Stopped ${type}.`, status);
-  if (status.not_stored)
-    toast("bad", `The stop was not stored and lasts only a minute; repeat it (${status.not_stored}).`);
+  if (!now) done(`Stopped ${type}.`, status);
+  else if (status.silent) done(`${type} was silent after ${status.confirmed_ms} ms.`, status);
+  else
+    toast(
+      "bad",
+      `The stop of ${type} is unconfirmed. Its hardware may be on; check it yourself.`,
+      doubts(type, status),
+    );
 }
 
 function Commands({ type, stopped }: { type: string; stopped?: Schemas["OperatorStop"] }): JSX.Element {
@@ -38,7 +51,7 @@ function Commands({ type, stopped }: { type: string; stopped?: Schemas["Operator
             No version of {type} gets jobs until you resume.{" "}
             {now ? "Pulses in progress are interrupted." : "Running jobs can finish."}
           </p>
-          <Field name="reason" label="Reason" placeholder="optional" />
+          <Field name="reason" label="Reason" value={stopped?.reason} placeholder="optional" />
         </>
       ),
       run: ({ reason }: Values) => stop(type, now, reason),
@@ -61,11 +74,9 @@ function Commands({ type, stopped }: { type: string; stopped?: Schemas["Operator
           Stop
         </Command>
       )}
-      {!stopped?.now && (
-        <Command icon={OctagonX} tone="danger" run={askToStop(true)}>
-          Emergency stop
-        </Command>
-      )}
+      <Command icon={OctagonX} tone="danger" run={askToStop(true)}>
+        {stopped?.now ? "Repeat emergency stop" : "Emergency stop"}
+      </Command>
     </>
   );
 }

@@ -10,6 +10,7 @@ import { Badge, Count, isQueue } from "../components/values";
 import { counted, duration, size, sum } from "../format";
 import { useGet } from "../polling";
 import { current, link } from "../router";
+import { OpenPulses } from "./open-pulses";
 import { Events } from "./topic-events";
 import { ConsumerGroups, WorkerGroups } from "./topic-groups";
 
@@ -58,6 +59,8 @@ function Partitions({
               Attempts: isQueue(topic.topic) && topic.attempts_max,
               Results: topic.results_topic && <a href={link(`topics/${topic.results_topic}`)}>{topic.results_topic}</a>,
               Exclusive: topic.exclusive && "one job at a time",
+              "Require silence":
+                topic.exclusive && (topic.queue?.require_silence ? "on: no job starts while a pulse is open" : "off"),
               Concurrency: topic.queue?.concurrency || undefined,
               "Rate limit": rateLimit(topic.queue?.rate),
               "Concurrency per key": topic.queue?.key_concurrency || undefined,
@@ -131,6 +134,7 @@ export function Topic({ topic }: { topic: string }): JSX.Element {
         </>
       }
     >
+      <OpenPulses topic={topic} rig={leaders[0]?.rig} />
       {refusal && <Notice severity="bad">{`This topic rejects writes: ${refusal}`}</Notice>}
       <Tabs
         label="Topic"
