@@ -13,3 +13,38 @@ apiVersion: arqonbus/v1
 kind: Topic
 metadata: {name: helios.artifacts}
 spec: {artifacts_of: helios.jobs, retention: 25h}
+---
+apiVersion: arqonbus/v1
+kind: Topic
+metadata: {name: input.assets}
+spec: {retention: 7d}
+---
+apiVersion: arqonbus/v1
+kind: Topic
+metadata: {name: input.audio}
+spec: {retention: 7d}
+---
+# A rig: the loudspeaker and microphone of ../bench/nvm.toml. Applying this file never resets what was spent.
+apiVersion: arqonbus/v1
+kind: Topic
+metadata: {name: nvm.jobs}
+spec:
+  retention: 7d
+  exclusive: true
+  budget: {runs: 1000, joules: 500, seconds: 2h}
+  queue: {require_silence: true}
+---
+apiVersion: arqonbus/v1
+kind: Topic
+metadata: {name: nvm.artifacts}
+spec: {artifacts_of: nvm.jobs, retention: 7d}
+---
+apiVersion: arqonbus/v1
+kind: Topic
+metadata: {name: nvm.streams}
+spec: {retention: 1d}
+---
+apiVersion: arqonbus/v1
+kind: Topic
+metadata: {name: bowlnet.jobs}
+spec: {results: bowlnet.features, retention: 7d}
