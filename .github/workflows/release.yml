@@ -29,18 +29,22 @@ jobs:
       - uses: actions/setup-python@v5
         with: {python-version: "3.11"}
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
-      - run: deploy/packages/build --out dist
+      - run: sudo apt-get update && sudo apt-get install --yes pkg-config libasound2-dev libgl1
+      - run: deploy/packages/build --out dist deb tarball image operators
         env: {CONTAINER_ENGINE: docker}
       - name: Build the wheels
         run: |
           pip install 'maturin~=1.16'
           (cd deploy/wheel && maturin build --release --out ../../dist)
           (cd sdk/python && maturin build --release --locked --out ../../dist)
-      - name: Try the wheels
+          pip wheel --no-deps --wheel-dir dist ./operators/{instrument,optical,qml}
+      - name: Try the wheels and packages
         run: |
-          pip install --no-index dist/*.whl
+          pip install dist/*.whl
           python -c 'import arqonbus'
           arqon demo
+          sudo apt-get install --yes ./dist/*.deb
+          for name in nvm bowlnet helios instrument optical qml; do "$name-operator" --help; done
       - uses: actions/upload-artifact@v4
         with:
           name: arqonbus-${{ matrix.architecture }}

@@ -1,6 +1,6 @@
-"""Throwaway machines for test_packages.py: namespaces with a copy-on-write view of this system, on a private network.
+"""Throwaway machines for package tests: namespaces with a copy-on-write view of this system, on a private network.
 
-Nothing that runs on one can change the real /etc, /usr or /var, or reach the real network. Needs root.
+Nothing that runs on one can change the real /etc, /opt, /usr or /var, or reach the real network. Needs root.
 """
 
 import subprocess
@@ -11,7 +11,7 @@ from typing import Self
 BOOT = """
 hostname $1
 mount -t tmpfs scratch $2
-for directory in etc usr var; do
+for directory in etc opt usr var; do
     mkdir $2/$directory $2/$directory.work
     mount -t overlay overlay -o lowerdir=/$directory,upperdir=$2/$directory,workdir=$2/$directory.work /$directory
 done
@@ -30,8 +30,10 @@ STAND_INS = {
         [ "$1 $2" = "enable --now" ] || exit 1
         shift 2
         for unit; do
-            value() { sed -n "s/^$1=//p" "/usr/lib/systemd/system/$unit.service"; }
-            setpriv --reuid "$(value User)" --regid "$(value User)" --clear-groups --no-new-privs \\
+            file=/usr/lib/systemd/system/$(echo "$unit" | sed 's/@.*/@/').service
+            value() { sed -n "s/%i/${unit#*@}/g; s/^$1=//p" "$file"; }
+            groups=$(echo $(value User) $(value SupplementaryGroups) | tr ' ' ,)
+            setpriv --reuid "$(value User)" --regid "$(value User)" --groups "$groups" --reset-env --no-new-privs \\
                 $(value ExecStart) </dev/null >"/var/log/$unit.log" 2>&1 &
             echo $! >"/run/$unit.pid"
         done""",
@@ -104,3 +106,11 @@ class Machines(ExitStack):
         return self._shell(
             ["nsenter", "--target", self.pids[name], "--net", "--mount", "--uts"], f"cd /var/tmp\n{script}"
         )
+
+    def record_systemd(self, name: str) -> None:
+        """From now on, maintainer scripts see a running systemd, whose commands are recorded in /run/calls."""
+        record = """mkdir -p /run/systemd/system
+            for tool in systemctl deb-systemd-invoke; do
+                printf '#!/bin/sh\\necho "$*" >>/run/calls\\n' | install -m 755 /dev/stdin /usr/local/bin/$tool
+            done"""
+        self.run(name, record)

@@ -8,35 +8,16 @@ import os
 import re
 import shlex
 import shutil
-import subprocess
 from pathlib import Path
 
 import pytest
 from machines import Machines
+from package_builds import REPOSITORY, build, commands, run
 
-REPOSITORY = Path(__file__).resolve().parents[2]
 HOSTS = ["bus1", "bus2", "bus3"]
 UNITS = ["arqonbus-node", "arqonbus-shield"]
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="namespaces and package installation need root")
-
-
-def run(*command, **environment) -> str:
-    done = subprocess.run(command, check=False, env=os.environ | environment, capture_output=True, text=True)
-    assert done.returncode == 0, f"{command}\n{done.stdout}\n{done.stderr}"
-    return done.stdout
-
-
-def commands(page: str, heading: str) -> str:
-    """The commands in the console blocks of one section of the manual."""
-    section = (REPOSITORY / "docs/operating" / page).read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
-    return "\n".join(line[2:] for line in section.splitlines() if line.startswith(("$ ", "> ")))
-
-
-def build(out: Path, *arguments: str, **environment) -> list[Path]:
-    """Builds packages, with a fixed time so that a commit during the tests does not change them."""
-    command = [REPOSITORY / "deploy/packages/build", "--out", out, *arguments]
-    return [Path(line) for line in run(*command, SOURCE_DATE_EPOCH="1790000000", **environment).splitlines()]
 
 
 @pytest.fixture(scope="module")
@@ -110,12 +91,8 @@ def test_the_installation_page_gives_a_result_and_upgrade_and_purge_keep_it(deb,
             machines.run("workstation", f"until cmp -s <({served}) {renewed}; do sleep 0.1; done")
         assert machines.run("workstation", f". renewed/client.env; {read}") == "HELLO\n"
 
-        # From here on the maintainer scripts see a running systemd, and its commands are recorded.
-        record = """mkdir -p /run/systemd/system
-            for tool in systemctl deb-systemd-invoke; do
-                printf '#!/bin/sh\\necho "$*" >>/run/calls\\n' | install -m 755 /dev/stdin /usr/local/bin/$tool
-            done"""
-        calls = machines.run("bus1", f"{record}\ndpkg --install {deb} >/dev/null; cat /run/calls")
+        machines.record_systemd("bus1")
+        calls = machines.run("bus1", f"dpkg --install {deb} >/dev/null; cat /run/calls")
         assert set(calls.splitlines()) == {"--system daemon-reload"}
         machines.run("bus1", "dpkg --purge arqonbus; grep '^stop .*arqonbus-node' /run/calls; test ! -e /usr/bin/arqon")
         kept = machines.run("bus1", "stat -c %U /etc/arqonbus/node/key.pem /var/lib/arqonbus/identity")
