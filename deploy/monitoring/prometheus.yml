@@ -24,7 +24,7 @@ scrape_configs:
       - targets: ["bus1:7721", "bus2:7721", "bus3:7721"]
         labels: {arqon_cluster: production}
 
-  # Optional: job counts and SLOs come from the nodes. List the admin_listen addresses of shims and Rust daemons.
+  # Optional: job counts and SLOs come from the nodes. List the admin_listen addresses of shims and daemons.
   - job_name: arqonbus-operator
     scheme: https
     tls_config: {ca_file: ca.pem}

@@ -211,7 +211,7 @@ class Deployment(ExitStack):
         return None
 
     def set_up_tenant(self) -> None:
-        for topic in ["shop.events", "embed.jobs", "broken.jobs --attempts-max 1", "idle.jobs"]:
+        for topic in ["shop.events", "embed.jobs", "broken.jobs --attempts-max 1", "idle.jobs", "rig.jobs --exclusive"]:
             self.arqon(f"topic create {topic} --partitions 1")
         (self.directory / "circuit.yaml").write_text(CIRCUIT)
         self.arqon("circuit apply --file circuit.yaml")
