@@ -47,7 +47,7 @@ from .operator import OperatorOptions, SubscribeOptions
 from .pulse import AsyncPulse, DeviceUnavailable, FireOptions, Pulse, PulseInterrupted, PulseRefused
 from .queues import QueueChange, QueueSettings
 from .reports import JobProgress
-from .rigs import Allowance, Budget, StopStatus
+from .rigs import Allowance, Budget, OpenPulse, StopStatus
 from .schedules import Schedule
 from .streams import (
     AsyncStreamWriter,
@@ -129,6 +129,7 @@ __all__ = [
     "NoResult",
     "NotFound",
     "OffsetOutOfRange",
+    "OpenPulse",
     "OperatorOptions",
     "Pulse",
     "PulseInterrupted",

@@ -8,7 +8,7 @@ from typing import Any, Generic, TypeAlias, TypeVar, final, overload
 
 from .event import Cause, JobOutcome
 from .reports import JobProgress
-from .rigs import SpentAndLimit
+from .rigs import BudgetFields, StopFields
 
 _T = TypeVar("_T")
 _T_co = TypeVar("_T_co", covariant=True)
@@ -76,9 +76,30 @@ def prepare_finalization() -> None:
 def flush_before_exit(timeout: float) -> None:
     """Flushes and closes all producers, and reports losses on stderr. The caller must end the process."""
 
-def flush_on_sigterm(timeout: float) -> None:
+def flush_on_sigterm() -> None:
     """Does the same before SIGTERM ends the process, unless the application handles or ignores that signal."""
 
+def silence_before_exit() -> None:
+    """Refuses new pulses, interrupts the others and waits for the hooks. The caller must end the process."""
+
+def silence_on_signals() -> None:
+    """Does the same before a signal's default action ends the process, if that has a worker of an exclusive queue."""
+
+@final
+class Silence:
+    """A silence hook, for one worker or pulse."""
+
+@final
+class SilenceCalls:
+    """The calls of a silence hook, which a Python thread answers."""
+
+    def wait(self) -> bool:
+        """Blocks until the next call. Returns `False` once the hook is no longer needed."""
+    def begin(self) -> bool:
+        """Whether to run the hook now. Drops the call if it has timed out, or its pulse has lost the rig."""
+    def end(self, error: str | None) -> None: ...
+
+def silence_channel() -> tuple[Silence, SilenceCalls]: ...
 def connect(
     servers: str,
     *,
@@ -144,6 +165,7 @@ class Client:
         keeps_slots: bool = False,
         instance: str | None = None,
         labels: Sequence[str] = (),
+        silence: Silence | None = None,
     ) -> Pending[Worker]:
         """Opens a worker.
 
@@ -381,17 +403,14 @@ class StreamReader:
 
 def pause_queue(client: Client, topic: str, group: str | None, paused: bool) -> Pending[None]: ...
 def dead_letters(client: Client, topic: str, limit: int | None, references: bool) -> Pending[list[Event]]: ...
-def handle_dead_letters(client: Client, topic: str, letters: list[Event], retry: bool) -> Pending[int]: ...
+def handle_dead_letters(
+    client: Client, topic: str, letters: list[Event], retry: bool, refire: bool
+) -> Pending[int]: ...
 def budget(
     client: Client, topic: str, runs: float | None, joules: float | None, seconds: float | None, reset: bool
-) -> Pending[tuple[SpentAndLimit, SpentAndLimit, SpentAndLimit, int]]:
-    """Returns the fields of `Budget`."""
-
-def stop_operator(
-    client: Client, operator_type: str, now: bool, reason: str
-) -> Pending[tuple[list[str], list[str], float, str | None]]:
-    """Returns the fields of `StopStatus`."""
-
+) -> Pending[BudgetFields]: ...
+def acknowledge_pulses(client: Client, topic: str, through: int, reason: str) -> Pending[BudgetFields]: ...
+def stop_operator(client: Client, operator_type: str, now: bool, reason: str) -> Pending[StopFields]: ...
 def resume_operator(client: Client, operator_type: str) -> Pending[bool]: ...
 def put_artifact(client: Client, jobs_topic: str, file: str) -> Pending[str]:
     """Uploads a file and returns the artifact's name."""
@@ -451,7 +470,9 @@ class Job:
     def is_settled(self) -> bool: ...
     def complete(self, result: NewEvent, results_topic: str | None = None) -> Pending[Receipt]:
         """Publishes the single result and acks the job. After any error except `LeaseLost`, it is still leased."""
-    def fire(self, worst_case: Cost, repeatable: bool) -> Pending[Pulse | tuple[str, str, float | None]]:
+    def fire(
+        self, worst_case: Cost, repeatable: bool, silence: Silence | None
+    ) -> Pending[Pulse | tuple[str, str, float | None]]:
         """Returns the pulse, or the message, code and retry delay of the refusal."""
     def ack(self) -> Pending[None]: ...
     def fail(self, reason: str) -> Pending[None]:
@@ -469,16 +490,24 @@ Cost: TypeAlias = tuple[int, float, float]
 
 @final
 class Pulse:
-    """Permission to use the hardware. Ending or dropping it says that the hardware is silent."""
+    """Permission to use the hardware. Dropping it confirms nothing."""
 
     @property
     def interruption(self) -> str | None:
-        """Why the hardware must be silenced. Reads the clock itself."""
-    def interrupted(self, timeout: float) -> Pending[str | None]:
-        """Waits for an interruption. `None` after `timeout` seconds or `leave`."""
-    def leave(self) -> None: ...
-    def end(self, used: Cost | None) -> None:
-        """Without `used`, the worst case stays spent."""
+        """Why the hardware must be silenced. Reads the clock itself, until `leave`."""
+    @property
+    def holds_rig(self) -> bool: ...
+    @property
+    def has_hook(self) -> bool: ...
+    def interrupted(self, timeout: float) -> Pending[None]:
+        """Waits for an interruption or `leave`, for up to `timeout` seconds."""
+    def enter(self) -> None:
+        """From now on, the hardware may be on."""
+    def leave(self, used: Cost | None, failure: str | None) -> Pending[str | None]:
+        """Ends the pulse, whether or not the caller waits for the result, which is the error of the pulse's own hook.
+
+        Without `used`, the worst case stays spent. `failure` is why the block may have left the hardware on.
+        """
     def abandon(self) -> None: ...
 
 @final
@@ -548,12 +577,15 @@ def list_jobs(
     client: Client, topic: str, filter: _Fields, limit: int, cursor: str | None
 ) -> Pending[tuple[list[_Fields], str | None, str | None]]: ...
 def job_by_id(client: Client, topic: str, job_id: str) -> Pending[JobHandle | None]: ...
-def failed_jobs(client: Client, topic: str, filter: _Fields) -> Pending[FailedJobs]: ...
+def failed_jobs(client: Client, topic: str, filter: _Fields, refire: bool) -> Pending[FailedJobs]: ...
+def may_have_fired(client: Client, topic: str, ends: list[Event]) -> Pending[list[bool]]: ...
 
 @final
 class FailedJobs:
     @property
     def count(self) -> int: ...
+    @property
+    def may_have_fired(self) -> int: ...
     @property
     def filter_error(self) -> str | None: ...
     def retry(self) -> Pending[int]: ...

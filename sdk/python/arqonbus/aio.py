@@ -22,13 +22,14 @@ from .errors import BusError
 from .event import EventOptions, JobOptions, Payload, Seconds, new_event, seconds, start_of
 from .handles import AsyncJobHandle
 from .joins import AsyncJoinMixin
-from .listing import AsyncListingMixin
+from .listing import AsyncListingMixin, warn_of_fired
 from .operator import AsyncOperatorMixin
 from .process import guard_exit
 from .pulse import AsyncPulse, FireOptions
 from .queues import AsyncQueueMixin
-from .rigs import Budget, StopStatus, budget_of
+from .rigs import Budget, StopStatus, budget_of, stop_status_of
 from .schedules import AsyncScheduleMixin
+from .silence import SilenceHook, serve_hook
 from .streams import AsyncStreamWriter, StreamItem, StreamOptions, item_of
 from .sweep import AsyncSweep, Parameters, Progress, check_queue
 from .worker import JobBase, labels_of
@@ -381,11 +382,14 @@ class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, Asyn
     async def dead_letters(self, topic: str, limit: int | None = None, payload_references: bool = False) -> list[Event]:
         return await outcome(_core.dead_letters(self._core, topic, limit, payload_references))
 
-    async def retry_dead_letters(self, topic: str, letters: Iterable[Event]) -> int:
-        return await outcome(_core.handle_dead_letters(self._core, topic, list(letters), True))
+    async def retry_dead_letters(self, topic: str, letters: Iterable[Event], *, refire: bool = False) -> int:
+        letters = list(letters)
+        if refire:
+            warn_of_fired(topic, sum(await outcome(_core.may_have_fired(self._core, topic, letters))), refire)
+        return await outcome(_core.handle_dead_letters(self._core, topic, letters, True, refire))
 
     async def drop_dead_letters(self, topic: str, letters: Iterable[Event]) -> int:
-        return await outcome(_core.handle_dead_letters(self._core, topic, list(letters), False))
+        return await outcome(_core.handle_dead_letters(self._core, topic, list(letters), False, False))
 
     async def worker(
         self,
@@ -398,6 +402,7 @@ class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, Asyn
         operator_id: str | None = None,
         replays: Literal["no", "also", "only"] = "no",
         labels: Sequence[str] = (),
+        silence: SilenceHook | None = None,
     ) -> AsyncWorker:
         opened = self._core.worker(
             topic,
@@ -409,6 +414,7 @@ class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, Asyn
             replays=replays,
             instance=self._operator.instance_of(operator_id),
             labels=labels_of(labels),
+            silence=serve_hook(topic, silence),
         )
         return AsyncWorker(self._connection, self._operator.counted(operator_id, await outcome(opened)))
 
@@ -421,11 +427,16 @@ class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, Asyn
         operator_version: str | None = None,
         under_way: int = 1_000,
         progress: Progress = True,
+        refire: bool = False,
         **options: Unpack[JobOptions],
     ) -> AsyncSweep:
-        check_queue(await self.describe_topic(topic))
+        queue = check_queue(await self.describe_topic(topic))
         producer = await self._producer(topic)
-        return AsyncSweep(self._core, producer, topic, parameters, name, operator_version, under_way, progress, options)
+        sweep = AsyncSweep(
+            self._core, producer, queue, parameters, name, operator_version, under_way, progress, refire, options
+        )
+        await sweep._start()
+        return sweep
 
     async def budget(
         self,
@@ -438,8 +449,13 @@ class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, Asyn
     ) -> Budget:
         return budget_of(await outcome(_core.budget(self._core, topic, runs, joules, seconds, reset)))
 
+    async def acknowledge_pulses(self, topic: str, *, through: int, reason: str) -> Budget:
+        return budget_of(await outcome(_core.acknowledge_pulses(self._core, topic, through, reason)))
+
     async def stop_operator(self, operator_type: str, *, now: bool = False, reason: str = "") -> StopStatus:
-        return StopStatus(*await outcome(_core.stop_operator(self._core, operator_type, now, reason)))
+        return stop_status_of(
+            operator_type, now, await outcome(_core.stop_operator(self._core, operator_type, now, reason))
+        )
 
     async def resume_operator(self, operator_type: str) -> bool:
         return await outcome(_core.resume_operator(self._core, operator_type))

@@ -18,12 +18,13 @@ from .event import JobOptions, Payload, Seconds, new_event, seconds, start_of
 from .handles import JobHandle
 from .job import blocking, run_blocking
 from .joins import JoinMixin
-from .listing import ListingMixin
+from .listing import ListingMixin, warn_of_fired
 from .operator import OperatorMixin
 from .process import guard_exit
 from .queues import QueueMixin
-from .rigs import Budget, StopStatus, budget_of
+from .rigs import Budget, StopStatus, budget_of, stop_status_of
 from .schedules import ScheduleMixin
+from .silence import SilenceHook, serve_hook
 from .streams import StreamOptions, StreamReader, StreamWriter
 from .sweep import Parameters, Progress, Sweep, check_queue
 from .worker import Worker, labels_of
@@ -269,13 +270,19 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         """Returns the dead letters not yet retried or dropped. The header `arqonbus-dead-reason` gives the cause."""
         return _core.dead_letters(self._core, topic, limit, payload_references).wait()
 
-    def retry_dead_letters(self, topic: str, letters: Iterable[Event]) -> int:
-        """Resubmits each dead letter as a new job. Idempotent. Returns how many were still unresolved."""
-        return _core.handle_dead_letters(self._core, topic, list(letters), True).wait()
+    def retry_dead_letters(self, topic: str, letters: Iterable[Event], *, refire: bool = False) -> int:
+        """Resubmits each dead letter as a new job. Idempotent. Returns how many were still unresolved.
+
+        If a job of an exclusive queue may have fired, raises `Invalid` and changes nothing, unless `refire` is set.
+        """
+        letters = list(letters)
+        if refire:
+            warn_of_fired(topic, sum(_core.may_have_fired(self._core, topic, letters).wait()), refire)
+        return _core.handle_dead_letters(self._core, topic, letters, True, refire).wait()
 
     def drop_dead_letters(self, topic: str, letters: Iterable[Event]) -> int:
         """Discards dead letters permanently. Returns how many were still unresolved."""
-        return _core.handle_dead_letters(self._core, topic, list(letters), False).wait()
+        return _core.handle_dead_letters(self._core, topic, list(letters), False, False).wait()
 
     def worker(
         self,
@@ -288,6 +295,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         operator_id: str | None = None,
         replays: Literal["no", "also", "only"] = "no",
         labels: Sequence[str] = (),
+        silence: SilenceHook | None = None,
     ) -> Worker:
         """Opens a worker in `group` (`default` if omitted). Each job goes to one worker in each group.
 
@@ -295,7 +303,8 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         `lease`. `replays` selects whether it receives replayed jobs too, or only those; that requires a registered
         `operator_id`, as does `Job.fire`. To confirm emergency stops, register it with this client and omit `name`.
 
-        A job that needs labels goes only to a worker that has them all in `labels`.
+        A job that needs labels goes only to a worker that has them all in `labels`. For `silence`, which needs an
+        exclusive queue and `operator_id`, see `SubscribeOptions`.
         """
         opened = self._core.worker(
             topic,
@@ -307,6 +316,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
             replays=replays,
             instance=self._operator.instance_of(operator_id),
             labels=labels_of(labels),
+            silence=serve_hook(topic, silence),
         )
         return Worker(self._connection, self._operator.counted(operator_id, opened.wait()))
 
@@ -319,6 +329,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         operator_version: str | None = None,
         under_way: int = 1_000,
         progress: Progress = True,
+        refire: bool = False,
         **options: Unpack[JobOptions],
     ) -> Sweep:
         """Submits one job per parameter set (a dict or dataclass) and returns a `Sweep` of the results.
@@ -329,11 +340,25 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
 
         A sweep warns if its results come from several operator versions. With `operator_version`, stored results of
         any other version are recomputed.
+
+        On an exclusive queue, a point that may have fired keeps its outcome for as long as its job is retained, unless
+        `refire` is set. `Sweep.may_have_fired` counts such points.
         """
-        check_queue(self.describe_topic(topic))
-        return Sweep(
-            self._core, self._producer(topic), topic, parameters, name, operator_version, under_way, progress, options
+        queue = check_queue(self.describe_topic(topic))
+        sweep = Sweep(
+            self._core,
+            self._producer(topic),
+            queue,
+            parameters,
+            name,
+            operator_version,
+            under_way,
+            progress,
+            refire,
+            options,
         )
+        run_blocking(sweep._start())
+        return sweep
 
     # Hardware
 
@@ -352,12 +377,20 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         """
         return budget_of(_core.budget(self._core, topic, runs, joules, seconds, reset).wait())
 
+    def acknowledge_pulses(self, topic: str, *, through: int, reason: str) -> Budget:
+        """States that you have checked that the hardware is off, which closes the open pulses up to the id `through`.
+
+        Take the id from `Budget.open_pulses` before you check. `reason` goes into the audit log. Requires the `admin`
+        permission on the topic.
+        """
+        return budget_of(_core.acknowledge_pulses(self._core, topic, through, reason).wait())
+
     def stop_operator(self, operator_type: str, *, now: bool = False, reason: str = "") -> StopStatus:
         """Stops all operators of a type until `resume_operator`: they get no jobs and may not fire.
 
-        With `now`, pulses in progress are interrupted too. Check `StopStatus.unconfirmed`. Requires `admin:operators`.
+        With `now`, pulses in progress are interrupted too. Check `StopStatus.silent`. Requires `admin:operators`.
         """
-        return StopStatus(*_core.stop_operator(self._core, operator_type, now, reason).wait())
+        return stop_status_of(operator_type, now, _core.stop_operator(self._core, operator_type, now, reason).wait())
 
     def resume_operator(self, operator_type: str) -> bool:
         """Lifts the stop of an operator type. Returns `False` if there was none."""

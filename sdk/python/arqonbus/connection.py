@@ -153,7 +153,7 @@ class Connection:
         end = time.monotonic() + limit
         self._core = None
         _open.discard(self)
-        for resource in list(self.resources):
+        for resource in sorted(self.resources, key=lambda resource: getattr(resource, "closes_last", False)):
             try:
                 yield resource._close_operation()
             except BusError as problem:
@@ -184,8 +184,9 @@ class Connection:
 _open: weakref.WeakSet[Connection] = weakref.WeakSet()
 
 
-# `atexit` functions run in reverse order, so this one runs after `close_all`.
+# `atexit` functions run in reverse order, so these run after `close_all`, even if Ctrl-C interrupts that.
 atexit.register(_core.prepare_finalization)
+atexit.register(_core.silence_before_exit)
 
 
 @atexit.register

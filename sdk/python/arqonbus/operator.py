@@ -22,6 +22,7 @@ from .job import BACKOFF, BACKOFF_MAX, AsyncJobMessage, JobMessage, NoJob, Task,
 from .log_capture import capture_logging
 from .running import Run, Subscription
 from .signals import is_main_task, stop_handlers
+from .silence import SilenceHook, check_hook, serve_hook
 from .worker import labels_of
 
 if TYPE_CHECKING:
@@ -116,6 +117,13 @@ class SubscribeOptions(TypedDict, total=False):
     """Labels for routing, in addition to the operator's."""
     capture_logging: bool
     """`False` keeps the handler's `logging` records out of the job's log. Default: `True`."""
+    silence: SilenceHook | None
+    """Exclusive queues: switches the device off, reconnecting if necessary, and raises if it cannot.
+
+    It runs in its own thread when a pulse is interrupted or its block raises, when the process exits during a pulse, and
+    when another gateway has left a pulse open. It may run several times. If it fails or takes over 30 s, it is retried
+    and the queue starts no job.
+    """
 
 
 def _check_subscription(options: Mapping[str, Any]) -> None:
@@ -133,6 +141,7 @@ def _check_subscription(options: Mapping[str, Any]) -> None:
     if (size := options.get("batch_size", 1)) not in range(1, BATCH_SIZE_MAX + 1):
         raise Invalid(f"batch_size is {size!r}, it must be 1 to {BATCH_SIZE_MAX}", "INVALID", field="batch_size")
     labels_of(options.get("labels", ()))
+    check_hook(options.get("silence"))
 
 
 def _check(field: str, *values: str) -> None:
@@ -145,6 +154,9 @@ def _check(field: str, *values: str) -> None:
 
 class Operator:
     """Operator state, shared by a client and its per-handler copies."""
+
+    closes_last = True
+    """Workers need the registration until their pulses are closed."""
 
     def __init__(self, connection: Connection) -> None:
         self.subscriptions: dict[str, tuple[Callable[[Any, Any], Any], Mapping[str, Any]]] = {}
@@ -328,6 +340,8 @@ class Operator:
             raise Invalid(
                 f"topic: {topic} is not a jobs topic; use a name that ends in .jobs", "INVALID", field="topic"
             )
+        if options.get("silence") is not None and not queue.exclusive:
+            raise Invalid(f"silence: needs an exclusive queue, and {topic} is not one", "INVALID", field="silence")
         group = options.get("group", operator_type)
         await wait(core.check_worker(topic, group))
         await wait(core.describe_topic(results_topic))
@@ -368,6 +382,7 @@ class Operator:
             replays=options.get("replays", "no"),
             keeps_slots=True,
             labels=[*self._labels, *options.get("labels", ())],
+            silence=serve_hook(subscription.topic, options.get("silence")),
         )
 
     async def close(self, wait: Wait) -> None:
@@ -472,8 +487,8 @@ class OperatorMixin(OperatorBase):
         """Processes jobs until Ctrl-C, SIGTERM or `stop`.
 
         On shutdown, running jobs have `drain` seconds to finish, and the rest are returned to the queue. A second
-        signal exits immediately. Outages are retried; permanent errors, such as a rejected token or a missing
-        topic, are raised.
+        signal exits as soon as any silence hooks have run. Outages are retried; permanent errors, such as a rejected
+        token or a missing topic, are raised.
 
         The application's own signal handlers still run. With `signals=False`, or outside the main thread, signals
         do not stop the operator. `on_ready` is called once, when jobs are being leased and signals are handled.

@@ -59,7 +59,7 @@ def is_child() -> bool:
 
 
 def guard_exit() -> None:
-    """Makes `os._exit` flush buffered events, and in a child process SIGTERM too.
+    """Makes `os._exit` silence hardware and flush buffered events, and in a child process SIGTERM too.
 
     That is how `multiprocessing` and most other users of `fork` end a child, and Python has no hook for either.
     """
@@ -70,7 +70,7 @@ def guard_exit() -> None:
     if _os_exit is None:
         _os_exit, os._exit = os._exit, _exit
     if is_child() and hasattr(_core, "flush_on_sigterm"):
-        _core.flush_on_sigterm(EXIT_SECONDS)
+        _core.flush_on_sigterm()
 
 
 def _exit(status: int) -> NoReturn:
@@ -82,6 +82,7 @@ def _exit(status: int) -> NoReturn:
             from .connection import close_all
 
             close_all()
+        _core.silence_before_exit()
         _core.flush_before_exit(EXIT_SECONDS)
     finally:
         # This function may have been pickled to a process that has not installed it.

@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-import asyncio
 import math
+import sys
 import threading
 import time
-from collections.abc import Callable
-from concurrent.futures import Future
-from inspect import iscoroutinefunction
 from types import TracebackType
 from typing import Self, TypedDict
 
 from . import _core
-from .connection import logger
 from .dispatcher import outcome
 from .errors import BusError, Invalid
 from .event import Seconds
 from .event import seconds as seconds_of
+from .process import guard_exit
+from .silence import SilenceHook, serve_hook
 
 
 class PulseRefused(BusError):
@@ -55,19 +53,15 @@ class FireOptions(TypedDict, total=False):
     """Also a timeout: the pulse is interrupted after this time. Default: 0, no timeout."""
     runs: int
     """Default: 1."""
-    silence: Callable[[], object]
-    """Makes the hardware safe. Called at most once, from another thread: as soon as the pulse is interrupted, or when
-    an exception leaves the block. It must raise if it fails.
+    silence: SilenceHook
+    """Switches off what this pulse has started, and raises if it cannot. Prefer the gateway's hook
+    (`SubscribeOptions.silence`), which also closes the pulses of a gateway that was killed.
 
-    It can run at any point of the block, even before the line that starts the hardware. So switch the hardware off in
-    a `finally` clause too, unless `silence` also prevents a later start.
+    It runs in another thread as soon as the pulse is interrupted. Since the block can still start the hardware then, it
+    also runs after an interrupted or failed block. If that call fails, it is retried and the queue starts no job.
     """
     repeatable: bool
     """Whether the job may fire again after a fault. Default: whether its payload has `"repeatable": true`."""
-
-
-_unsilenced: dict[str, list[_core.Pulse]] = {}
-"""By queue, the pulses whose `silence` failed. This process confirms no emergency stop while they are open."""
 
 
 def _amount(field: str, value: float) -> float:
@@ -87,8 +81,9 @@ def _is_repeatable(event: _core.Event) -> bool:
 class PulseBase:
     """What `Pulse` and `AsyncPulse` share.
 
-    The pulse ends when the block was left and `silence` has returned, in either order. Only then may the next job
-    start, and an emergency stop is confirmed.
+    Leaving the block normally confirms that the hardware is off. After an interruption or an exception, only a silence
+    hook confirms it. Without any hook, the block must switch off in a `finally` clause: `PulseInterrupted` then confirms
+    too, and any other exception leaves the pulse open.
     """
 
     _pulse: _core.Pulse
@@ -97,28 +92,32 @@ class PulseBase:
         """Use `job.fire`."""
         if unknown := options.keys() - FireOptions.__optional_keys__:
             raise TypeError(f"fire() got an unexpected keyword argument {min(unknown)!r}")
-        self._silence = options.get("silence")
-        if self._silence is not None and (iscoroutinefunction(self._silence) or not callable(self._silence)):
-            raise Invalid("silence must be a plain function, since it runs in a thread", "INVALID", field="silence")
         self._runs = int(_amount("runs", options.get("runs", 1)))
         self._joules = _amount("joules", options.get("joules", 0.0))
         worst_case = self._runs, self._joules, _amount("seconds", seconds_of(options.get("seconds", 0.0)))
-        self._request = job.fire(worst_case, options.get("repeatable", _is_repeatable(job.event)))
-        self._topic = job.event.topic
+        silence = serve_hook(job.event.topic, options.get("silence"))
+        self._request = job.fire(worst_case, options.get("repeatable", _is_repeatable(job.event)), silence)
         self._used: tuple[int, float, float | None] | None = None
-        self._interruption: str | None = None
-        self._silence_error: BaseException | None = None
-        self._is_abandoned = self._has_failed = self._has_left = False
-        self._watched: Future[None] = Future()
+        self._is_abandoned = self._has_seen_rig_lost = False
+        guard_exit()
 
     @property
     def interrupted(self) -> bool:
         """Whether the hardware must be silenced: after an emergency stop, a lost lease, or the reserved time."""
-        return self._cause() is not None
+        return self._pulse.interruption is not None
+
+    @property
+    def holds_rig(self) -> bool:
+        """Whether the block may still touch the device. If not, as after a freeze, another gateway may be using it.
+
+        A block that has read `False` is assumed to leave the device alone, so its end confirms nothing.
+        """
+        self._has_seen_rig_lost |= not self._pulse.holds_rig
+        return not self._has_seen_rig_lost
 
     def check(self) -> None:
         """Raises `PulseInterrupted` if the pulse is interrupted."""
-        if cause := self._cause():
+        if cause := self._pulse.interruption:
             raise PulseInterrupted(cause, "PULSE_INTERRUPTED")
 
     def used(self, *, joules: float | None = None, seconds: Seconds | None = None, runs: int | None = None) -> None:
@@ -135,78 +134,45 @@ class PulseBase:
     def abandon(self) -> None:
         """States that the hardware certainly never started. The pulse costs nothing, and the job may fire later."""
         self._is_abandoned = True
-
-    def _cause(self) -> str | None:
-        return self._interruption if self._has_left else self._pulse.interruption
+        self._pulse.abandon()
 
     def _begin(self, fired: _core.Pulse | tuple[str, str, float | None]) -> None:
         if isinstance(fired, tuple):
             refused = PulseRefused(fired[0], fired[1], fired[2] is not None)
             refused.retry_in = fired[2]
             raise refused
+        if not fired.has_hook:
+            # Only the block can switch the hardware off, so the interpreter must not exit while it runs uninterrupted.
+            threading.Thread(target=fired.interrupted(math.inf).wait, name="arqonbus-pulse", daemon=False).start()
         self._pulse, self._started = fired, time.monotonic()
-        # A running future cannot be cancelled by a task that waits for it.
-        self._watched.set_running_or_notify_cancel()
-        try:
-            # Not a daemon thread: the interpreter must not exit in the middle of `silence`.
-            threading.Thread(target=self._watch, name="arqonbus-pulse", daemon=False).start()
-        except RuntimeError:
-            fired.abandon()
-            raise
+        self._outer_error = sys.exception()
+        fired.enter()
 
-    def _watch(self) -> None:
-        try:
-            cause = self._pulse.interrupted(math.inf).wait()
-            self._interruption = self._interruption or cause
-            if self._silence is not None and not self._is_abandoned and (self._interruption or self._has_failed):
-                self._silence()
-        except BaseException as problem:  # noqa: BLE001 - user code may raise anything
-            self._silence_error = problem
-            logger.critical("%s: CANNOT SILENCE THE HARDWARE, it may still be on", self._topic, exc_info=problem)
-        finally:
-            self._watched.set_result(None)
-
-    def _leave(self, error: BaseException | None) -> Future[None]:
-        """Returns a future that is done when the pulse has ended."""
-        if cause := self._pulse.interruption:
-            self._interruption = cause
-        self._has_failed = error is not None
-        self._has_left = True
-        self._pulse.leave()
-        ended: Future[None] = Future()
-        ended.set_running_or_notify_cancel()
-
-        def end(_: Future[None]) -> None:
-            try:
-                self._end()
-            finally:
-                ended.set_result(None)
-
-        self._watched.add_done_callback(end)
-        return ended
-
-    def _end(self) -> None:
-        if self._is_abandoned:
-            self._pulse.abandon()
-        elif self._silence_error is not None:
-            _unsilenced.setdefault(self._topic, []).append(self._pulse)
-        else:
-            # The same hardware is silent now, whatever an earlier pulse left on.
-            for earlier in _unsilenced.pop(self._topic, []):
-                earlier.end(None)
-            if self._used is None:
-                return self._pulse.end(None)
+    def _leave(self, error: BaseException | None) -> _core.Pending[str | None]:
+        used = None
+        if self._used is not None:
             runs, joules, seconds = self._used
-            self._pulse.end((runs, joules, time.monotonic() - self._started if seconds is None else seconds))
+            used = runs, joules, time.monotonic() - self._started if seconds is None else seconds
+        return self._pulse.leave(used, self._failure(error))
 
-    def _conclude(self, error: BaseException | None) -> None:
+    def _failure(self, error: BaseException | None) -> str | None:
+        """Why the block may have left the hardware on. Even a cancellation or Ctrl-C can cut a `finally` clause short."""
+        if isinstance(error, PulseInterrupted) and self.interrupted:
+            # It may have replaced an error of the device.
+            error = error.__cause__ or (None if error.__context__ is self._outer_error else error.__context__)
+        if error is not None:
+            # The message may contain job data.
+            return f"its handler raised {type(error).__name__}"
+        return "its gateway lost the rig" if self._has_seen_rig_lost else None
+
+    def _conclude(self, error: BaseException | None, hook_error: str | None) -> None:
         """Raises `PulseInterrupted` unless the pulse was complete, or the block's own exception says what happened."""
         if self._is_abandoned or not isinstance(error, Exception | None):
             return
         # After an interruption, an exception is most likely an effect of `silence`.
-        cause = self._interruption or (str(error) if isinstance(error, DeviceUnavailable) else None)
-        if self._silence_error is not None:
-            cause = f"{cause or repr(error)}; the hardware may still be on: silence raised {self._silence_error!r}"
+        cause = self._pulse.interruption or (str(error) if isinstance(error, DeviceUnavailable) else None)
+        if hook_error is not None:
+            cause = f"{cause or repr(error)}; the hardware may still be on: {hook_error}"
         elif isinstance(error, PulseInterrupted):
             return
         if cause is not None:
@@ -230,8 +196,7 @@ class Pulse(PulseBase):
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
-        self._leave(error).result()
-        self._conclude(error)
+        self._conclude(error, self._leave(error).wait())
 
 
 class AsyncPulse(PulseBase):
@@ -248,5 +213,4 @@ class AsyncPulse(PulseBase):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None
     ) -> None:
-        await asyncio.wrap_future(self._leave(error))
-        self._conclude(error)
+        self._conclude(error, await outcome(self._leave(error)))

@@ -116,6 +116,8 @@ class StopHandlers:
         for number, handler in self._replaced.items():
             if signal.getsignal(number) == self._handle:
                 signal.signal(number, handler)
+        # Python restores the default action, since it does not know of the handlers in Rust.
+        _core.silence_on_signals()
         wakeup, self._wakeup = self._wakeup, None
         if wakeup is not None and (current := signal.set_wakeup_fd(-1)) != wakeup:
             signal.set_wakeup_fd(current)

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     consumer::Consumer,
     error,
+    gateway::Gateway,
     group::GroupConsumer,
     handle::JobHandle,
     log,
@@ -19,6 +20,7 @@ use crate::{
     presence::{Presence, Registration, ResourceLimits},
     process::ProcessLocal,
     producer::Producer,
+    silence::Silence,
     token::TokenCalls,
     topic::Topic,
     worker::Worker,
@@ -225,7 +227,7 @@ impl Client {
 
     #[pyo3(signature = (
         topic, *, group = None, default_group = None, name = None, operator_id = None, parallelism = 4, lease = None,
-        replays = "no", keeps_slots = false, instance = None, labels = Vec::new()
+        replays = "no", keeps_slots = false, instance = None, labels = Vec::new(), silence = None
     ))]
     #[expect(clippy::too_many_arguments, reason = "Python passes them as keyword arguments")]
     fn worker(
@@ -241,8 +243,9 @@ impl Client {
         keeps_slots: bool,
         instance: Option<String>,
         labels: Vec<String>,
+        silence: Option<&Silence>,
     ) -> PyResult<Pending> {
-        let client = self.0.get()?.clone();
+        let (client, hook) = (self.0.get()?.clone(), silence.and_then(Silence::take));
         let replays = match replays {
             "no" => Replays::No,
             "also" => Replays::Also,
@@ -259,13 +262,17 @@ impl Client {
             let queue = client.describe_topic(&topic).await?;
             // The bus expects the confirmation of a stop under the registered name.
             options.worker = name.or(instance.filter(|_| queue.exclusive)).unwrap_or(options.worker);
+            let gateway = match queue.exclusive || hook.is_some() {
+                true => Some(Gateway::open(client.clone(), &topic, &options, replays, hook).await?),
+                false => None,
+            };
             let mut worker = client.replay_worker(&topic, options, replays).await?;
             worker.set_labels(labels)?;
             worker.set_group_named(is_group_named);
             if keeps_slots {
                 worker.isolate_without_timeout();
             }
-            Ok(Worker::new(worker, &queue, keeps_slots))
+            Ok(Worker::new(worker, &queue, keeps_slots, gateway))
         }))
     }
 

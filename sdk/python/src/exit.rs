@@ -59,6 +59,6 @@ pub fn flush_before_exit(timeout: f64) -> PyResult<()> {
         process.runtime.block_on(process.buffers.flush(timeout));
     }
     #[cfg(unix)]
-    crate::sigterm::terminate_if_signalled();
+    crate::signals::terminate_if_signalled();
     Ok(())
 }

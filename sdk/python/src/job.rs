@@ -16,10 +16,13 @@ use tokio::sync::watch;
 use crate::{
     error,
     event::{Event, NewEvent},
+    gateway::silence_on_signals,
     pending::{Pending, seconds_of},
     process::ProcessLocal,
-    pulse::{Fired, PythonCost, cost_of},
+    pulse::{Fired, Pulse, PythonCost, cost_of},
     receipt::Receipt,
+    silence::Silence,
+    worker,
 };
 
 /// A leased job.
@@ -39,6 +42,8 @@ pub struct Held {
     job: Mutex<Option<Arc<arqon_sdk::Job>>>,
     /// Dropped with the job; a worker that closes waits for that.
     running: Mutex<Option<watch::Receiver<()>>>,
+    /// Its worker if the queue is exclusive, which an exit closes to interrupt a pulse.
+    worker: Mutex<Option<Arc<worker::Shared>>>,
     keeps_slot: bool,
     is_settled: AtomicBool,
     was_lost: AtomicBool,
@@ -57,6 +62,7 @@ impl Held {
         self.was_lost.store(self.is_lost(), Ordering::Relaxed);
         self.job().take();
         self.running.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.worker.lock().unwrap_or_else(PoisonError::into_inner).take();
     }
 
     /// Takes the job from its handler, fails the attempt, and has the job redelivered at once.
@@ -88,6 +94,7 @@ impl Job {
         keeps_slot: bool,
         stores_reports: bool,
         running: watch::Receiver<()>,
+        worker: Option<Arc<worker::Shared>>,
     ) -> PyResult<Self> {
         let replay = job.replay().cloned();
         Ok(Self {
@@ -99,6 +106,7 @@ impl Job {
             held: ProcessLocal::new(Arc::new(Held {
                 job: Mutex::new(Some(Arc::new(job))),
                 running: Mutex::new(Some(running)),
+                worker: Mutex::new(worker),
                 keeps_slot,
                 is_settled: AtomicBool::new(false),
                 was_lost: AtomicBool::new(false),
@@ -188,14 +196,16 @@ impl Job {
         })
     }
 
-    fn fire(&self, worst_case: PythonCost, repeatable: bool) -> PyResult<Pending> {
-        let (job, worst_case) = (self.held.get()?.job().clone(), cost_of(worst_case)?);
-        Ok(Pending::new(async move {
-            Ok(Fired::from(match job {
-                Some(job) => job.fire(worst_case, repeatable).await,
-                None => Err(Error::LeaseLost.into()),
-            }))
-        }))
+    fn fire(&self, worst_case: PythonCost, repeatable: bool, silence: Option<&Silence>) -> PyResult<Pending> {
+        let (held, worst_case, hook) = (self.held.get()?, cost_of(worst_case)?, silence.and_then(Silence::take));
+        let job = held.job().clone();
+        let worker = held.worker.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        // For every pulse, because the application may have reset a signal to its default action.
+        silence_on_signals()?;
+        let request = async move { job.ok_or(Error::LeaseLost)?.fire(worst_case, repeatable).await };
+        Ok(Pending::new(
+            async move { Ok(Pulse::fire(request, worker, hook).await.map_or_else(Fired::from, Fired::Pulse)) },
+        ))
     }
 
     fn ack(&self) -> PyResult<Pending> {

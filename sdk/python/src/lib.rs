@@ -18,6 +18,7 @@ mod error;
 mod event;
 mod exit;
 mod finalization;
+mod gateway;
 mod group;
 mod handle;
 mod job;
@@ -39,7 +40,8 @@ mod rigs;
 mod schedule;
 mod shutdown;
 #[cfg(unix)]
-mod sigterm;
+mod signals;
+mod silence;
 #[cfg(unix)]
 mod sockets;
 mod streams;
@@ -63,11 +65,12 @@ mod _core {
         event::{Event, NewEvent},
         exit::flush_before_exit,
         finalization::prepare_finalization,
+        gateway::{silence_before_exit, silence_on_signals},
         group::GroupConsumer,
         handle::{JobHandle, JobLog, JobState},
         job::{Job, ack_all},
         join::{JoinedOutcomes, submit_join},
-        listing::{FailedJobs, failed_jobs, job_by_id, list_jobs},
+        listing::{FailedJobs, failed_jobs, job_by_id, list_jobs, may_have_fired},
         log::next_log_lines,
         mailbox::{Mailbox, Outcome},
         pending::Pending,
@@ -78,9 +81,10 @@ mod _core {
         queue::{configure_queue, dead_letters, handle_dead_letters, pause_queue, queue_settings, resolve_payload},
         receipt::{Delivery, Receipt},
         result::{JobResult, ResultPublisher},
-        rigs::{budget, resume_operator, stop_operator},
+        rigs::{acknowledge_pulses, budget, resume_operator, stop_operator},
         schedule::{delete_schedule, pause_schedule, schedules, set_schedule},
         shutdown::Shutdown,
+        silence::{Silence, SilenceCalls, silence_channel},
         streams::{StreamReader, StreamWriter, read_streams, write_stream},
         submitter::Submitter,
         token::TokenCalls,
@@ -89,5 +93,5 @@ mod _core {
     };
     #[cfg(unix)]
     #[pymodule_export]
-    use crate::{sigterm::flush_on_sigterm, sockets::sockets};
+    use crate::{signals::flush_on_sigterm, sockets::sockets};
 }

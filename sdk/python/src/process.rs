@@ -14,7 +14,7 @@ use tokio::{
     sync::watch,
 };
 
-use crate::{error, exit::Buffers, log::Log};
+use crate::{error, exit::Buffers, gateway::Gateways, log::Log};
 
 /// The fork depth of this process: one more than its parent's.
 static GENERATION: AtomicU32 = AtomicU32::new(0);
@@ -32,6 +32,7 @@ pub struct Process {
     /// The number of producers that Python dropped and that are still flushing.
     pub flushing: watch::Sender<usize>,
     pub buffers: Buffers,
+    pub gateways: Gateways,
     #[cfg(unix)]
     pub sockets: crate::sockets::Sockets,
     child: OnceLock<Box<Process>>,
@@ -64,6 +65,7 @@ impl Process {
             log: Log::default(),
             flushing: watch::Sender::new(0),
             buffers: Buffers::default(),
+            gateways: Gateways::default(),
             #[cfg(unix)]
             sockets: crate::sockets::Sockets::default(),
             child: OnceLock::new(),

@@ -138,8 +138,9 @@ async fn stop_signal(signals: &mut AsyncSocket) -> i32 {
     }
 }
 
-/// Exits without involving the interpreter, which may be blocked.
+/// Exits even if the interpreter is blocked. Only silence hooks need it, and they time out.
 async fn exit(code: i32) {
+    Process::current().gateways.silence().await;
     Process::current().buffers.flush(FLUSH_TIMEOUT).await;
     // SAFETY: it only ends the process.
     unsafe { libc::_exit(code) }

@@ -9,6 +9,7 @@ use tokio::{sync::watch, time::Instant};
 
 use crate::{
     error,
+    gateway::Gateway,
     job::Job,
     pending::{Pending, seconds_of, within},
     preemptible::PreemptibleLock,
@@ -35,6 +36,8 @@ pub struct Shared {
     /// Has one receiver for each job that Python holds.
     running: watch::Sender<()>,
     pub prefetch: Prefetch,
+    /// Set for an exclusive queue.
+    pub gateway: Option<Arc<Gateway>>,
 }
 
 struct Taking {
@@ -45,14 +48,24 @@ struct Taking {
 
 impl Shared {
     /// Stops leasing, waits up to `grace` for running jobs, and requeues the rest. Returns the number requeued.
+    ///
+    /// That interrupts their pulses, so it also waits for the silence hooks.
     pub async fn close(&self, grace: Duration) -> usize {
-        let deadline = Instant::now() + grace;
+        let mut deadline = Instant::now() + grace;
         self.taking.close();
         let mut taking = self.taking.enter().await;
         taking.stop().await;
-        within(grace, self.running.closed()).await;
+        tokio::select! {
+            _ = within(grace, self.running.closed()) => {}
+            () = Process::current().gateways.exiting(), if self.gateway.is_some() => deadline = Instant::now(),
+        }
         let remaining = deadline.saturating_duration_since(Instant::now());
-        taking.worker.close_within(remaining.min(LAST_REQUESTS_TIMEOUT)).await
+        let requeued_count = taking.worker.close_within(remaining.min(LAST_REQUESTS_TIMEOUT)).await;
+        drop(taking);
+        if let Some(gateway) = &self.gateway {
+            gateway.close().await;
+        }
+        requeued_count
     }
 
     /// The number of jobs that Python holds.
@@ -69,8 +82,9 @@ impl Shared {
         self.taking.enter().await.worker.put_back_unseen();
     }
 
-    fn hold(&self, py: Python<'_>, job: arqon_sdk::Job) -> PyResult<Job> {
-        Job::new(py, job, self.results_topic.clone(), self.keeps_slots, self.stores_reports, self.running.subscribe())
+    fn hold(self: &Arc<Self>, py: Python<'_>, job: arqon_sdk::Job) -> PyResult<Job> {
+        let (running, worker) = (self.running.subscribe(), self.gateway.is_some().then(|| self.clone()));
+        Job::new(py, job, self.results_topic.clone(), self.keeps_slots, self.stores_reports, running, worker)
     }
 
     /// Stops leasing jobs.
@@ -92,19 +106,22 @@ impl Taking {
 }
 
 impl Worker {
-    pub fn new(worker: arqon_sdk::Worker, queue: &TopicDescription, keeps_slots: bool) -> Self {
+    pub fn new(
+        worker: arqon_sdk::Worker,
+        queue: &TopicDescription,
+        keeps_slots: bool,
+        gateway: Option<Arc<Gateway>>,
+    ) -> Self {
         let prefetch = Prefetch::new(worker.slots().clone());
         let taking = PreemptibleLock::new(Taking { worker, next: VecDeque::new() });
         let (results_topic, running) = (queue.results_topic.as_str().into(), watch::Sender::new(()));
         let stores_reports = queue.format >= FORMAT_SCHEDULES;
-        Self(ProcessLocal::new(Arc::new(Shared {
-            taking,
-            results_topic,
-            keeps_slots,
-            stores_reports,
-            running,
-            prefetch,
-        })))
+        let shared =
+            Arc::new(Shared { taking, results_topic, keeps_slots, stores_reports, running, prefetch, gateway });
+        if shared.gateway.is_some() {
+            Process::current().gateways.add(&shared);
+        }
+        Self(ProcessLocal::new(shared))
     }
 
     pub fn shared(&self) -> PyResult<&Arc<Shared>> {

@@ -132,7 +132,7 @@ def test_stop_silences_a_blocked_handler_and_is_confirmed_once_the_block_is_left
     assert rig.bus.resume_operator(rig.name)
     assert not rig.bus.resume_operator(rig.name)
     second.result(TIMEOUT)
-    assert silenced.empty()
+    assert silenced.qsize() == 1, "the first call was no evidence, because the block was still running"
 
 
 @pytest.mark.full
@@ -248,7 +248,7 @@ def test_worker_job_is_silenced_by_an_exception_and_fires_twice(bus: BusClient) 
         with pytest.raises(KeyError), job.fire(joules=1, silence=lambda: silenced.put(None)):
             raise KeyError
         assert silenced.qsize() == 1
-        with pytest.raises(PulseInterrupted, match="unplugged"), job.fire(joules=2):
+        with pytest.raises(PulseInterrupted, match="unplugged"), job.fire(joules=2, silence=lambda: None):
             raise DeviceUnavailable("unplugged")
         with pytest.raises(Invalid, match="plain function"):
             job.fire(silence=asyncio.Event().wait)
