@@ -140,6 +140,11 @@ const CONTROLS: &[Control] = &[
         &[runs("kill", &["rig"]), Attempt::Simulation(&["--rigs"])],
     ),
     bug(
+        "forgets-open-pulse",
+        "releasing the rig drops a pulse whose end was not reported",
+        &[runs("kill", &["rig"]), Attempt::Simulation(&["--rigs"])],
+    ),
+    bug(
         "trim-before-upload",
         "local retention deletes segments that are not archived yet",
         &[Attempt::Simulation(&["--archive"])],

@@ -44,7 +44,7 @@ impl Violation {
 }
 
 /// Name and meaning of each rule.
-pub const RULES: [(&str, &str); 36] = [
+pub const RULES: [(&str, &str); 38] = [
     ("lost-write", "an acknowledged job is not in the log"),
     ("duplicate", "a job is stored twice, as two separate jobs"),
     ("phantom-read", "a worker received a different job than the one stored at its offset"),
@@ -72,6 +72,8 @@ pub const RULES: [(&str, &str); 36] = [
     ("budget-exceeded", "the hardware used more than the budget of its queue"),
     ("spending-lost", "a queue reports less spending than its hardware has used"),
     ("fired-while-stopped", "a gateway fired after its stop was acknowledged, or continued after confirming it"),
+    ("silent-but-on", "an emergency stop reported silence, but the hardware was on before the stop was lifted"),
+    ("hook-without-rig", "a gateway ran its silence hook during another gateway's pulse"),
     ("wrong-worker", "a job was leased to a worker that lacks a label that it needs"),
     ("limit-exceeded", "more jobs were leased at once than the limit of their queue or key allows"),
     ("join-early", "a join was leased before all of its jobs had ended"),

@@ -9,7 +9,7 @@
 //! | `compose` | set limits and a schedule |
 //! | `replay` | replay old jobs on another version |
 //! | `gateway` | workers of an exclusive queue, which the harness runs as separate processes |
-//! | `rig_admin` | raise the budget, and stop and resume the gateways |
+//! | `rig_admin` | raise the budget, stop and resume the gateways, and acknowledge open pulses |
 //! | `registration` | keep the operators registered |
 //! | `restore` | continue on a restored cluster |
 //! | `final_read` | wait until every job has finished, then read all jobs and results |
@@ -112,6 +112,15 @@ impl Setup {
     /// Whether two groups share the rig. Such a run cancels no jobs, because a response does not say for which group.
     fn has_second_group(&self) -> bool {
         self.kind == Kind::Rig && self.seed.is_multiple_of(3)
+    }
+
+    /// How many of the gateways have a silence hook: from none to all.
+    fn hook_count(&self) -> usize {
+        (self.seed % (gateway::GATEWAYS.len() as u64 + 1)) as usize
+    }
+
+    fn requires_silence(&self) -> bool {
+        (self.seed / 4).is_multiple_of(2)
     }
 
     fn has_cancellations(&self) -> bool {
@@ -324,6 +333,7 @@ async fn run_clients(shared: Arc<Shared>, mut random: StdRng) {
             workers.spawn(registration::register(shared.clone(), gateway::OPERATOR_TYPE, operators));
             producers.spawn(rig_admin::raise_budget(shared.clone(), fork()));
             producers.spawn(rig_admin::stop(shared.clone(), fork()));
+            workers.spawn(rig_admin::acknowledge(shared.clone(), fork()));
         }
     }
     finish(&mut producers).await;

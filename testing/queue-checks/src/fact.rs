@@ -55,8 +55,10 @@ pub enum PulseEnd {
     Completed,
     /// The SDK told the gateway to silence the rig.
     Interrupted,
-    /// The gateway died without a report.
+    /// The gateway died without a report. Its output stays on.
     Orphaned,
+    /// The gateway lost its connection to the rig, and left the pulse open. Its output stays on.
+    Disconnected,
 }
 
 /// A budget, or an amount that was used. The rig draws 1 W.
@@ -123,14 +125,20 @@ pub enum Fact {
     Fires { job: u64, lease: String, repeatable: bool },
     /// The gateway turns the rig on.
     PulseStarts,
-    /// The rig is off. It was on for this long since the gateway's `PulseStarts`.
+    /// The gateway has driven the rig for this long since its `PulseStarts`.
     PulseEnds { microseconds: u64, end: PulseEnd },
+    /// A gateway's silence hook switches all outputs off.
+    HookSilences,
+    /// The administrator switches all outputs off, before acknowledging the open pulses.
+    AdminSilences,
     /// A client requests a budget, which is no lower than the earlier ones.
     Budgets { limit: Usage },
     /// A client requests an emergency stop of the gateways.
     StopsNow,
     /// A stop of the gateways was acknowledged and stored. The clients in `silent` have confirmed it.
     Stopped { silent: Vec<u64> },
+    /// The response to an emergency stop says that the rig is silent.
+    ReportedSilent,
     /// A client requests to lift the stop.
     Resumes,
     /// The cluster was lost, and restored with everything that was acknowledged before `complete_ns`.

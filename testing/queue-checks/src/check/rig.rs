@@ -1,4 +1,5 @@
-//! An exclusive queue: pulses never overlap, fire at most once, stay within the budget and obey stops.
+//! An exclusive queue: pulses never overlap, fire at most once, stay within the budget and obey stops, and a rig that
+//! is reported silent is off.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +19,8 @@ struct Pulse<'a> {
     asked_ns: u64,
     start_ns: u64,
     end_ns: u64,
+    /// When its output went off. Each pulse has its own, so the end of a later pulse does not switch it off.
+    off_ns: u64,
 }
 
 impl Pulse<'_> {
@@ -44,11 +47,18 @@ fn pulses(events: &[Event]) -> Vec<Pulse<'_>> {
             Fact::Fires { job, lease, repeatable } => drop(asked.insert(client, (*job, lease, *repeatable, at_ns))),
             Fact::PulseStarts => {
                 let Some((job, lease, repeatable, asked_ns)) = asked.remove(&client) else { continue };
-                pulses.push(Pulse { client, job, lease, repeatable, asked_ns, start_ns: at_ns, end_ns: at_ns });
+                let (start_ns, end_ns, off_ns) = (at_ns, at_ns, u64::MAX);
+                pulses.push(Pulse { client, job, lease, repeatable, asked_ns, start_ns, end_ns, off_ns });
             }
-            Fact::PulseEnds { microseconds, .. } => {
+            Fact::PulseEnds { microseconds, end } => {
                 let Some(pulse) = pulses.iter_mut().rfind(|pulse| pulse.client == client) else { continue };
                 pulse.end_ns = pulse.start_ns + microseconds * 1_000;
+                if matches!(end, PulseEnd::Completed | PulseEnd::Interrupted) {
+                    pulse.off_ns = pulse.end_ns;
+                }
+            }
+            Fact::HookSilences | Fact::AdminSilences => {
+                pulses.iter_mut().for_each(|pulse| pulse.off_ns = pulse.off_ns.min(at_ns));
             }
             _ => {}
         }
@@ -81,8 +91,16 @@ fn lifted_ns(since_stop: &[Event]) -> u64 {
 
 pub(super) fn check(history: &History<'_>) -> Vec<Violation> {
     let (events, pulses) = (history.events, pulses(history.events));
-    [overlaps(&pulses), fired_twice(events, &pulses), unknown_effects(history), budget(events), stops(events, &pulses)]
-        .concat()
+    [
+        overlaps(&pulses),
+        fired_twice(events, &pulses),
+        unknown_effects(history),
+        budget(events),
+        stops(events, &pulses),
+        silence(events, &pulses),
+        hooks(events, &pulses),
+    ]
+    .concat()
 }
 
 fn overlaps(pulses: &[Pulse<'_>]) -> Vec<Violation> {
@@ -176,6 +194,38 @@ fn stops(events: &[Event], pulses: &[Pulse<'_>]) -> Vec<Violation> {
     violations
 }
 
+/// Every output is off from a report of silence until the stop is lifted.
+fn silence(events: &[Event], pulses: &[Pulse<'_>]) -> Vec<Violation> {
+    let mut violations = Vec::new();
+    for (index, report) in events.iter().enumerate().filter(|(_, event)| event.fact == Fact::ReportedSilent) {
+        let (since, until) = (report.at_ns, lifted_ns(&events[index..]));
+        let on = pulses.iter().filter(|pulse| pulse.start_ns.max(since) < pulse.off_ns.min(until));
+        let what = format!("and its output was on after a stop had reported silence at {since} ns");
+        violations.extend(on.map(|pulse| pulse.violates("silent-but-on", &what)));
+    }
+    violations
+}
+
+/// Whether `client` has left its last pulse open, and an emergency stop has followed that pulse's start. If it is then cut
+/// off, it cannot hear of the resume, and may run its hook without the rig (ADR 43).
+fn may_force_silence(earlier: &[Event], client: u64) -> bool {
+    let mut since = earlier.iter().rev().take_while(|event| event.client != client || event.fact != Fact::PulseStarts);
+    let is_left_open = |event: &Event| {
+        event.client == client && matches!(event.fact, Fact::PulseEnds { end: PulseEnd::Disconnected, .. })
+    };
+    since.clone().any(is_left_open) && since.any(|event| event.fact == Fact::StopsNow)
+}
+
+fn hooks(events: &[Event], pulses: &[Pulse<'_>]) -> Vec<Violation> {
+    let disturbed = |(index, hook): (usize, &Event)| {
+        let mut others = pulses.iter().filter(|pulse| pulse.client != hook.client);
+        let pulse = others.find(|pulse| pulse.start_ns < hook.at_ns && hook.at_ns < pulse.end_ns)?;
+        let what = format!("and client {} ran its hook at {} ns", hook.client, hook.at_ns);
+        (!may_force_silence(&events[..index], hook.client)).then(|| pulse.violates("hook-without-rig", &what))
+    };
+    events.iter().enumerate().filter(|(_, event)| event.fact == Fact::HookSilences).filter_map(disturbed).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::{super::tests::*, *};
@@ -252,6 +302,34 @@ mod tests {
         };
         assert_eq!([with(2..4, 1), with(8..9, 1), with(3..6, 2)], [NONE; 3]);
         assert_eq!([with(3..6, 1), with(5..6, 2)], [["fired-while-stopped"]; 2]);
+    }
+
+    #[test]
+    fn no_pulse_runs_between_reported_silence_and_the_resume() {
+        let stop = vec![at(4, 9, Fact::ReportedSilent), at(8, 9, Fact::Resumes)];
+        let with = |seconds| violations([stop.clone(), fired(seconds, 1, 1)].concat());
+        assert_eq!([with(2..4), with(8..9)], [NONE; 2]);
+        assert_eq!([with(3..5), with(6..7)], [["silent-but-on"]; 2]);
+    }
+
+    #[test]
+    fn an_output_stays_on_until_a_hook_or_the_administrator_switches_it_off() {
+        for end in [PulseEnd::Orphaned, PulseEnd::Disconnected] {
+            let mut left_on = fired(1..2, 1, 1);
+            left_on[2].fact = Fact::PulseEnds { microseconds: 1_000_000, end };
+            let with = |events| violations([left_on.clone(), events, vec![at(5, 9, Fact::ReportedSilent)]].concat());
+            let hook = |second| with(vec![at(second, 2, Fact::HookSilences)]);
+            assert_eq!([hook(3), with(vec![at(3, 9, Fact::AdminSilences)])], [NONE; 2]);
+            assert_eq!([hook(0), hook(6), with(fired(3..4, 2, 2))], [["silent-but-on"]; 3]);
+        }
+    }
+
+    #[test]
+    fn a_hook_does_not_run_during_another_gateways_pulse() {
+        let with =
+            |second, client| violations([fired(1..3, 1, 1), vec![at(second, client, Fact::HookSilences)]].concat());
+        assert_eq!([with(2, 1), with(4, 2)], [NONE; 2]);
+        assert_eq!(with(2, 2), ["hook-without-rig"]);
     }
 
     #[test]

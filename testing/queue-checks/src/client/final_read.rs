@@ -85,8 +85,6 @@ impl Reader {
             });
             Ok(())
         })?;
-        // Each group writes its own results, and only those of the first are checked. A restore may write one for both.
-        self.found.retain(|found| found.cause.group != SECOND_GROUP || found.is_of_restore);
         self.next = batch.header.next_offset().0;
         Ok(())
     }
@@ -205,11 +203,14 @@ fn record_all(shared: &Shared, client: u64, readers: &[Reader]) {
     for (index, reader) in readers.iter().enumerate().skip(1) {
         let own: BTreeSet<u64> =
             reader.found.iter().filter(|found| found.cause.group == GROUP).map(job_offset).collect();
+        // Each group may write a result, and a restore may write one for both. The second group's counts only if there is no
+        // other, because the first group passes over a job that the second has fired.
+        let is_by_second = |found: &StoredRecord| found.cause.group == SECOND_GROUP && !found.is_of_restore;
+        let others: BTreeSet<u64> = reader.found.iter().filter(|found| !is_by_second(found)).map(job_offset).collect();
         let is_for_second_group = |found: &StoredRecord| {
-            shared.setup.has_second_group()
-                && found.is_of_restore
-                && found.cause.group != GROUP
-                && own.contains(&job_offset(found))
+            let is_restored = shared.setup.has_second_group() && found.is_of_restore && found.cause.group != GROUP;
+            (is_restored && own.contains(&job_offset(found)))
+                || (is_by_second(found) && others.contains(&job_offset(found)))
         };
         for found in reader.found.iter().filter(|found| !is_for_second_group(found)) {
             let fact = Fact::Result {

@@ -1,18 +1,21 @@
 //! Gateways: workers of an exclusive queue that drive a simulated rig through the SDK, and sometimes die in mid-pulse.
+//!
+//! The rig is a signal source behind switched outputs. The signal, which uses the budget, ends with its gateway. The
+//! output stays on until something switches it off. The checker derives both from the history.
 
 use std::{
     sync::{
-        Arc,
+        Arc, Mutex, Weak,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
-use arqon_sdk::{Client, Cost, Error, Job, NewEvent, Pulse, WorkerOptions};
+use arqon_sdk::{Client, Cost, Error, Job, NewEvent, Pulse, Replays, SilenceHook, WorkerOptions};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::{Instant, sleep};
 
-use super::{GROUP, RETRY_DELAY, Setup};
+use super::{GROUP, RETRY_DELAY, Setup, lock};
 use crate::{Fact, PulseEnd, payload};
 
 pub(super) const OPERATOR_TYPE: &str = "rig";
@@ -23,7 +26,7 @@ pub(super) const SECOND_GROUP: &str = "second";
 const LEASE: Duration = Duration::from_secs(2);
 /// How often a gateway checks whether its pulse may continue.
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
-/// The rig falls silent this long after the last check, as a sound card does when its buffer runs out. Otherwise a busy
+/// The signal ends this long after the last check, as a sound card does when its buffer runs out. Otherwise a busy
 /// test machine could cause an overlap.
 const BUFFER_TIME: Duration = Duration::from_millis(100);
 /// A gateway dies in one of this many pulses.
@@ -31,6 +34,10 @@ const DEATH_EVERY: u64 = 8;
 const REPEATABLE_EVERY: u64 = 3;
 const TWO_PULSES_EVERY: u64 = 5;
 const ABANDONED_PERCENT: u32 = 6;
+const DISCONNECTED_PERCENT: u32 = 5;
+const HOOK_FAILURE_PERCENT: u32 = 20;
+/// A slow hook outlasts a lease period.
+const SLOW_HOOK_PERCENT: u32 = 5;
 
 /// A gateway that is restarted whenever its process dies.
 pub struct Gateway {
@@ -74,8 +81,15 @@ impl Gateway {
             ..WorkerOptions::default()
         };
         let random = StdRng::seed_from_u64(self.random.random());
-        let mut process =
-            Process { setup: self.setup.clone(), client, group, random, pulse_count: self.pulse_count.clone() };
+        let has_hook = self.index < self.setup.hook_count();
+        let mut process = Process {
+            setup: self.setup.clone(),
+            client,
+            group,
+            has_hook,
+            random,
+            pulse_count: self.pulse_count.clone(),
+        };
         async move {
             sleep(RETRY_DELAY).await;
             process.run(options).await.inspect_err(|error| tracing::debug!("{operator} exits: {error}")).ok()?
@@ -87,6 +101,7 @@ struct Process {
     setup: Setup,
     client: u64,
     group: &'static str,
+    has_hook: bool,
     random: StdRng,
     pulse_count: Arc<AtomicU64>,
 }
@@ -101,10 +116,34 @@ impl Process {
         (self.setup.note)(self.client, 0, fact);
     }
 
+    /// A hook that sometimes fails or is slow. It does nothing once the process has died, which drops `random`.
+    fn hook(&self, random: Weak<Mutex<StdRng>>) -> SilenceHook {
+        let (note, client) = (self.setup.note.clone(), self.client);
+        SilenceHook::new(move || {
+            let (note, percentile) = (note.clone(), random.upgrade().map(|random| lock(&random).random_range(0..100)));
+            async move {
+                let Some(percentile) = percentile else { return std::future::pending().await };
+                if percentile < HOOK_FAILURE_PERCENT {
+                    return Err("the rig does not respond".to_owned());
+                }
+                note(client, 0, Fact::HookSilences);
+                sleep(if percentile >= 100 - SLOW_HOOK_PERCENT { LEASE * 3 / 2 } else { CHECK_INTERVAL }).await;
+                Ok(())
+            }
+        })
+    }
+
     /// Processes jobs until it dies, and returns the job and pulse that it held.
     async fn run(&mut self, options: WorkerOptions) -> Result<Option<(Job, Pulse)>, Error> {
         let connection = Client::lazy(self.setup.options.clone())?;
-        let mut worker = connection.worker(&format!("{}.jobs", self.setup.name), options).await?;
+        let topic = format!("{}.jobs", self.setup.name);
+        let hook_random = Arc::new(Mutex::new(StdRng::seed_from_u64(self.random.random())));
+        let hook = self.hook(Arc::downgrade(&hook_random));
+        let _guard = match self.has_hook {
+            true => Some(connection.set_silence_hook(&topic, &options, Replays::No, hook).await?),
+            false => None,
+        };
+        let mut worker = connection.worker(&topic, options).await?;
         while let Some(job) = worker.next().await? {
             match self.process(&job).await {
                 Ok(Some(orphan)) => return Ok(Some((job, orphan))),
@@ -139,6 +178,10 @@ impl Process {
             match self.drive(&pulse, length).await {
                 (PulseEnd::Orphaned, _) => return Ok(Some(pulse)),
                 (PulseEnd::Completed, time) => pulse.finish(cost(time)),
+                (PulseEnd::Disconnected, _) => {
+                    pulse.leave_open("the connection to the rig was lost");
+                    return job.retry(RETRY_DELAY, "the pulse was left open").await.map(|()| None);
+                }
                 (PulseEnd::Interrupted, time) => {
                     pulse.finish(cost(time));
                     return job.retry(RETRY_DELAY, "the pulse was interrupted").await.map(|()| None);
@@ -162,6 +205,7 @@ impl Process {
     async fn drive(&mut self, pulse: &Pulse, length: Duration) -> (PulseEnd, Duration) {
         let (length, mut end) = match self.pulse_count.fetch_add(1, Relaxed) % DEATH_EVERY {
             0 => (self.random.random_range(length / 4..length), PulseEnd::Orphaned),
+            _ if self.random.random_range(0..100) < DISCONNECTED_PERCENT => (length, PulseEnd::Disconnected),
             _ => (length, PulseEnd::Completed),
         };
         self.note(Fact::PulseStarts);

@@ -1,6 +1,7 @@
-//! The administrator of an exclusive queue: keeps its budget tight, and stops and resumes its gateways.
+//! The administrator of an exclusive queue: keeps its budget tight, stops and resumes its gateways, and acknowledges
+//! open pulses.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use arqon_sdk::{Client, wire};
 use rand::{RngExt, rngs::StdRng};
@@ -32,11 +33,36 @@ async fn spent(shared: &Shared, connection: &Client, change: Option<wire::Budget
     Some(Usage { runs, microjoules })
 }
 
-/// Sets the first budget, retrying until that succeeds.
+/// Sets the first budget and `require_silence`, retrying until that succeeds.
 pub(super) async fn set_up(shared: &Shared) {
     let Some(connection) = shared.connect() else { return };
     while set_budget(shared, &connection, 0, FIRST_BUDGET).await.is_none() {
         sleep(RETRY_DELAY).await;
+    }
+    let change = wire::QueueSettingsChange { require_silence: Some(true), ..Default::default() };
+    // An upgrade test starts with a cluster that lacks the setting.
+    while shared.setup.requires_silence()
+        && let Err(error) = connection.configure_queue(&shared.jobs, change).await
+        && error.code() != Some(wire::ErrorCode::UpgradeUnfinished)
+    {
+        tracing::debug!("cannot configure {}: {error}", shared.jobs);
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Now and then switches the rig off and acknowledges its open pulses, if it has any, until all jobs have finished.
+pub(super) async fn acknowledge(shared: Arc<Shared>, mut random: StdRng) {
+    let Some(connection) = shared.connect() else { return };
+    let client = shared.new_client();
+    while !shared.over.is_set() {
+        let pause_ms = if shared.stop_flag.is_set() { 500 } else { random.random_range(500..5_000) };
+        sleep(Duration::from_millis(pause_ms)).await;
+        let Ok(rig) = connection.budget(&shared.jobs, None).await else { continue };
+        let Some(last) = rig.open.last() else { continue };
+        shared.note(client, 0, Fact::AdminSilences);
+        if let Err(error) = connection.acknowledge_pulses(&shared.jobs, last.id, "switched off by hand").await {
+            tracing::debug!("the acknowledgement may have failed: {error}");
+        }
     }
 }
 
@@ -66,7 +92,11 @@ pub(super) async fn stop(shared: Arc<Shared>, mut random: StdRng) {
         if now {
             shared.note(client, 0, Fact::StopsNow);
         }
-        match connection.stop_operator(OPERATOR_TYPE, now, "drill").await {
+        let response = connection.stop_operator(OPERATOR_TYPE, now, "drill").await;
+        if response.as_ref().is_ok_and(|status| status.silent) {
+            shared.note(client, 0, Fact::ReportedSilent);
+        }
+        match response {
             Ok(status) if status.not_stored.is_empty() => {
                 let has_confirmed = |operator: &str| status.confirmed.iter().any(|it| it.operator_id == operator);
                 let silent = GATEWAYS.iter().filter(|(operator, _)| has_confirmed(operator)).map(|(_, id)| *id);
