@@ -60,7 +60,8 @@ pub fn start(args: LogArgs, configured: &str, configured_json: bool) {
     let filter = EnvFilter::try_from_default_env()
         .unwrap_or_else(|_| EnvFilter::new(format!("{level},openraft={openraft},h2=warn,hyper=warn,tower=warn")));
     let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(Repeats::default());
-    let logs = logs.with_ansi(std::io::stderr().is_terminal());
+    // Reporting a failed write would panic once the terminal is closed.
+    let logs = logs.with_ansi(std::io::stderr().is_terminal()).log_internal_errors(false);
     // If logging is started twice in one process, as in tests, the first setup stays.
     let _ = if args.log_json || configured_json { logs.json().try_init() } else { logs.try_init() };
 }

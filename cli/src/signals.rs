@@ -1,6 +1,6 @@
 //! The signals that stop a process.
 
-use std::fs;
+use std::{fs, future::poll_fn, task::Poll};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -31,12 +31,11 @@ impl StopSignals {
     }
 }
 
-/// SIGINT and SIGTERM, and also the terminal's SIGHUP and SIGQUIT: exiting immediately on those would orphan
-/// running commands or a load test.
+/// SIGINT and SIGTERM, and also SIGHUP, SIGQUIT, SIGALRM, SIGUSR1 and SIGUSR2: exiting immediately on those would orphan
+/// running commands or a load test, or leave hardware on.
 pub struct TerminalSignals {
     usual: StopSignals,
-    hangup: Option<Signal>,
-    quit: Option<Signal>,
+    others: Vec<Signal>,
 }
 
 impl TerminalSignals {
@@ -46,23 +45,25 @@ impl TerminalSignals {
     /// The runtime cannot listen for signals.
     pub fn listen() -> Result<Self, Failure> {
         let on = |kind| if is_ignored(kind) { None } else { signal(kind).ok() };
-        Ok(Self { hangup: on(SignalKind::hangup()), quit: on(SignalKind::quit()), usual: StopSignals::listen()? })
+        let kinds = [
+            SignalKind::hangup(),
+            SignalKind::quit(),
+            SignalKind::alarm(),
+            SignalKind::user_defined1(),
+            SignalKind::user_defined2(),
+        ];
+        Ok(Self { others: kinds.into_iter().filter_map(on).collect(), usual: StopSignals::listen()? })
     }
 
     /// Waits for one of them.
     pub async fn wait(&mut self) {
+        let other = poll_fn(|context| {
+            self.others.iter_mut().map(|signal| signal.poll_recv(context)).find(Poll::is_ready).unwrap_or(Poll::Pending)
+        });
         tokio::select! {
             () = self.usual.wait() => {}
-            () = next(&mut self.hangup) => {}
-            () = next(&mut self.quit) => {}
+            _ = other => {}
         }
-    }
-}
-
-async fn next(signal: &mut Option<Signal>) {
-    match signal {
-        Some(signal) => _ = signal.recv().await,
-        None => std::future::pending().await,
     }
 }
 

@@ -5,6 +5,7 @@ use std::{fmt, fs, net::SocketAddr, path::Path};
 use arqon_proto::{TOKEN_SIZE_MAX, tls_client};
 use arqon_sdk::Credentials;
 use serde::{Deserialize, de::DeserializeOwned};
+use toml::{Deserializer, Spanned, de::DeTable};
 
 use crate::ConfigError;
 
@@ -112,8 +113,43 @@ pub fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, ConfigError> {
     toml::from_str(text).map_err(|error| toml_error(text, &error))
 }
 
+/// A TOML document whose top-level keys are divided among several structs.
+pub(crate) struct Keys<'a> {
+    text: &'a str,
+    table: Spanned<DeTable<'a>>,
+    taken: Vec<&'static str>,
+}
+
+impl<'a> Keys<'a> {
+    pub(crate) fn parse(text: &'a str) -> Result<Self, ConfigError> {
+        let table = DeTable::parse(text).map_err(|error| toml_error(text, &error))?;
+        Ok(Self { text, table, taken: Vec::new() })
+    }
+
+    /// Removes and reads the keys `names`.
+    pub(crate) fn take<T: DeserializeOwned>(&mut self, names: &[&'static str]) -> Result<T, ConfigError> {
+        let all = std::mem::take(self.table.get_mut()).into_iter();
+        let (own, rest): (DeTable<'_>, DeTable<'_>) = all.partition(|(key, _)| names.contains(&key.get_ref().as_ref()));
+        *self.table.get_mut() = rest;
+        self.taken.extend(names);
+        let own = Deserializer::from(Spanned::new(self.table.span(), own));
+        T::deserialize(own).map_err(|error| toml_error(self.text, &error))
+    }
+
+    /// Reads the remaining keys. The error for an unknown one also lists those of the other structs.
+    pub(crate) fn rest<T: DeserializeOwned>(self) -> Result<T, ConfigError> {
+        T::deserialize(Deserializer::from(self.table)).map_err(|error| {
+            let mut error = toml_error(self.text, &error);
+            if error.problem.starts_with("unknown field") {
+                error.problem.extend(self.taken.iter().flat_map(|name| [", `", name, "`"]));
+            }
+            error
+        })
+    }
+}
+
 /// Converts a TOML error to one line with the line number and, if known, the key.
-pub(crate) fn toml_error(text: &str, error: &toml::de::Error) -> ConfigError {
+fn toml_error(text: &str, error: &toml::de::Error) -> ConfigError {
     let problem = error.message().replace('\n', " ");
     let Some(span) = error.span() else { return ConfigError::new("configuration", problem) };
     let before = text.get(..span.start).unwrap_or_default();

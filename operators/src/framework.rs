@@ -35,6 +35,7 @@ pub use presence::Presence;
 pub use registration::{HEARTBEAT_SCHEMA, REGISTRATION_SCHEMA};
 pub use reporter::JobReporter;
 use rig::RigHandler;
+pub(crate) use rig::Running;
 pub use rig::{Rig, RigJob, is_repeatable};
 use run_loop::run_on;
 
@@ -98,13 +99,27 @@ pub async fn run_batches<O: BatchOperator>(
 /// As [`run`]. Whether the queue must be exclusive is for the caller to check, since a rig may also take jobs that do not fire.
 pub async fn run_rig<R: Rig>(
     client: &Client,
-    mut registration: wire::OperatorRegistration,
+    registration: wire::OperatorRegistration,
     options: RunOptions,
     rig: R,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Error> {
-    let queue = SdkQueue::new(client, &mut registration, &options, Batching::SINGLE, rig.replays())?;
+    run_rig_in_group(client, registration, options, true, rig, shutdown).await
+}
+
+/// Like [`run_in_group`], for a rig.
+pub(crate) async fn run_rig_in_group<R: Rig>(
+    client: &Client,
+    mut registration: wire::OperatorRegistration,
+    options: RunOptions,
+    is_group_named: bool,
+    rig: R,
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), Error> {
+    let mut queue = SdkQueue::new(client, &mut registration, &options, Batching::SINGLE, rig.replays())?;
+    queue.is_group_named = is_group_named;
     client.watch_stops(&options.jobs_topic, &registration.operator_id, &registration.instance).await?;
+    let _hook = queue.set_silence_hook(rig.silence_hook()).await?;
     run_on(SdkBus::new(client), queue, registration, options, RigHandler(rig), HEARTBEAT_INTERVAL, shutdown).await
 }
 

@@ -7,6 +7,7 @@
 //!   reflection  fetches descriptors from the service
 //!   descriptors loads descriptors, including editions
 //!   any         `google.protobuf.Any` of types that are not loaded
+//!   silence     the call that switches a device off
 //!   status      maps status codes to job outcomes
 //!   unary       one unary call over HTTP/2
 //! ```
@@ -16,6 +17,7 @@ mod config;
 mod descriptors;
 mod method;
 mod reflection;
+mod silence;
 mod status;
 #[cfg(test)]
 mod tests;

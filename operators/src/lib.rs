@@ -35,6 +35,7 @@ pub use grpc::{GrpcMethod, GrpcPayload, GrpcShim, GrpcShimConfig, run_grpc};
 pub use http::{HttpShim, HttpShimConfig, run_http};
 pub use shim::{
     config::{ReplayMode, ShimConfig},
+    rig_keys::RigKeys,
     statuses::FinalStatus,
 };
 

@@ -8,11 +8,14 @@
 pub(crate) mod client;
 pub(crate) mod compression;
 pub(crate) mod config;
+pub(crate) mod delivery;
 pub(crate) mod headers;
 pub(crate) mod message;
 pub(crate) mod operator;
 pub(crate) mod outages;
 mod rejections;
+mod rig;
+pub(crate) mod rig_keys;
 pub(crate) mod statuses;
 
 use std::{net::SocketAddr, pin::pin};
@@ -20,12 +23,18 @@ use std::{net::SocketAddr, pin::pin};
 use arqon_proto::limits;
 use arqon_sdk::{Client, Credentials, Options};
 
-use crate::{Error, Metrics, admin::Admin, framework::run_in_group};
+use crate::{
+    Error, Metrics, RigKeys,
+    admin::Admin,
+    framework::{run_in_group, run_rig_in_group},
+};
 use operator::{ShimOperator, Worker};
+use rig::ShimRig;
 
 /// A shim whose configuration has been checked and whose admin address is bound.
 pub struct Shim<W: Worker> {
     config: W::Config,
+    rig: RigKeys,
     credentials: Credentials,
     operator: ShimOperator<W>,
     metrics: Metrics,
@@ -45,13 +54,23 @@ impl<W: Worker> Shim<W> {
     /// # Errors
     /// A key is invalid, there is no token, the admin address cannot be bound, or the service does not match `config`.
     pub async fn bind(config: W::Config) -> Result<Self, Error> {
-        let operator = ShimOperator::<W>::new(&config)?;
+        Self::bind_with_rig(config, RigKeys::default()).await
+    }
+
+    /// Like [`Self::bind`], with the keys for an exclusive queue.
+    ///
+    /// # Errors
+    /// As [`Self::bind`].
+    pub async fn bind_with_rig(config: W::Config, rig: RigKeys) -> Result<Self, Error> {
+        let mut operator = ShimOperator::<W>::new(&config)?;
         let shared = config.as_ref();
+        rig.check(shared)?;
+        operator.worker.set_hook(&rig).await?;
         let credentials = shared.credentials()?;
         let metrics = operator.metrics.clone();
         let admin = shared.admin_keys().bind(metrics.clone()).await?;
         operator.worker.check().await?;
-        Ok(Self { config, credentials, operator, metrics, admin })
+        Ok(Self { config, rig, credentials, operator, metrics, admin })
     }
 
     /// The bound address of the metrics and health endpoints.
@@ -93,7 +112,16 @@ impl<W: Worker> Shim<W> {
             if !queue.queue.is_some_and(|settings| settings.large_payloads) {
                 self.operator.worker.limit_responses(limits::PAYLOAD_SIZE_MAX);
             }
-            run_in_group(&client, registration, options, config.group.is_some(), self.operator, shutdown).await
+            let is_group_named = config.group.is_some();
+            if !queue.exclusive {
+                self.rig.check_unset(&config.jobs_topic)?;
+                return run_in_group(&client, registration, options, is_group_named, self.operator, shutdown).await;
+            }
+            self.operator.worker.set_exclusive()?;
+            // Readiness is then checked after each job, and not during it.
+            options.parallelism = 1;
+            let rig = ShimRig::new(self.operator, config, &self.rig);
+            run_rig_in_group(&client, registration, options, is_group_named, rig, shutdown).await
         };
         let mut work = pin!(work);
         let Some(admin) = self.admin else { return work.await };

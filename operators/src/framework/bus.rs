@@ -4,7 +4,8 @@ use std::{convert::Infallible, time::Duration};
 
 use arqon_proto::{OPERATOR_TOPIC, limits, wire};
 use arqon_sdk::{
-    Client, Error, Event, Job, NewEvent, Producer, ProducerOptions, Replay, Replays, Worker, WorkerOptions,
+    Client, Error, Event, HookGuard, Job, NewEvent, Producer, ProducerOptions, Replay, Replays, SilenceHook, Worker,
+    WorkerOptions,
 };
 use futures_util::future::BoxFuture;
 use tokio::{
@@ -84,6 +85,11 @@ pub(crate) trait Bus: Send + Sync + 'static {
     /// Publishes an event to the operator control topic.
     fn announce(&self, event: NewEvent) -> impl Future<Output = Result<(), Error>> + Send;
 
+    /// See [`Client::wait_for_pulses`].
+    fn wait_for_pulses(&self) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+
     /// Fails when the topic does not exist or may not be used.
     fn check_topic(&self, topic: &str) -> impl Future<Output = Result<(), Error>> + Send;
 
@@ -106,6 +112,10 @@ impl SdkBus {
 }
 
 impl Bus for SdkBus {
+    async fn wait_for_pulses(&self) {
+        self.client.wait_for_pulses().await;
+    }
+
     async fn announce(&self, event: NewEvent) -> Result<(), Error> {
         let open = || self.client.producer(OPERATOR_TOPIC, ProducerOptions::default());
         let producer = self.announcements.get_or_try_init(open).await?;
@@ -168,6 +178,11 @@ impl SdkQueue {
             worker: None,
             users: watch::channel(()),
         })
+    }
+
+    pub(super) async fn set_silence_hook(&self, hook: Option<SilenceHook>) -> Result<Option<HookGuard>, Error> {
+        let Some(hook) = hook else { return Ok(None) };
+        self.client.set_silence_hook(&self.topic, &self.options, self.replays, hook).await.map(Some)
     }
 
     async fn worker(&mut self) -> Result<&mut Worker, Error> {

@@ -1,6 +1,11 @@
 //! The [`Rig`] trait, for operators that drive hardware.
 
-use arqon_sdk::{Cost, Event, Job, NewEvent, Pulse, Replays};
+use std::{
+    pin::Pin,
+    task::{Context, Poll},
+};
+
+use arqon_sdk::{Cost, Event, Job, NewEvent, Pulse, Refusal, Replay, Replays, SilenceHook};
 
 use super::{AttemptError, JobError, handler::Handler};
 use crate::json;
@@ -25,6 +30,7 @@ use crate::json;
 ///             set_lamp(true);
 ///             let ended = tokio::time::timeout(std::time::Duration::from_secs(1), pulse.signal().interrupted()).await;
 ///             set_lamp(false);
+///             pulse.confirm_silent();
 ///             ended.ok()
 ///         });
 ///         match flash.await.map_err(|error| job.interrupted(error))? {
@@ -45,6 +51,12 @@ pub trait Rig: Send + Sync + 'static {
     /// Whether this version also takes replay jobs. By default it takes none.
     fn replays(&self) -> Replays {
         Replays::No
+    }
+
+    /// The hook that switches the device off when a pulse is interrupted or open, also a predecessor's. It needs an
+    /// exclusive queue. See [`arqon_sdk::Client::set_silence_hook`].
+    fn silence_hook(&self) -> Option<SilenceHook> {
+        None
     }
 
     /// Resolves when the device is available. Until then jobs wait in the queue, in order.
@@ -82,6 +94,10 @@ impl<'a> RigJob<'a> {
         self.0.replay().is_some()
     }
 
+    pub(crate) fn replay(self) -> Option<&'a Replay> {
+        self.0.replay()
+    }
+
     /// `false` for the job of a replay that was started without `--allow-effects`.
     #[must_use]
     pub fn has_effects(self) -> bool {
@@ -99,13 +115,20 @@ impl<'a> RigJob<'a> {
     /// # Errors
     /// The error to return from [`Rig::run`]: the job waits for the budget or for a stop to be lifted, or fails.
     pub async fn fire(self, worst_case: Cost) -> Result<Pulse, AttemptError> {
-        self.0.fire(worst_case, self.is_repeatable()).await.map_err(|refusal| {
-            tracing::warn!(topic = &*self.event().topic, offset = self.event().offset, %refusal, "the job may not fire");
-            match refusal.retry_in {
-                Some(delay) => AttemptError::postponed(delay, refusal.to_string()),
-                None => JobError::failed(refusal.to_string()).into(),
-            }
-        })
+        self.0.fire(worst_case, self.is_repeatable()).await.map_err(|refusal| self.refused(&refusal))
+    }
+
+    /// See [`Job::fire_within_budget`].
+    pub(crate) async fn fire_within_budget(self, worst_case: Cost) -> Result<Pulse, AttemptError> {
+        self.0.fire_within_budget(worst_case, self.is_repeatable()).await.map_err(|refusal| self.refused(&refusal))
+    }
+
+    fn refused(self, refusal: &Refusal) -> AttemptError {
+        tracing::warn!(topic = &*self.event().topic, offset = self.event().offset, %refusal, "the job may not fire");
+        match refusal.retry_in {
+            Some(delay) => AttemptError::postponed(delay, refusal.to_string()),
+            None => JobError::failed(refusal.to_string()).into(),
+        }
     }
 
     /// The error for a pulse that had started and did not complete. A repeatable job is retried, up to the queue's attempt
@@ -117,11 +140,34 @@ impl<'a> RigJob<'a> {
     }
 }
 
+/// A handler in progress. Cancelling it confirms nothing about the hardware.
+pub(crate) struct Running<F>(Option<Pin<Box<F>>>);
+
+impl<F> Running<F> {
+    pub(crate) fn new(handler: F) -> Self {
+        Self(Some(Box::pin(handler)))
+    }
+}
+
+impl<F: Future> Future for Running<F> {
+    type Output = F::Output;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
+        self.0.as_mut().expect("only a drop takes it").as_mut().poll(context)
+    }
+}
+
+impl<F> Drop for Running<F> {
+    fn drop(&mut self) {
+        Pulse::cancel_handler(self.0.take());
+    }
+}
+
 pub(super) struct RigHandler<R>(pub(super) R);
 
 impl<R: Rig> Handler<Job> for RigHandler<R> {
     async fn handle(&self, job: &Job) -> Result<NewEvent, AttemptError> {
-        self.0.run(RigJob(job)).await
+        Running::new(self.0.run(RigJob(job))).await
     }
 
     fn when_ready(&self) -> impl Future<Output = ()> + Send {

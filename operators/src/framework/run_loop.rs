@@ -65,7 +65,7 @@ pub(crate) async fn run_on<B: Bus, Q: Queue, O: Handler<Q::Lease>>(
     let released = queue.released();
     let leasing = Leasing {
         queue,
-        bus,
+        bus: bus.clone(),
         operator: operator.clone(),
         registrar: registrar.clone(),
         options: options.clone(),
@@ -78,6 +78,7 @@ pub(crate) async fn run_on<B: Bus, Q: Queue, O: Handler<Q::Lease>>(
     let result = run_tasks(&mut Batches { batches, operator, options }, parallelism, drain, signals).await;
     // Deregistering counts open leases as failed attempts, so unstarted jobs must be returned first.
     let _is_released = timeout(DEREGISTER_TIMEOUT, released).await;
+    bus.wait_for_pulses().await;
     drop(heartbeats);
     match timeout(DEREGISTER_TIMEOUT, registrar.deregister()).await {
         Ok(Ok(())) => {}

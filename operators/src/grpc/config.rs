@@ -7,14 +7,10 @@ use std::{
 };
 
 use serde::Deserialize;
-use toml::{
-    Deserializer, Spanned,
-    de::{DeTable, Error as TomlError},
-};
 
 use crate::{
-    ConfigError,
-    config::{invalid, toml_error},
+    ConfigError, RigKeys,
+    config::{Keys, invalid},
     shim::config::{ShimConfig, read},
 };
 
@@ -64,7 +60,22 @@ impl GrpcShimConfig {
     /// # Errors
     /// The file cannot be read, is not TOML, or has an unknown key or an invalid value.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let mut config = Self::parse(&read(path)?)?;
+        Self::load_keys(Keys::parse(&read(path)?)?, path)
+    }
+
+    /// Like [`Self::load`], for a file that may also have the keys of [`RigKeys`].
+    ///
+    /// # Errors
+    /// As [`Self::load`].
+    pub fn load_with_rig(path: &Path) -> Result<(Self, RigKeys), ConfigError> {
+        let text = read(path)?;
+        let mut keys = Keys::parse(&text)?;
+        let rig = keys.take(&RigKeys::NAMES)?;
+        Ok((Self::load_keys(keys, path)?, rig))
+    }
+
+    fn load_keys(keys: Keys<'_>, path: &Path) -> Result<Self, ConfigError> {
+        let mut config = Self::from_keys(keys)?;
         let directory = path.parent().unwrap_or(Path::new(""));
         config.shim.resolve_paths(directory);
         config.call.descriptor_file = config.call.descriptor_file.map(|file| directory.join(file));
@@ -76,12 +87,11 @@ impl GrpcShimConfig {
     /// # Errors
     /// As [`GrpcShimConfig::load`].
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
-        let config = from_toml(text).map_err(|error| {
-            let mut config_error = toml_error(text, &error);
-            let all = format!("expected one of `{}`, ", KEYS.join("`, `"));
-            config_error.problem = config_error.problem.replacen("expected one of ", &all, 1);
-            config_error
-        })?;
+        Self::from_keys(Keys::parse(text)?)
+    }
+
+    fn from_keys(mut keys: Keys<'_>) -> Result<Self, ConfigError> {
+        let config = Self { call: keys.take(&KEYS)?, shim: keys.rest()? };
         config.check()?;
         Ok(config)
     }
@@ -126,30 +136,8 @@ impl GrpcShimConfig {
         let Some(text) = &self.call.method else {
             return Ok(MethodName { service: DEFAULT_SERVICE.to_owned(), method: DEFAULT_METHOD.to_owned() });
         };
-        let is_name = |name: &str| {
-            !name.is_empty()
-                && name.split('.').all(|part| {
-                    !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
-                })
-        };
-        let path = text.strip_prefix('/').unwrap_or(text);
-        match path.rsplit_once('/').or_else(|| path.rsplit_once('.')) {
-            Some((service, method)) if is_name(service) && is_name(method) && !method.contains('.') => {
-                Ok(MethodName { service: service.to_owned(), method: method.to_owned() })
-            }
-            _ => invalid("method", format!("{text:?} is not a full method name such as genesis.v1.Distiller/Distill")),
-        }
+        MethodName::parse("method", text)
     }
-}
-
-fn from_toml(text: &str) -> Result<GrpcShimConfig, TomlError> {
-    let table = DeTable::parse(text)?;
-    let span = table.span();
-    let (own, shared): (DeTable<'_>, DeTable<'_>) =
-        table.into_inner().into_iter().partition(|(key, _)| KEYS.contains(&key.get_ref().as_ref()));
-    let reader = |part| Deserializer::from(Spanned::new(span.clone(), part));
-    let call = GrpcMethod::deserialize(reader(own))?;
-    Ok(GrpcShimConfig { shim: ShimConfig::deserialize(reader(shared))?, call })
 }
 
 impl Deref for GrpcShimConfig {
@@ -172,6 +160,25 @@ pub(crate) struct MethodName {
     /// The service name, including its package.
     pub(crate) service: String,
     pub(crate) method: String,
+}
+
+impl MethodName {
+    /// Parses the value of `key`.
+    pub(crate) fn parse(key: &str, text: &str) -> Result<Self, ConfigError> {
+        let is_name = |name: &str| {
+            !name.is_empty()
+                && name.split('.').all(|part| {
+                    !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+                })
+        };
+        let path = text.strip_prefix('/').unwrap_or(text);
+        match path.rsplit_once('/').or_else(|| path.rsplit_once('.')) {
+            Some((service, method)) if is_name(service) && is_name(method) && !method.contains('.') => {
+                Ok(MethodName { service: service.to_owned(), method: method.to_owned() })
+            }
+            _ => invalid(key, format!("{text:?} is not a full method name such as genesis.v1.Distiller/Distill")),
+        }
+    }
 }
 
 impl fmt::Display for MethodName {

@@ -90,6 +90,11 @@ impl Method {
         if self.payload == GrpcPayload::Protobuf {
             return Ok(NewEvent::new(response).outcome(Outcome::Succeeded));
         }
+        json_result(job, field, self.response_json(response, unknown)?.as_bytes())
+    }
+
+    /// The response message as JSON. `unknown` is as in [`Method::decode`].
+    pub(crate) fn response_json(&self, response: Bytes, unknown: &mut BTreeSet<String>) -> Result<String, JobError> {
         let output = self.descriptor.output();
         let to_error = |error: String| {
             JobError::failed(format!(
@@ -101,7 +106,7 @@ impl Method {
         wrap_unknown(&mut message, unknown).map_err(to_error)?;
         let mut json = serde_json::Serializer::new(Vec::new());
         message.serialize_with_options(&mut json, &JSON).map_err(|error| to_error(error.to_string()))?;
-        json_result(job, field, unwrap_json(&String::from_utf8_lossy(&json.into_inner())).as_bytes())
+        Ok(unwrap_json(&String::from_utf8_lossy(&json.into_inner())))
     }
 }
 

@@ -78,6 +78,11 @@ impl Status {
         self.name == NAMES[0]
     }
 
+    /// Whether the method has returned in order, or never ran. Proxies, transports and crashes cause the other statuses.
+    pub(crate) fn is_answer(&self) -> bool {
+        !matches!(self.name, "CANCELLED" | "UNKNOWN" | "DEADLINE_EXCEEDED" | "INTERNAL" | "UNAVAILABLE" | "DATA_LOSS")
+    }
+
     pub(crate) fn reason(&self) -> String {
         let detail = if self.message.is_empty() { String::new() } else { format!(": {}", self.message) };
         format!("the worker answered {}{detail}", self.name)

@@ -43,7 +43,7 @@ use super::{
     wire::{HealthRequest, HealthResponse},
 };
 use crate::{
-    AttemptError, JobError, Operator,
+    AttemptError, JobError, Operator, RigKeys,
     http::tests::{free_address, job},
     shim::{
         compression::compress,
@@ -621,4 +621,21 @@ async fn denied_reflection_does_not_stop_the_start_and_compressed_answers_are_de
         assert_eq!(protobuf.run(&job(&json!({})), 1).await.unwrap().payload, "hello");
         server.abort();
     }
+}
+
+#[tokio::test]
+async fn the_silence_method_is_checked_at_startup_and_must_answer_ok() {
+    let worker = Worker::start(Reflection::V1).await;
+    let with_hook = async |method: &str, body: &str| {
+        let mut shim = operator(worker.address, "headers.key = 'k'").worker;
+        let (silence_method, silence_body) = (Some(format!("genesis.v1.Distiller/{method}")), Some(body.to_owned()));
+        shim.set_hook(&RigKeys { silence_method, silence_body, ..RigKeys::default() }).await.map(|()| shim)
+    };
+    assert_eq!(with_hook("Stop", "{}").await.err().unwrap().key, "silence_method");
+    assert_eq!(with_hook("Distill", r#"{"height":1}"#).await.err().unwrap().key, "silence_body");
+    with_hook("Distill", r#"{"width":1}"#).await.unwrap().silence().await.unwrap();
+    let error = with_hook("Distill", r#"{"status":14}"#).await.unwrap().silence().await.unwrap_err();
+    assert!(error.reason().contains("UNAVAILABLE"), "{error}");
+    assert_eq!(worker.calls(), 2);
+    assert_eq!(worker.state.seen.lock().unwrap()["key"], "k");
 }

@@ -21,8 +21,9 @@ use reqwest::{
 
 use super::status::Status;
 use crate::shim::{
-    client::{ReloadingClient, cause, failed_send},
+    client::{ReloadingClient, cause},
     compression::decompress,
+    delivery::{Delivery, send},
     operator::CallError,
     outages::TransientFailure,
     statuses::{FinalStatus, outage},
@@ -65,7 +66,8 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    /// Calls `method`, given as `package.Service/Method`. The response is limited to `size_max` bytes.
+    /// Calls `method`, given as `package.Service/Method`. The response is limited to `size_max` bytes. A
+    /// `time_limit` of [`Duration::MAX`] means no deadline.
     pub(crate) async fn call(
         &self,
         method: &str,
@@ -73,6 +75,7 @@ impl Service {
         message: &[u8],
         time_limit: Duration,
         size_max: usize,
+        delivery: Option<&Delivery>,
     ) -> Result<Bytes, Failure> {
         let mut url = self.url.clone();
         url.set_path(method);
@@ -80,7 +83,9 @@ impl Service {
         headers.insert(TE, HeaderValue::from_static("trailers"));
         headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity,deflate,gzip"));
         // The header allows eight digits, which is more than a day in milliseconds.
-        if let Ok(value) = format!("{}m", time_limit.as_millis()).parse() {
+        if time_limit != Duration::MAX
+            && let Ok(value) = format!("{}m", time_limit.as_millis()).parse()
+        {
             headers.insert(TIMEOUT_HEADER, value);
         }
         let mut body = BytesMut::with_capacity(PREFIX_SIZE + message.len());
@@ -89,12 +94,17 @@ impl Service {
         body.put_slice(message);
         let started = Instant::now();
         let exchange = async {
-            let request = self.client.get().post(url).headers(headers).body(body.freeze());
-            let response = request.send().await.map_err(|error| match failed_send(&error) {
+            let request = self.client.get().post(url).headers(headers);
+            let response = send(request, body.freeze(), delivery).await.map_err(|error| match error {
                 CallError::Rejected(reason) => Failure::Certificate(reason),
                 other => Failure::Call(other),
             })?;
-            read(response, size_max, &self.final_statuses).await
+            let answer = read(response, size_max, &self.final_statuses).await;
+            let is_answer = answer.is_ok() || matches!(&answer, Err(Failure::Status(status)) if status.is_answer());
+            if let Some(delivery) = delivery.filter(|_| is_answer) {
+                delivery.set_answered();
+            }
+            answer
         };
         let timed_out = || {
             let reason = format!("the worker did not answer within {} ms", time_limit.as_millis());
@@ -121,7 +131,7 @@ impl Service {
         time_limit: Duration,
         size_max: usize,
     ) -> Result<T, Failure> {
-        let response_body = self.call(method, headers, &message.encode_to_vec(), time_limit, size_max).await?;
+        let response_body = self.call(method, headers, &message.encode_to_vec(), time_limit, size_max, None).await?;
         T::decode(response_body)
             .map_err(|error| failed(format!("the worker's response to {method} cannot be decoded: {error}")))
     }

@@ -21,13 +21,16 @@ use super::{
     descriptors::decode_set,
     method::Method,
     reflection::{ReflectionFailure, reflect},
+    silence::SilenceCall,
     unary::{Failure, Service},
     wire::{HealthRequest, HealthResponse, NOT_SERVING},
 };
 use crate::{
-    AttemptError, ConfigError, Error, JobError,
+    AttemptError, ConfigError, Error, JobError, RigKeys,
+    config::invalid,
     shim::{
-        client::ReloadingClient,
+        client::{ReloadingClient, exclusive},
+        delivery::Delivery,
         headers::Headers,
         operator::{CallError, Worker},
         statuses::FinalStatus,
@@ -60,6 +63,7 @@ pub struct GrpcWorker {
     payload: GrpcPayload,
     source: Source,
     cache: Mutex<Cache>,
+    hook: Option<SilenceCall>,
 }
 
 /// Where the method's descriptor comes from.
@@ -275,7 +279,33 @@ impl Worker for GrpcWorker {
             payload,
             source,
             cache: Mutex::new(cache),
+            hook: None,
         })
+    }
+
+    fn set_exclusive(&mut self) -> Result<(), Error> {
+        self.service.client.reconfigure(|builder| exclusive(customize(builder)))
+    }
+
+    async fn set_hook(&mut self, keys: &RigKeys) -> Result<(), ConfigError> {
+        const KEY: &str = "silence_method";
+        if keys.silence_url.is_some() {
+            return invalid("silence_url", "is for the HTTP shim; use silence_method");
+        }
+        let Some(text) = &keys.silence_method else { return Ok(()) };
+        let name = MethodName::parse(KEY, text)?;
+        if name == self.name && keys.silence_body.is_none() {
+            return invalid(KEY, "is the same as method, so it would run a job; change it or set silence_body");
+        }
+        let from_file = self.cache().method.clone().filter(|_| matches!(self.source, Source::File));
+        let hook = SilenceCall::new(name, keys.silence_body.clone(), from_file.map(|method| method.pool().clone()));
+        self.hook.insert(hook).check(&self.service, &self.headers.fixed()?).await
+    }
+
+    async fn silence(&self) -> Result<(), CallError> {
+        let hook = self.hook.as_ref().ok_or_else(|| CallError::Failed("silence_method is not set".to_owned()))?;
+        let headers = self.headers.fixed().map_err(|error| CallError::Failed(error.to_string()))?;
+        hook.call(&self.service, &headers).await
     }
 
     async fn check(&self) -> Result<(), Error> {
@@ -386,10 +416,18 @@ impl Worker for GrpcWorker {
         self.response_size_max = self.response_size_max.min(size_max);
     }
 
-    async fn call(&self, job: &Event, request: &GrpcRequest) -> Result<NewEvent, CallError> {
+    async fn call(
+        &self,
+        job: &Event,
+        request: &GrpcRequest,
+        delivery: Option<&Delivery>,
+    ) -> Result<NewEvent, CallError> {
         let GrpcRequest { headers, message, codec } = request;
         let path = self.name.to_string();
-        let response = self.service.call(&path, headers.clone(), message, self.timeout, self.response_size_max).await;
+        // Without a hook, only the response can confirm a pulse, and a service sends none after its deadline.
+        let limit = if delivery.is_some() && self.hook.is_none() { Duration::MAX } else { self.timeout };
+        let response =
+            self.service.call(&path, headers.clone(), message, limit, self.response_size_max, delivery).await;
         let is_final = |name: &str| self.service.final_statuses.contains(&FinalStatus::Grpc(name.to_owned()));
         let response = match response {
             Err(Failure::Status(status)) if is_final(status.name) => return Err(CallError::Failed(status.reason())),

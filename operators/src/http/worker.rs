@@ -4,20 +4,22 @@ use std::time::Duration;
 
 use arqon_proto::payload_error;
 use arqon_sdk::{Event, NewEvent, Replay};
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use reqwest::{
     ClientBuilder, Response, StatusCode, Url,
     header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue},
     redirect,
 };
-use tokio::time::timeout;
+use tokio::{net::TcpStream, time::timeout};
 
 use crate::{
-    AttemptError, ConfigError, Error,
+    AttemptError, ConfigError, Error, RigKeys,
+    config::invalid,
     shim::{
-        client::{ReloadingClient, cause, failed_send},
+        client::{ReloadingClient, cause, exclusive, failed_send},
         compression::decompress,
         config::ShimConfig,
+        delivery::{Delivery, send},
         headers::Headers,
         message::{json_payload, json_result, members},
         operator::{CallError, Worker},
@@ -44,6 +46,9 @@ pub struct HttpWorker {
     response_size_max: usize,
     result_field: String,
     final_statuses: Vec<FinalStatus>,
+    is_exclusive: bool,
+    /// The address and body of the silence hook.
+    hook: Option<(Url, Bytes)>,
 }
 
 impl Worker for HttpWorker {
@@ -70,13 +75,60 @@ impl Worker for HttpWorker {
             response_size_max: config.max_response_bytes,
             result_field: config.result_field().to_owned(),
             final_statuses: config.final_statuses.clone(),
+            is_exclusive: false,
+            hook: None,
         })
+    }
+
+    fn set_exclusive(&mut self) -> Result<(), Error> {
+        self.is_exclusive = true;
+        self.client.reconfigure(|builder| exclusive(customize(builder)))
+    }
+
+    async fn set_hook(&mut self, keys: &RigKeys) -> Result<(), ConfigError> {
+        const KEY: &str = "silence_url";
+        if keys.silence_method.is_some() {
+            return invalid("silence_method", "is for the gRPC shim; use silence_url");
+        }
+        let Some(text) = &keys.silence_url else { return Ok(()) };
+        let url = self.url.join(text).map_err(|error| ConfigError::new(KEY, error.to_string()))?;
+        if !url.username().is_empty() || url.password().is_some() {
+            return invalid(KEY, "must not contain credentials; use headers.authorization");
+        }
+        if url.scheme() != self.url.scheme() || !(text.starts_with('/') || text.contains("://")) {
+            return invalid(KEY, format!("must start with / or, like url, with {}://", self.url.scheme()));
+        }
+        if url == self.url && keys.silence_body.is_none() {
+            return invalid(KEY, "is the same as url, so it would run a job; change it or set silence_body");
+        }
+        self.hook = Some((url, keys.silence_body.clone().map_or(Bytes::from_static(b"{}"), Bytes::from)));
+        Ok(())
+    }
+
+    async fn silence(&self) -> Result<(), CallError> {
+        let (url, body) = self.hook.clone().ok_or_else(|| CallError::Failed("silence_url is not set".to_owned()))?;
+        let headers = self.headers.fixed().map_err(|error| CallError::Failed(error.to_string()))?;
+        let request = self.client.get().post(url).headers(headers).header(CONTENT_TYPE, "application/json");
+        let response = send(request, body, None).await?;
+        let status = response.status();
+        let body = read(response, ERROR_BODY_SIZE_MAX).await?;
+        let detail = match payload_error(&body) {
+            Some(error) => format!(": {error}"),
+            None if !status.is_success() || status == StatusCode::ACCEPTED => String::new(),
+            None if is_html(&body) => " with an HTML page, which may be a login".to_owned(),
+            None => return Ok(()),
+        };
+        Err(CallError::Failed(format!("silence_url answered {}{detail}", status.as_u16())))
     }
 
     /// Sends a HEAD request. Any response means the worker is reachable. The status says nothing about the credential,
     /// since gateways return 403 for a method that they do not route.
     async fn probe(&self) -> Result<(), CallError> {
         let headers = self.headers.fixed().map_err(|error| CallError::Unreachable(error.to_string()))?;
+        if self.is_exclusive {
+            // Many services run their handler whatever the method is.
+            return self.connect().await.map_err(|error| CallError::Unreachable(error.to_string()));
+        }
         let request = self.client.get().head(self.url.clone()).headers(headers);
         match timeout(self.timeout, request.send()).await.map(|sent| sent.map_err(|error| failed_send(&error))) {
             Ok(Err(error @ (CallError::Unreachable(_) | CallError::Rejected(_)))) => Err(error),
@@ -104,8 +156,9 @@ impl Worker for HttpWorker {
         self.response_size_max = self.response_size_max.min(size_max);
     }
 
-    async fn call(&self, job: &Event, headers: &HeaderMap) -> Result<NewEvent, CallError> {
-        let response = timeout(self.timeout, self.post(job, headers.clone())).await.unwrap_or_else(|_| {
+    async fn call(&self, job: &Event, headers: &HeaderMap, delivery: Option<&Delivery>) -> Result<NewEvent, CallError> {
+        let limit = if delivery.is_some() { Duration::MAX } else { self.timeout };
+        let response = timeout(limit, self.post(job, headers.clone(), delivery)).await.unwrap_or_else(|_| {
             Err(CallError::Failed(format!("the worker did not answer within {} ms", self.timeout.as_millis())))
         })?;
         Ok(json_result(job, &self.result_field, &response)?)
@@ -113,10 +166,16 @@ impl Worker for HttpWorker {
 }
 
 impl HttpWorker {
-    async fn post(&self, job: &Event, headers: HeaderMap) -> Result<BytesMut, CallError> {
+    /// Opens and closes a connection, without a request.
+    async fn connect(&self) -> std::io::Result<()> {
+        let (host, port) = (self.url.host_str().unwrap_or_default(), self.url.port_or_known_default().unwrap_or(0));
+        timeout(self.timeout, TcpStream::connect(format!("{host}:{port}"))).await?.map(drop)
+    }
+
+    async fn post(&self, job: &Event, headers: HeaderMap, delivery: Option<&Delivery>) -> Result<BytesMut, CallError> {
         let body = if is_array(job) { &job.payload } else { json_payload(job) };
-        let request = self.client.get().post(self.url.clone()).headers(headers).body(body.clone());
-        let response = request.send().await.map_err(|error| failed_send(&error))?;
+        let request = self.client.get().post(self.url.clone()).headers(headers);
+        let response = send(request, body.clone(), delivery).await?;
         let status = response.status();
         // A 307 may lead to a login page on the worker's own origin, which has no POST method or is served as HTML.
         let moved_to =
@@ -144,12 +203,22 @@ impl HttpWorker {
             });
         }
         let body = read(response, self.response_size_max).await?;
-        if let Some(path) = moved_to.filter(|_| body.trim_ascii_start().starts_with(b"<")) {
+        if let Some(path) = moved_to.filter(|_| is_html(&body)) {
             return Err(login_page(path));
+        }
+        if let Some(delivery) = delivery {
+            if status == StatusCode::ACCEPTED {
+                return Err(CallError::Failed("the worker answered 202, so it may still be working".to_owned()));
+            }
+            delivery.set_answered();
         }
         let may_be_empty = matches!(status, StatusCode::ACCEPTED | StatusCode::NO_CONTENT);
         Ok(if may_be_empty && body.is_empty() { BytesMut::from("null") } else { body })
     }
+}
+
+fn is_html(body: &[u8]) -> bool {
+    body.trim_ascii_start().starts_with(b"<")
 }
 
 fn is_array(job: &Event) -> bool {

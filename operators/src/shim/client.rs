@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use reqwest::{Certificate, Client, ClientBuilder, Identity};
+use reqwest::{Certificate, Client, ClientBuilder, Identity, redirect};
 
 use super::{config::ShimConfig, operator::CallError};
 use crate::{ConfigError, Error};
@@ -80,6 +80,12 @@ impl ReloadingClient {
         Ok(Self { config: config.clone(), customize, loaded })
     }
 
+    /// Rebuilds the client with other settings.
+    pub(crate) fn reconfigure(&mut self, customize: fn(ClientBuilder) -> ClientBuilder) -> Result<(), Error> {
+        *self = Self::new(&self.config, customize)?;
+        Ok(())
+    }
+
     /// Returns the client for the latest valid files. During rotation the files may briefly be missing or mismatched.
     pub(crate) fn get(&self) -> Client {
         let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
@@ -133,6 +139,12 @@ fn build(
         let problem = format!("cannot be used with worker_key_file: {}", cause(&error));
         bad_file("worker_cert_file", &config.worker_cert_file, &problem).into()
     })
+}
+
+/// The settings for an exclusive queue. Connections are not reused: a request on one that the service is closing would
+/// have an unknown outcome, and a hook must not wait on a dead one.
+pub(crate) fn exclusive(builder: ClientBuilder) -> ClientBuilder {
+    builder.redirect(redirect::Policy::none()).pool_max_idle_per_host(0)
 }
 
 /// Classifies the error of a request that got no response.

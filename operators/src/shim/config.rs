@@ -1,4 +1,4 @@
-//! Configuration common to all shims: one TOML file, validated before startup. The HTTP shim has no other keys.
+//! Configuration common to all shims: one TOML file, validated before startup.
 
 use std::{
     collections::BTreeMap,
@@ -14,10 +14,8 @@ use reqwest::Url;
 use serde::Deserialize;
 
 use super::{headers::Headers, statuses::FinalStatus};
-use crate::config::invalid;
-use crate::{
-    Access, AdminKeys, ConfigError, Metrics, RunOptions, Secret, admin_address, check_registration, parse_toml,
-};
+use crate::config::{Keys, invalid};
+use crate::{Access, AdminKeys, ConfigError, Metrics, RigKeys, RunOptions, Secret, admin_address, check_registration};
 
 const TIMEOUT_MS_MAX: u64 = 3_600_000;
 const RETRIES_MAX: u32 = 10;
@@ -189,7 +187,22 @@ impl ShimConfig {
     /// # Errors
     /// The file cannot be read, is not TOML, or has an unknown key or an invalid value.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let mut config = Self::parse(&read(path)?)?;
+        Self::load_keys(Keys::parse(&read(path)?)?, path)
+    }
+
+    /// Like [`Self::load`], for a file that may also have the keys of [`RigKeys`].
+    ///
+    /// # Errors
+    /// As [`Self::load`].
+    pub fn load_with_rig(path: &Path) -> Result<(Self, RigKeys), ConfigError> {
+        let text = read(path)?;
+        let mut keys = Keys::parse(&text)?;
+        let rig = keys.take(&RigKeys::NAMES)?;
+        Ok((Self::load_keys(keys, path)?, rig))
+    }
+
+    fn load_keys(keys: Keys<'_>, path: &Path) -> Result<Self, ConfigError> {
+        let mut config = Self::from_keys(keys)?;
         config.resolve_paths(path.parent().unwrap_or(Path::new("")));
         Ok(config)
     }
@@ -208,7 +221,11 @@ impl ShimConfig {
     /// # Errors
     /// As [`ShimConfig::load`].
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
-        let config: Self = parse_toml(text)?;
+        Self::from_keys(Keys::parse(text)?)
+    }
+
+    fn from_keys(keys: Keys<'_>) -> Result<Self, ConfigError> {
+        let config: Self = keys.rest()?;
         config.check()?;
         Ok(config)
     }

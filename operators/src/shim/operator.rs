@@ -8,6 +8,8 @@
 //! | refuses the job, or sends an invalid or oversized response | gets a result with `error` |
 //! | is unreachable after all retries | is requeued without using an attempt; leasing pauses until the worker is back |
 //! | closes the connection before responding | the same, with no immediate retry; uses an attempt if it is the cause |
+//!
+//! On an exclusive queue, `rig` overrides this for a request that may have been sent.
 
 use std::{
     sync::{
@@ -22,11 +24,12 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     config::ShimConfig,
+    delivery::Delivery,
     message::check_schema,
-    outages::{OutageTracker, RetryDecision, TransientFailure},
+    outages::{InFlight, OutageTracker, RetryDecision, TransientFailure},
     rejections::{Decision, Rejections, Request},
 };
-use crate::{AttemptError, Error, JobError, Metrics, Operator};
+use crate::{AttemptError, ConfigError, Error, JobError, Metrics, Operator, RigKeys};
 
 const PROBE_PAUSE_MIN: Duration = Duration::from_millis(100);
 const PROBE_PAUSE_MAX: Duration = Duration::from_secs(2);
@@ -38,13 +41,16 @@ const DOUBLING_COUNT_MAX: u32 = 5;
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A failed call to the worker.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum CallError {
     /// No connection could be made: the worker has not seen the job.
+    #[error("the worker cannot be reached: {0}")]
     Unreachable(String),
     /// The connection closed before the response was complete.
+    #[error("the worker closed the connection: {0}")]
     Lost(String),
     /// A transient failure: the job was not done, but may succeed later.
+    #[error("{reason}")]
     Transient {
         /// The kind of failure.
         failure: TransientFailure,
@@ -54,8 +60,10 @@ pub enum CallError {
         retry_delay: Option<Duration>,
     },
     /// The worker or a proxy rejects the shim's credential, or forbids this job.
+    #[error("{0}")]
     Rejected(String),
     /// The job failed permanently.
+    #[error("{0}")]
     Failed(String),
 }
 
@@ -94,6 +102,24 @@ pub trait Worker: Sized + Send + Sync + 'static {
     /// Lowers the size limit of responses to `size_max`.
     fn limit_responses(&mut self, size_max: usize);
 
+    /// Prepares for an exclusive queue, where only pulses and the hook may reach the device.
+    ///
+    /// # Errors
+    /// The client cannot be built.
+    fn set_exclusive(&mut self) -> Result<(), Error>;
+
+    /// Configures [`Worker::silence`], without calling it.
+    ///
+    /// # Errors
+    /// Names the first invalid key.
+    fn set_hook(&mut self, keys: &RigKeys) -> impl Future<Output = Result<(), ConfigError>> + Send;
+
+    /// Makes the call that switches the device off.
+    ///
+    /// # Errors
+    /// Anything but a clear success.
+    fn silence(&self) -> impl Future<Output = Result<(), CallError>> + Send;
+
     /// Checks at startup that the configuration matches the worker. An unreachable worker is not an error.
     ///
     /// # Errors
@@ -127,11 +153,23 @@ pub trait Worker: Sized + Send + Sync + 'static {
         replay: Option<&Replay>,
     ) -> impl Future<Output = Result<Self::Request, AttemptError>> + Send;
 
-    /// Sends `request` and converts the response to the result of `job`.
+    /// Sends `request` and converts the response to the result of `job`. A pulse has a `delivery`, and its caller
+    /// applies the timeout.
     ///
     /// # Errors
     /// The call produced no result.
-    fn call(&self, job: &Event, request: &Self::Request) -> impl Future<Output = Result<NewEvent, CallError>> + Send;
+    fn call(
+        &self,
+        job: &Event,
+        request: &Self::Request,
+        delivery: Option<&Delivery>,
+    ) -> impl Future<Output = Result<NewEvent, CallError>> + Send;
+}
+
+/// A job that the outage and credential trackers have let through.
+pub(super) struct Admission<'a> {
+    in_flight: InFlight<'a>,
+    sent: Request,
 }
 
 /// The operator in front of one worker.
@@ -170,6 +208,18 @@ impl<W: Worker> ShimOperator<W> {
     }
 
     async fn forward(&self, job: &Event, attempt: u32, replay: Option<&Replay>) -> Result<NewEvent, AttemptError> {
+        let (request, admission) = self.admit(job, attempt, replay).await?;
+        let outcome = self.call(job, &request).await;
+        self.conclude(job, attempt, admission, outcome)
+    }
+
+    /// Builds the request for `job`, if it may be sent now.
+    pub(super) async fn admit(
+        &self,
+        job: &Event,
+        attempt: u32,
+        replay: Option<&Replay>,
+    ) -> Result<(W::Request, Admission<'_>), AttemptError> {
         check_schema(job, &self.job_schema)?;
         if let Err(reason) = self.worker.check_health().await {
             self.mark_worker_down(&reason);
@@ -181,7 +231,18 @@ impl<W: Worker> ShimOperator<W> {
         let admitted = self.rejections().admit(job.id, Instant::now());
         let sent =
             admitted.map_err(|delay| AttemptError::postponed(delay, "the worker rejects the shim's credential"))?;
-        match self.call(job, &request).await {
+        Ok((request, Admission { in_flight, sent }))
+    }
+
+    /// Records the `outcome` of a call, and decides what happens to its job.
+    pub(super) fn conclude(
+        &self,
+        job: &Event,
+        attempt: u32,
+        Admission { in_flight, sent }: Admission<'_>,
+        outcome: Result<NewEvent, CallError>,
+    ) -> Result<NewEvent, AttemptError> {
+        match outcome {
             Ok(result) => {
                 self.accepted(sent, true);
                 in_flight.record_response(Instant::now());
@@ -201,13 +262,13 @@ impl<W: Worker> ShimOperator<W> {
                     }
                 }
             }
-            Err(CallError::Unreachable(reason)) => {
-                let reason = format!("the worker cannot be reached: {reason}");
+            Err(error @ CallError::Unreachable(_)) => {
+                let reason = error.to_string();
                 self.mark_worker_down(&reason);
                 Err(AttemptError::postponed(self.down_delay, reason))
             }
-            Err(CallError::Lost(reason)) => {
-                let reason = format!("the worker closed the connection: {reason}");
+            Err(error @ CallError::Lost(_)) => {
+                let reason = error.to_string();
                 self.mark_worker_down(&reason);
                 // The worker died, because of this job or a concurrent one.
                 match in_flight.record_failure(TransientFailure::Down, None, Instant::now()) {
@@ -226,7 +287,7 @@ impl<W: Worker> ShimOperator<W> {
     async fn call(&self, job: &Event, request: &W::Request) -> Result<NewEvent, CallError> {
         let (mut pause, mut retries) = (RETRY_PAUSE_MIN, self.retries);
         loop {
-            match self.worker.call(job, request).await {
+            match self.worker.call(job, request, None).await {
                 Err(CallError::Unreachable(_)) if retries > 0 => {
                     retries -= 1;
                     sleep(pause).await;

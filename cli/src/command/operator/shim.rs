@@ -1,6 +1,6 @@
 //! `arqon operator http` and `arqon operator grpc`.
 
-use std::{net::SocketAddr, pin::pin, time::Duration};
+use std::{net::SocketAddr, time::Duration};
 
 use arqon_operators::{GrpcShim, GrpcShimConfig, HttpShim, HttpShimConfig, Metrics, ShimConfig};
 use arqon_sdk::warn_if_public;
@@ -9,43 +9,47 @@ use tokio::time::timeout;
 
 use crate::logging::LogArgs;
 use crate::role::ConfigArgs;
-use crate::signals::StopSignals;
+use crate::signals::TerminalSignals;
 use crate::{Failure, logging, output};
 
 /// A shim that is not ready after this time prints why, so that a script waiting for its first line can continue.
 const NOT_READY_DELAY: Duration = Duration::from_secs(3);
 
-/// Runs the HTTP shim until SIGINT or SIGTERM.
+/// Runs the HTTP shim until a signal stops it.
 ///
 /// # Errors
 /// The configuration is invalid, or the cluster rejects the operator.
 pub async fn http(args: ConfigArgs, log: LogArgs) -> Result<(), Failure> {
-    let config = HttpShimConfig::load(&args.config).map_err(|error| args.failed(error))?;
-    let (mut signals, operator) = start(&config, &args, log)?;
-    let shim = HttpShim::bind(config).await.map_err(|error| start_failure(&args, error))?;
+    let (config, rig) = HttpShimConfig::load_with_rig(&args.config).map_err(|error| args.failed(error))?;
+    let (signals, operator) = start(&config, &args, log)?;
+    let shim = HttpShim::bind_with_rig(config, rig).await.map_err(|error| start_failure(&args, error))?;
     let report = report_readiness(operator, shim.admin_address(), shim.metrics());
-    run(shim.run(async move { signals.wait().await }), report).await
+    let mut reported = Ok(());
+    shim.run(async { reported = wait_for_stop(signals, report).await }).await.map_err(Failure::failed)?;
+    reported
 }
 
-/// Runs the gRPC shim until SIGINT or SIGTERM.
+/// Runs the gRPC shim until a signal stops it.
 ///
 /// # Errors
 /// As [`http`], or the service does not have the configured method.
 pub async fn grpc(args: ConfigArgs, log: LogArgs) -> Result<(), Failure> {
-    let config = GrpcShimConfig::load(&args.config).map_err(|error| args.failed(error))?;
-    let (mut signals, operator) = start(&config, &args, log)?;
-    let shim = GrpcShim::bind(config).await.map_err(|error| start_failure(&args, error))?;
+    let (config, rig) = GrpcShimConfig::load_with_rig(&args.config).map_err(|error| args.failed(error))?;
+    let (signals, operator) = start(&config, &args, log)?;
+    let shim = GrpcShim::bind_with_rig(config, rig).await.map_err(|error| start_failure(&args, error))?;
     let report = report_readiness(operator, shim.admin_address(), shim.metrics());
-    run(shim.run(async move { signals.wait().await }), report).await
+    let mut reported = Ok(());
+    shim.run(async { reported = wait_for_stop(signals, report).await }).await.map_err(Failure::failed)?;
+    reported
 }
 
 /// Sets up logging and signals for a shim, and returns the operator's ID.
-fn start(config: &ShimConfig, args: &ConfigArgs, log: LogArgs) -> Result<(StopSignals, String), Failure> {
+fn start(config: &ShimConfig, args: &ConfigArgs, log: LogArgs) -> Result<(TerminalSignals, String), Failure> {
     logging::start(log, "info", false);
     if config.token.is_some() {
         warn_if_public(&args.config);
     }
-    Ok((StopSignals::listen()?, config.operator_id.clone()))
+    Ok((TerminalSignals::listen()?, config.operator_id.clone()))
 }
 
 fn start_failure(args: &ConfigArgs, error: arqon_operators::Error) -> Failure {
@@ -55,17 +59,15 @@ fn start_failure(args: &ConfigArgs, error: arqon_operators::Error) -> Failure {
     }
 }
 
-async fn run(
-    shim: impl Future<Output = Result<(), arqon_operators::Error>>,
+/// Waits for a signal, or for `report` to fail. Either way the shim then shuts down in order, since a pulse may have begun.
+async fn wait_for_stop(
+    mut signals: TerminalSignals,
     report: impl Future<Output = Result<(), Failure>>,
 ) -> Result<(), Failure> {
-    let mut shim = pin!(shim);
     tokio::select! {
-        biased;
-        ended = &mut shim => return ended.map_err(Failure::failed),
-        reported = report => reported?,
+        () = signals.wait() => Ok(()),
+        Err(failure) = report => Err(failure),
     }
-    shim.await.map_err(Failure::failed)
 }
 
 /// Prints `"ready":true` once the shim takes jobs.

@@ -2,7 +2,7 @@
 
 use std::fmt::{Debug, Write};
 
-use arqon_operators::{GrpcMethod, ShimConfig};
+use arqon_operators::{GrpcMethod, RigKeys, ShimConfig};
 
 use super::{check_generated, documented, read};
 
@@ -85,7 +85,7 @@ fn the_configuration_reference_is_current() {
     let shield: arqon_shield::Config = toml::from_str(SHIELD).unwrap();
     let shim: ShimConfig = toml::from_str(SHIM).unwrap();
     let (node_file, shield_file) = ("spine/src/config.rs", "shield/src/config.rs");
-    let tables: [(&str, &str, &dyn Debug); 20] = [
+    let tables: [(&str, &str, &dyn Debug); 21] = [
         ("## Node\n\n`arqon node --config FILE`", node_file, &node),
         ("### `[listen]`", node_file, &node.listen),
         ("### `[[peers]]`", node_file, &node.peers[0]),
@@ -110,6 +110,7 @@ fn the_configuration_reference_is_current() {
             &shim,
         ),
         ("`arqon operator grpc` also takes these keys:", "operators/src/grpc/config.rs", &GrpcMethod::default()),
+        ("On an exclusive queue, shims also take these keys:", "operators/src/shim/rig_keys.rs", &RigKeys::default()),
     ];
     let mut page = INTRODUCTION.to_owned();
     for (heading, file, example) in tables {
