@@ -10,6 +10,7 @@ mod process_group;
 mod result_artifacts;
 mod rig;
 mod stderr;
+mod watchdog;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,8 +18,9 @@ use std::time::Duration;
 use arqon_admin::lifecycle::VersionName;
 use arqon_operators::tasks::{Stop, Task, TaskSource, run_tasks};
 use arqon_operators::{Backoff, Presence};
+use arqon_proto::wire::ErrorCode;
 use arqon_proto::{check_label, check_schema, limits};
-use arqon_sdk::{Client, Worker, WorkerOptions};
+use arqon_sdk::{Client, HookGuard, Worker, WorkerOptions};
 use futures_util::stream;
 use tokio::sync::watch;
 use tokio::task::JoinError;
@@ -66,9 +68,12 @@ const LINGER_DEFAULT: Duration = Duration::from_millis(100);
     terminated, including by --timeout or `job cancel`, it and all its child processes receive SIGTERM,\n\
     then SIGKILL 5 s later.\n\n\
     On an exclusive queue, the worker registers as an operator, which requires execute:TYPE. Each command\n\
-    reserves one run and --timeout from the budget. If it fails, its job ends with EFFECT_UNKNOWN, and is\n\
-    retried only if its payload has \"repeatable\": true. After an emergency stop, a lost lease or the\n\
-    worker's death, the command receives SIGTERM, and SIGKILL within 0.5 s.")]
+    reserves one run and --timeout, or the time that the budget has left, and is charged the time that it\n\
+    took. If it fails, its job ends with EFFECT_UNKNOWN, and is retried only if its payload has\n\
+    \"repeatable\": true. After an emergency stop or a lost lease, or if the worker dies or freezes, the\n\
+    command receives SIGTERM, and SIGKILL within 0.5 s. A command that is killed, dies of a signal or\n\
+    leaves processes behind may have left the hardware on, so its pulse stays open until --silence\n\
+    succeeds or an administrator runs `arqon queue acknowledge`.")]
 pub struct WorkArgs {
     /// Jobs topic, e.g. demo.jobs
     topic: String,
@@ -139,6 +144,10 @@ pub struct WorkArgs {
     /// On an exclusive queue: the type for `arqon operator stop` [default: the first part of the topic's name]
     #[arg(long, value_name = "TYPE")]
     operator_type: Option<String>,
+    /// On an exclusive queue: command that switches the device off, and exits with 0 only if it is off. Runs when a job's
+    /// command is interrupted or fails, and when any worker has left a pulse open
+    #[arg(long, value_name = "COMMAND", value_parser = parse_command)]
+    silence: Option<String>,
     /// Register as this operator version, so that it can be load-tested, approved and stopped
     #[arg(long, value_name = "TYPE@VERSION", conflicts_with = "operator_type")]
     operator: Option<VersionName>,
@@ -193,6 +202,10 @@ impl WorkArgs {
     }
 }
 
+fn parse_command(text: &str) -> Result<String, &'static str> {
+    if text.trim().is_empty() { Err("it is empty") } else { Ok(text.to_owned()) }
+}
+
 fn parse_label(text: &str) -> Result<String, String> {
     check_label(text).map(|()| text.to_owned()).map_err(|problem| format!("it {problem}"))
 }
@@ -229,7 +242,8 @@ pub async fn work(args: WorkArgs) -> Result<(), Failure> {
         Some((Stop::Kill, signals))
     });
     let result = run_tasks(&mut run, parallelism, drain, signals).await;
-    if let Some(presence) = run.presence
+    run.client.wait_for_pulses().await;
+    if let Some((_, presence)) = run.operator
         && !matches!(timeout(REQUEUE_TIMEOUT, presence.leave()).await, Ok(Ok(())))
     {
         tracing::warn!("cannot deregister; an emergency stop will list this worker as unconfirmed");
@@ -237,7 +251,11 @@ pub async fn work(args: WorkArgs) -> Result<(), Failure> {
     result
 }
 
-async fn worker(client: &Client, args: &WorkArgs, operator: Option<&(String, Presence)>) -> Result<Worker, Failure> {
+async fn worker(
+    client: &Client,
+    args: &WorkArgs,
+    operator: Option<&(String, Presence)>,
+) -> Result<(Worker, Option<HookGuard>), arqon_sdk::Error> {
     // Do not lease more jobs than the limit can use.
     let limit = args.limit.unwrap_or(u64::MAX).max(1);
     let mut options = WorkerOptions {
@@ -250,11 +268,19 @@ async fn worker(client: &Client, args: &WorkArgs, operator: Option<&(String, Pre
     if let Some((operator_id, presence)) = operator {
         (options.operator_id, options.worker) = (Some(operator_id.clone()), presence.instance().to_owned());
     }
+    let hook = match rig::silence_hook(args) {
+        Some(hook) => Some(client.set_silence_hook(&args.topic, &options, operator::replays(args), hook).await?),
+        None => None,
+    };
     let mut worker = client.replay_worker(&args.topic, options, operator::replays(args)).await?;
     worker.set_labels(args.labels.iter().chain(&args.hardware_profile).cloned().collect())?;
     worker.set_group_named(true);
     worker.isolate_without_timeout();
-    Ok(worker)
+    Ok((worker, hook))
+}
+
+fn is_unregistered(error: &arqon_sdk::Error, operator_id: &str) -> bool {
+    matches!(error, arqon_sdk::Error::Server { code: ErrorCode::TargetNotFound, field, .. } if field == operator_id)
 }
 
 struct Run {
@@ -263,8 +289,9 @@ struct Run {
     partition_count: u32,
     /// `None` once leasing has stopped.
     worker: Option<Worker>,
-    /// Set for a registered operator.
-    presence: Option<Presence>,
+    /// The id and presence of a registered operator.
+    operator: Option<(String, Presence)>,
+    _hook: Option<HookGuard>,
     /// The number of jobs in running tasks.
     running: u64,
     /// The number of jobs that were acknowledged or dead-lettered.
@@ -277,8 +304,13 @@ impl Run {
         let client = args.connect.client().await?;
         let topic = client.describe_topic(&args.topic).await?;
         client.check_worker(&args.topic, &args.group).await?;
-        if args.operator_type.is_some() && !topic.exclusive {
-            return Err(Failure::usage(format!("--operator-type: {} is not an exclusive queue", args.topic)));
+        for (flag, value) in [("--operator-type", &args.operator_type), ("--silence", &args.silence)] {
+            if value.is_some() && !topic.exclusive {
+                return Err(Failure::usage(format!("{flag}: {} is not an exclusive queue", args.topic)));
+            }
+        }
+        if topic.exclusive {
+            watchdog::check_tools().await?;
         }
         if args.batch.is_some() && topic.exclusive {
             return Err(Failure::usage(format!(
@@ -290,8 +322,8 @@ impl Run {
             return Err(Failure::usage(format!("--retry-on: {} has no results topic for failed jobs", args.topic)));
         }
         let operator = operator::register(&client, &args, topic.exclusive).await?;
-        let worker = Some(worker(&client, &args, operator.as_ref()).await?);
-        let presence = operator.map(|(_, presence)| presence);
+        let (worker, _hook) = worker(&client, &args, operator.as_ref()).await?;
+
         let partition_count = topic.partitions.len() as u32;
         let (attempts_max, is_exclusive) = (topic.attempts_max, topic.exclusive);
         let has_large_payloads = topic.queue.is_some_and(|queue| queue.large_payloads);
@@ -299,12 +331,22 @@ impl Run {
         let settings =
             JobSettings { args, results_topic: topic.results_topic, attempts_max, is_exclusive, payload_size_max };
         let idle = IdleTimer::new(settings.args.linger());
-        Ok(Self { settings: Arc::new(settings), client, partition_count, worker, presence, running: 0, ended: 0, idle })
+        Ok(Self {
+            settings: Arc::new(settings),
+            client,
+            partition_count,
+            worker: Some(worker),
+            operator,
+            _hook,
+            running: 0,
+            ended: 0,
+            idle,
+        })
     }
 
     fn set_running(&mut self, count: u64) {
         self.running = count;
-        self.presence.iter().for_each(|presence| presence.set_running_jobs(count as u32));
+        self.operator.iter().for_each(|(_, presence)| presence.set_running_jobs(count as u32));
     }
 }
 
@@ -318,7 +360,18 @@ impl TaskSource<Vec<Outcome>, Failure> for Run {
         let may_end = args.until_empty && self.running == 0;
         let jobs = loop {
             tokio::select! {
-                jobs = worker.next_batch(count_max, args.linger()), if count_max > 0 => break jobs?,
+                jobs = worker.next_batch(count_max, args.linger()), if count_max > 0 => match jobs {
+                    // Heartbeats cannot be stored during an outage. They register the operator again when it ends.
+                    Err(error) if self.operator.as_ref().is_some_and(|(id, _)| is_unregistered(&error, id)) => {
+                        tracing::warn!(%error, "cannot lease jobs; retrying");
+                        match self::worker(&self.client, args, self.operator.as_ref()).await {
+                            Ok(reopened) => (*worker, self._hook) = reopened,
+                            Err(error) if error.is_transient() => {}
+                            Err(error) => return Err(error.into()),
+                        }
+                    }
+                    jobs => break jobs?,
+                },
                 is_empty = self.idle.wait_empty(&self.client, args, self.partition_count), if may_end => {
                     match worker.approval().refusal() {
                         Some(reason) => return Err(Failure::failed(format!("NOT_APPROVED: {reason}"))),

@@ -8,6 +8,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 /// `arqon`, without the environment variables that it would inherit and read.
@@ -71,6 +72,10 @@ impl Role {
     /// Does not wait until it is ready.
     pub fn spawn(command: &mut Command) -> Self {
         Self(command.stdout(Stdio::null()).spawn().unwrap())
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.0), signal).unwrap();
     }
 
     /// Waits until it is ready, and returns the JSON document that it prints then.
@@ -174,7 +179,7 @@ impl Cluster {
 
     /// Stops with SIGTERM; the exit must be clean.
     pub fn stop(mut self) {
-        self.signal(rustix::process::Signal::TERM);
+        self.signal(Signal::TERM);
         let status = self.child.wait().unwrap();
         assert!(status.success(), "arqon up exited with {status}");
     }
@@ -185,9 +190,9 @@ impl Cluster {
         self.child.wait().unwrap();
     }
 
-    fn signal(&self, signal: rustix::process::Signal) {
-        let pid = rustix::process::Pid::from_child(&self.child);
-        rustix::process::kill_process(pid, signal).unwrap();
+    fn signal(&self, signal: Signal) {
+        let pid = Pid::from_child(&self.child);
+        kill_process(pid, signal).unwrap();
     }
 }
 

@@ -2,26 +2,32 @@
 //!
 //! The command runs in its own process group, for two reasons. Ctrl-C and service managers signal the whole group of
 //! `arqon work`, and running commands must be allowed to finish. And terminating a command must also terminate all its
-//! child processes.
+//! child processes. A command that drives hardware is *supervised*: it also has its own session and a watchdog.
 
 use std::convert::Infallible;
 use std::io::{self, Write as _};
+use std::ops::RangeInclusive;
 use std::os::fd::AsFd;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use arqon_operators::tasks::{Stop, stopped};
+use futures_util::future::{OptionFuture, join};
 use rustix::io::Errno;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
-use tokio::process::{ChildStderr, ChildStdout, Command};
+use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::process_group::ProcessGroup;
 use super::stderr::Stderr;
+use super::watchdog::{Supervision, Watchdog};
 
 /// The bytes per read.
 const READ_SIZE: usize = 16 << 10;
+/// The exit codes with which a shell reports that its child died of a signal.
+const SIGNAL_CODES: RangeInclusive<i32> = 129..=192;
+const LEFT_BEHIND: &str = "the command left processes behind";
 
 /// Why a command has no result.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +40,16 @@ pub(super) enum Failed {
     Stopped,
     /// It was terminated because its job was cancelled or its lease was lost.
     Lost,
+}
+
+/// How the processes of a supervised command have ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Exit {
+    NotStarted,
+    /// All of them have exited by themselves.
+    Code(i32),
+    /// They may not have cleaned up, for this reason.
+    Unclean(&'static str),
 }
 
 /// A command's standard input, and how its output is handled.
@@ -52,31 +68,71 @@ enum End {
     Lost,
 }
 
-/// Runs `command`, and returns its standard output.
-/// Background processes that the command leaves behind are not waited for. A command that is being terminated is killed
-/// as soon as `overdue` completes. With `orphan_grace_period`, it is also terminated if this process dies.
+/// The command that runs `script`, without the worker's credentials.
+pub(super) fn shell(script: &str, is_supervised: bool) -> Command {
+    let mut command = Command::new(if is_supervised { "setsid" } else { "sh" });
+    if is_supervised {
+        // It waits for an empty line, which is sent once its watchdog runs.
+        command.args(["sh", "-c", &format!("read -r _ || exit; {script}")]);
+    } else {
+        command.args(["-c", script]).process_group(0);
+    }
+    command.env_remove("ARQON_TOKEN").env_remove("ARQONBUS_TOKEN").env_remove("ARQON_TOKEN_FILE");
+    command
+}
+
+/// Runs a `command` from [`shell`], and returns its standard output. Background processes that it leaves behind keep
+/// running, unless it has a `supervision`.
 pub(super) async fn run(
     mut command: Command,
     streams: Streams<'_>,
     limit: Duration,
-    orphan_grace_period: Option<Duration>,
+    supervision: Option<Supervision<'_>>,
     stop: &mut watch::Receiver<Stop>,
     lost: impl Future<Output = ()>,
-    overdue: impl Future<Output = ()>,
-) -> Result<Vec<u8>, Failed> {
-    let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0).spawn();
-    let mut child = child.map_err(|error| Failed::Command(format!("cannot run sh: {error}")))?;
+) -> (Result<Vec<u8>, Failed>, Exit) {
+    let started =
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().and_then(|child| {
+            Ok((supervision.map(|supervision| Watchdog::start(&child, supervision)).transpose()?, child))
+        });
+    let (watchdog, child) = match started {
+        Ok(started) => started,
+        Err(error) => return (Err(Failed::Command(format!("cannot run sh: {error}"))), Exit::NotStarted),
+    };
+    let ended = wait(child, streams, limit, supervision, stop, lost);
+    let Some(mut watchdog) = watchdog else { return ended.await };
+    let (output, exit) = tokio::select! {
+        biased;
+        ended = ended => ended,
+        never = watchdog.feed() => match never {},
+    };
+    let exit = if watchdog.dismiss().await { Exit::Unclean("the worker froze while the command ran") } else { exit };
+    match (output, exit) {
+        (Ok(_), Exit::Unclean(reason)) => (Err(Failed::Command(reason.to_owned())), exit),
+        // `--retry-on` must not turn an unknown effect into a plain failure.
+        (Err(Failed::Exit(_, problem)), Exit::Unclean(_)) => (Err(Failed::Command(problem)), exit),
+        ended => ended,
+    }
+}
+
+async fn wait(
+    mut child: Child,
+    streams: Streams<'_>,
+    limit: Duration,
+    supervision: Option<Supervision<'_>>,
+    stop: &mut watch::Receiver<Stop>,
+    lost: impl Future<Output = ()>,
+) -> (Result<Vec<u8>, Failed>, Exit) {
     let group = ProcessGroup::of(&child);
-    let watchdog = orphan_grace_period.map(|period| group.watchdog(period)).transpose();
-    let _watchdog =
-        watchdog.map_err(|error| Failed::Command(format!("cannot start the command's watchdog: {error}")))?;
     let (Some(mut stdin), Some(stdout), Some(stderr)) = (child.stdin.take(), child.stdout.take(), child.stderr.take())
     else {
-        return Err(Failed::Command("cannot run sh: it has no pipes".to_owned()));
+        return (Err(Failed::Command("cannot run sh: it has no pipes".to_owned())), Exit::NotStarted);
     };
     let Streams { input, output_size_max, stderr: log } = streams;
     let mut printed = Printed { stdout, stderr, output: Vec::new(), log };
+    let mut is_started = supervision.is_none();
     let feed = async {
+        is_started = is_started || stdin.write_all(b"\n").await.is_ok();
         // A command need not read its input.
         let _ = stdin.write_all(input).await;
         drop(stdin);
@@ -85,27 +141,66 @@ pub(super) async fn run(
     let end = tokio::select! {
         biased;
         status = child.wait() => End::Exit(status),
-        () = printed.read(output_size_max) => End::OutputTooLarge,
-        never = feed => match never {},
         () = sleep(limit) => End::TimedOut,
         () = stopped(stop, Stop::End) => End::Stopped,
         () = lost => End::Lost,
+        never = feed => match never {},
+        () = printed.read(output_size_max) => End::OutputTooLarge,
     };
     printed.read_rest();
     let output = std::mem::take(&mut printed.output);
     let stderr_tail = std::mem::take(&mut printed.log).finish();
-    printed.detach();
-    if let End::Exit(_) = end {
-        group.release();
-    } else {
-        let kill_now = async {
-            tokio::select! {
-                () = stopped(stop, Stop::Kill) => {}
-                () = overdue => {}
-            }
-        };
-        group.end(child, kill_now).await;
+    let pipes_closed = printed.detach();
+    let mut exit = end_processes(child, group, matches!(end, End::Exit(_)), supervision, stop).await;
+    if !is_started {
+        exit = Exit::NotStarted;
     }
+    // This finds a process that has left the session.
+    if let (Exit::Code(_), Some(supervision)) = (exit, supervision)
+        && timeout(supervision.grace_period(), pipes_closed).await.is_err()
+    {
+        exit = Exit::Unclean(LEFT_BEHIND);
+    }
+    (result(end, output, &stderr_tail, limit, output_size_max), exit)
+}
+
+/// Terminates the command unless it `has_exited`, and whatever a supervised one has left behind.
+async fn end_processes(
+    mut child: Child,
+    group: ProcessGroup,
+    has_exited: bool,
+    supervision: Option<Supervision<'_>>,
+    stop: &mut watch::Receiver<Stop>,
+) -> Exit {
+    let kill_now = async {
+        tokio::select! {
+            () = stopped(stop, Stop::Kill) => {}
+            Some(()) = OptionFuture::from(supervision.map(Supervision::overdue)) => {}
+        }
+    };
+    if !has_exited {
+        if group.end(&mut child, kill_now).await {
+            return Exit::Unclean("the command had to be killed");
+        }
+    } else if let Some(supervision) = supervision
+        && timeout(supervision.grace_period(), group.exited(&mut child)).await.is_err()
+    {
+        group.end(&mut child, kill_now).await;
+        return Exit::Unclean(LEFT_BEHIND);
+    } else {
+        group.release();
+    }
+    let code = child.wait().await.ok().and_then(|status| status.code());
+    code.filter(|code| !SIGNAL_CODES.contains(code)).map_or(Exit::Unclean("the command died of a signal"), Exit::Code)
+}
+
+fn result(
+    end: End,
+    output: Vec<u8>,
+    stderr_tail: &str,
+    limit: Duration,
+    output_size_max: usize,
+) -> Result<Vec<u8>, Failed> {
     let too_large = || {
         let advice = "store large output as an artifact (arqon artifact put), or allow it with `arqon queue set --large-payloads`";
         format!("the command printed more than {output_size_max} bytes, the limit of a payload; {advice}")
@@ -167,16 +262,19 @@ impl Printed {
         self.log.write(&read_now(&self.stderr));
     }
 
-    /// Keeps draining the pipes, so that background processes that hold them can go on writing.
-    fn detach(self) {
+    /// Keeps draining the pipes, so that background processes that hold them can go on writing. The returned future
+    /// resolves when they are closed.
+    fn detach(self) -> impl Future<Output: Send> {
         async fn read_all(mut pipe: impl AsyncRead + Unpin, mut with: impl FnMut(&[u8])) {
             let mut bytes = vec![0; READ_SIZE];
             while let Ok(count @ 1..) = pipe.read(&mut bytes).await {
                 with(&bytes[..count]);
             }
         }
-        tokio::spawn(read_all(self.stdout, |_| {}));
-        tokio::spawn(read_all(self.stderr, |bytes| drop(io::stderr().write_all(bytes))));
+        join(
+            tokio::spawn(read_all(self.stdout, |_| {})),
+            tokio::spawn(read_all(self.stderr, |bytes| drop(io::stderr().write_all(bytes)))),
+        )
     }
 }
 
@@ -214,12 +312,9 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(60);
 
     async fn sh_until(script: &str, limit: Duration, stop: &watch::Sender<Stop>) -> Result<String, Failed> {
-        let mut command = Command::new("sh");
-        command.arg("-c").arg(script);
         let streams = Streams { input: b"job", output_size_max: 1 << 20, stderr: Stderr::default() };
-        let output =
-            run(command, streams, limit, None, &mut stop.subscribe(), std::future::pending(), std::future::pending())
-                .await;
+        let (output, _) =
+            run(shell(script, false), streams, limit, None, &mut stop.subscribe(), std::future::pending()).await;
         output.map(|output| String::from_utf8(output).unwrap())
     }
 

@@ -11,7 +11,6 @@ use arqon_proto::{
 };
 use arqon_sdk::{Cost, Error, EventType, Interruption, Job, NewEvent, Pulse, Refusal};
 use futures_util::future::join_all;
-use tokio::process::Command;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -19,6 +18,7 @@ use super::execution::{self, Failed, Streams};
 use super::idle::retry_delay_max;
 use super::result_artifacts::ResultArtifacts;
 use super::stderr::Stderr;
+use super::watchdog::Supervision;
 use super::{REQUEUE_TIMEOUT, WorkArgs, lines, operator, rig};
 
 /// How long a job waits after a quota has refused a request of its command.
@@ -184,7 +184,8 @@ async fn fire(job: &Job, settings: &JobSettings) -> Result<Option<Pulse>, Refusa
     if !settings.is_exclusive || !job.has_effects() {
         return Ok(None);
     }
-    job.fire(Cost { time: settings.args.timeout, ..Cost::default() }, is_repeatable(&job.event)).await.map(Some)
+    let worst_case = Cost { time: settings.args.timeout, ..Cost::default() };
+    job.fire_within_budget(worst_case, is_repeatable(&job.event)).await.map(Some)
 }
 
 /// The error, if a command's standard error says that the worker's token may not use the artifacts of `jobs_topic`.
@@ -271,19 +272,19 @@ pub(super) async fn run_command(
     stop: &mut watch::Receiver<Stop>,
 ) -> Result<Vec<NewEvent>, Failed> {
     let (job, args) = (&jobs[0], &settings.args);
-    let mut command = Command::new("sh");
+    let mut command = execution::shell(&args.exec, pulse.is_some());
     command
-        .arg("-c")
-        .arg(&args.exec)
         .env("ARQON_JOB_TOPIC", &*job.event.topic)
         .env("ARQON_JOB_REPLAY", job.replay().map_or("", |replay| &replay.id))
-        .env("ARQON_JOB_EFFECTS", if job.has_effects() { "1" } else { "0" })
-        // The command does not get the worker's credentials by default.
-        .env_remove("ARQON_TOKEN")
-        .env_remove("ARQONBUS_TOKEN")
-        .env_remove("ARQON_TOKEN_FILE");
+        .env("ARQON_JOB_EFFECTS", if job.has_effects() { "1" } else { "0" });
     if args.pass_token {
-        command.envs(args.connect.variables().map_err(|failure| Failed::Command(failure.to_string()))?);
+        match args.connect.variables() {
+            Ok(variables) => command.envs(variables),
+            Err(failure) => {
+                pulse.into_iter().for_each(Pulse::abandon);
+                return Err(Failed::Command(failure.to_string()));
+            }
+        };
     }
     let mut batch_input = Vec::new();
     let (input, output_size_max) = if args.batch.is_some() {
@@ -303,13 +304,17 @@ pub(super) async fn run_command(
     // A batch goes on while any of its jobs needs it.
     let lost =
         async { interruption = join_all(jobs.iter().map(|job| rig::interrupted(job, pulse.as_ref()))).await.pop() };
-    let (overdue, grace_period) = (rig::overdue(pulse.as_ref(), args), pulse.as_ref().map(|_| rig::grace_period(args)));
-    let output = execution::run(command, streams, args.timeout, grace_period, stop, lost, overdue).await;
+    let supervision = pulse.as_ref().map(|pulse| Supervision { lease: args.lease, pulse: Some(pulse.signal()) });
+    let (output, exit) = execution::run(command, streams, args.timeout, supervision, stop, lost).await;
     if let Some(pulse) = pulse {
-        pulse.finish(Cost { time: started.elapsed(), ..Cost::default() });
+        // A command that the hook has cut short may still exit with 0.
+        interruption = interruption.or(pulse.interruption().filter(|_| args.silence.is_some()));
+        rig::end_pulse(pulse, exit, started.elapsed(), args);
     }
-    if let Some(interruption) = interruption.filter(|it| *it != Interruption::LeaseLost) {
-        return Err(Failed::Command(interruption.to_string()));
+    match interruption {
+        Some(Interruption::LeaseLost) => return Err(Failed::Lost),
+        Some(interruption) => return Err(Failed::Command(interruption.to_string())),
+        None => {}
     }
     let payloads = match args.batch {
         Some(_) => lines::split(&output?, jobs.len(), settings.payload_size_max).map_err(Failed::Command)?,

@@ -1,20 +1,18 @@
 //! `arqon work` on an exclusive queue: the worker is a gateway, and each run of its command is a pulse.
 
+use std::future::pending;
+use std::sync::Arc;
 use std::time::Duration;
 
-use arqon_sdk::{Interruption, Job, Pulse};
-use tokio::time::sleep;
+use arqon_operators::tasks::Stop;
+use arqon_proto::limits;
+use arqon_sdk::{Cost, Interruption, Job, Pulse, SilenceHook};
+use tokio::sync::watch;
 
 use super::WorkArgs;
-
-/// Lets an emergency stop end a command within a second, even if it ignores SIGTERM.
-const GRACE_PERIOD_MAX: Duration = Duration::from_millis(500);
-
-/// The time between SIGTERM and SIGKILL. A fifth of the lease is left when a job is reported lost, and at least half of
-/// that is for SIGKILL to take effect.
-pub(super) fn grace_period(args: &WorkArgs) -> Duration {
-    (args.lease / 10).min(GRACE_PERIOD_MAX)
-}
+use super::execution::{self, Exit, Failed, Streams};
+use super::stderr::Stderr;
+use super::watchdog::Supervision;
 
 /// Resolves when the command must end: its lease is lost, or its pulse is interrupted.
 pub(super) async fn interrupted(job: &Job, pulse: Option<&Pulse>) -> Interruption {
@@ -27,9 +25,32 @@ pub(super) async fn interrupted(job: &Job, pulse: Option<&Pulse>) -> Interruptio
     }
 }
 
-/// Resolves when the command must be killed. Never, without a pulse.
-pub(super) async fn overdue(pulse: Option<&Pulse>, args: &WorkArgs) {
-    let Some(pulse) = pulse else { return std::future::pending().await };
-    pulse.signal().interrupted().await;
-    sleep(grace_period(args)).await;
+/// Ends the pulse of a command that ran for `time`.
+pub(super) fn end_pulse(pulse: Pulse, exit: Exit, time: Duration, args: &WorkArgs) {
+    // Without a hook, a command that handles SIGTERM switches the device off before it exits, with whatever code.
+    let has_cleaned_up = args.silence.is_none() && pulse.interruption().is_some();
+    match exit {
+        Exit::NotStarted => pulse.abandon(),
+        Exit::Code(code) if code == 0 || has_cleaned_up => pulse.finish(Cost { time, ..Cost::default() }),
+        Exit::Code(code) => pulse.leave_open(format!("the command failed with exit code {code}")),
+        Exit::Unclean(reason) => pulse.leave_open(reason),
+    }
+}
+
+/// The hook that runs `--silence`.
+pub(super) fn silence_hook(args: &WorkArgs) -> Option<SilenceHook> {
+    let (script, lease) = (Arc::<str>::from(args.silence.as_deref()?), args.lease);
+    Some(SilenceHook::new(move || silence(script.clone(), lease)))
+}
+
+/// A shutdown does not end the command. The SDK limits its time by dropping this future, which kills it.
+async fn silence(script: Arc<str>, lease: Duration) -> Result<(), String> {
+    let streams = Streams { input: b"", output_size_max: limits::PAYLOAD_SIZE_MAX, stderr: Stderr::default() };
+    let (command, supervision) = (execution::shell(&script, true), Some(Supervision { lease, pulse: None }));
+    let (_sender, mut stop) = watch::channel(Stop::No);
+    match execution::run(command, streams, Duration::MAX, supervision, &mut stop, pending()).await.0 {
+        Ok(_) => Ok(()),
+        Err(Failed::Command(problem) | Failed::Exit(_, problem)) => Err(problem),
+        Err(Failed::Stopped | Failed::Lost) => Err("the command was terminated".to_owned()),
+    }
 }
