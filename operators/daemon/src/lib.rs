@@ -2,17 +2,23 @@
 //!
 //! ```text
 //!   config.rs     the keys that every daemon has, around its own [settings]
-//!   process.rs    command line, logging, signals, exit code, and the run loop
+//!   process.rs    command line, logging, exit code, and the run loop
+//!   signals.rs    the signals that end a daemon
 //!   payload.rs    JSON jobs and results
 //!   artifacts.rs  large inputs and outputs
+//!   self_test.rs  the output of --self-test
 //! ```
 
 mod artifacts;
 mod config;
 mod payload;
 mod process;
+mod self_test;
+mod signals;
 
+pub use arqon_proto::quantity::millis;
 pub use artifacts::Artifacts;
 pub use config::{Config, Kind};
 pub use payload::{json_result, parse_job};
 pub use process::{Args, Daemon, Failure, main};
+pub use self_test::SelfTest;

@@ -9,12 +9,11 @@ use std::{
 
 use arqon_operators::{Admin, AttemptError, Metrics, Rig, RigJob, RunOptions, run_rig};
 use arqon_proto::wire;
-use arqon_sdk::{Client, NewEvent, Options, Replays};
+use arqon_sdk::{Client, NewEvent, Options, Replays, SilenceHook};
 use serde_json::json;
-use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
-use crate::{Artifacts, Config, Kind};
+use crate::{Artifacts, Config, Kind, signals};
 
 /// Why a daemon exits with code 1. Printed as one line.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
@@ -34,7 +33,8 @@ pub struct Args {
 pub fn main(kind: Kind, args: &Args, daemon: impl Future<Output = Result<(), Failure>>) -> ExitCode {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
     let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
-    let logs = logs.with_ansi(std::io::stderr().is_terminal());
+    // Reporting a failed write would panic once the terminal is gone.
+    let logs = logs.log_internal_errors(false).with_ansi(std::io::stderr().is_terminal());
     if args.log_json {
         logs.json().init()
     } else {
@@ -43,7 +43,7 @@ pub fn main(kind: Kind, args: &Args, daemon: impl Future<Output = Result<(), Fai
     match tokio::runtime::Runtime::new().map_err(Failure::from).and_then(|runtime| runtime.block_on(daemon)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            eprintln!("{}-operator: {failure}", kind.operator_type);
+            drop(writeln!(std::io::stderr(), "{}-operator: {failure}", kind.operator_type));
             ExitCode::FAILURE
         }
     }
@@ -96,20 +96,14 @@ impl Daemon {
         Artifacts::new(self.client.clone(), self.queue.topic.clone())
     }
 
-    /// Runs jobs until SIGINT or SIGTERM, and then lets the running ones finish. Prints `{"ready": true, ...}` when it first
+    /// Runs jobs until a signal arrives, and then lets the running ones finish. Prints `{"ready": true, ...}` when it first
     /// takes jobs. The configuration decides about replays and provenance, not `rig`.
     ///
     /// # Errors
     /// The bus permanently rejects the operator.
     pub async fn run(self, rig: impl Rig) -> Result<(), Failure> {
         let Self { client, registration, options, replays, provenance, admin, .. } = self;
-        let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-        let shutdown = async {
-            tokio::select! {
-                _ = interrupt.recv() => {}
-                _ = terminate.recv() => {}
-            }
-        };
+        let shutdown = signals::termination()?;
         let address = admin.as_ref().map(|admin| admin.address.to_string());
         let ready = json!({ "ready": true, "operator": registration.operator_id, "admin": address });
         let (_admin, metrics) = (admin.map(|admin| tokio::spawn(admin.serve())), options.metrics.clone());
@@ -138,6 +132,10 @@ impl<R: Rig> Rig for Configured<R> {
 
     fn replays(&self) -> Replays {
         self.replays
+    }
+
+    fn silence_hook(&self) -> Option<SilenceHook> {
+        self.rig.silence_hook()
     }
 
     async fn ready(&self) {
