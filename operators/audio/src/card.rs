@@ -3,13 +3,17 @@
 //! cpal's calls can block forever when a sound server hangs or a device disappears. So a thread of its own opens and closes
 //! the streams, while the caller only watches the [`Session`] that it shares with the callbacks.
 
+mod session;
+mod timeline;
+
 use std::{
     fmt,
+    num::NonZeroU16,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        mpsc::{self, Receiver, RecvTimeoutError},
+        Arc, Mutex, MutexGuard, PoisonError, TryLockError,
+        mpsc::{self, Receiver, RecvTimeoutError, Sender},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use cpal::{
@@ -18,23 +22,14 @@ use cpal::{
     traits::{DeviceTrait, HostTrait, StreamTrait},
 };
 
-use crate::{
-    DeviceError, DeviceInfo, Sound,
-    device::{STOP_INTERVAL, stopped_before_start},
-    meter::Feed,
-    sound::sample_count,
-};
+use self::session::Session;
+use crate::{DeviceError, DeviceInfo, Recording, Sound, Wiring, device::Sink, sound::sample_count, wiring::BUFFER_MS};
 
-/// Two periods are queued, which keeps the time until silence under 100 ms.
-const OUTPUT_PERIOD: Duration = Duration::from_millis(40);
 /// PulseAudio drops what exceeds one period, so a short one loses samples on a busy machine.
-const INPUT_PERIOD: Duration = Duration::from_millis(100);
-/// Allowance for the time from the output callback to the input callback.
-const LATENCY: Duration = Duration::from_millis(300);
+const INPUT_PERIOD_MIN: Duration = Duration::from_millis(100);
 const START_TIMEOUT: Duration = Duration::from_secs(3);
-const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longer than the queued output plays.
-const CLOSE_TIMEOUT: Duration = Duration::from_millis(300);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(600);
 const PRESENCE_INTERVAL: Duration = Duration::from_millis(50);
 /// Not 24 bits, whose negative samples PulseAudio delivers without the sign extension that cpal assumes.
 const FORMATS: [SampleFormat; 3] = [SampleFormat::F32, SampleFormat::I32, SampleFormat::I16];
@@ -51,8 +46,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub(crate) struct Card {
     output: String,
     input: String,
-    /// Kept, because the PulseAudio client does not close its connection when it is dropped.
-    host: Mutex<Option<Arc<Host>>>,
+    /// For the output and the input. They share no connection, because the PulseAudio client writes nothing while it has
+    /// something to read. Kept, because it does not close its connection when it is dropped.
+    hosts: [Mutex<Option<Arc<Host>>>; 2],
+    /// Whether the last exchange has left no sound queued. Locked during an exchange.
+    is_drained: Mutex<bool>,
 }
 
 impl fmt::Debug for Card {
@@ -63,78 +61,99 @@ impl fmt::Debug for Card {
 
 impl Card {
     pub(crate) fn new(output: String, input: String) -> Self {
-        Self { output, input, host: Mutex::new(None) }
+        Self { output, input, hosts: Default::default(), is_drained: Mutex::new(true) }
     }
 
     /// PulseAudio, or else ALSA. An outage of PulseAudio does not switch to ALSA, whose default may be another device.
-    fn host(&self) -> Result<Arc<Host>, String> {
-        let kept = lock(&self.host).clone().filter(|host| host.id() == HostId::PulseAudio);
+    fn host(&self, is_input: bool) -> Result<Arc<Host>, String> {
+        let slot = &self.hosts[usize::from(is_input)];
+        let kept = lock(slot).clone().filter(|host| host.id() == HostId::PulseAudio);
         let host = Arc::new(match kept {
             Some(host) if host.devices().is_ok() => return Ok(host),
             Some(_) => cpal::host_from_id(HostId::PulseAudio)
                 .map_err(|error| format!("cannot reconnect to PulseAudio: {error}"))?,
             None => cpal::default_host(),
         });
-        *lock(&self.host) = Some(host.clone());
+        *lock(slot) = Some(host.clone());
         Ok(host)
     }
 
-    fn ports(&self, host: &Host, will_play: bool) -> Result<(Option<Port>, Port), String> {
-        let output = will_play.then(|| Port::find(host, &self.output, false)).transpose()?;
-        Ok((output, Port::find(host, &self.input, true)?))
+    fn ports(&self, wiring: &Wiring, will_play: bool) -> Result<(Option<Port>, Port), String> {
+        let output =
+            will_play.then(|| Port::find(self.host(false)?, &self.output, false, wiring.output_channel)).transpose()?;
+        let highest_input = wiring.input_channels.iter().copied().max().flatten();
+        Ok((output, Port::find(self.host(true)?, &self.input, true, highest_input)?))
     }
 
-    pub(crate) fn check(&self, will_play: bool) -> Result<(), DeviceError> {
-        self.host().and_then(|host| self.ports(&host, will_play)).map(drop).map_err(DeviceError::NotStarted)
+    pub(crate) fn check(&self, wiring: &Wiring, will_play: bool) -> Result<(), DeviceError> {
+        self.ports(wiring, will_play).map(drop).map_err(DeviceError::NotStarted)
+    }
+
+    /// Returns once no sound of an interrupted or abandoned pulse is left.
+    ///
+    /// A card plays only what a process keeps writing, and no gateway writes without its lease. What remains is the sound
+    /// queued in the server and the card. That has left when silence, written after it, has been played.
+    pub(crate) fn silence(self: &Arc<Self>, wiring: &Wiring, will_play: bool) -> Result<(), DeviceError> {
+        // An exchange that is in progress sees the interruption itself.
+        let is_exchanging = matches!(self.is_drained.try_lock(), Err(TryLockError::WouldBlock));
+        if is_exchanging && *lock(&self.is_drained) {
+            return Ok(());
+        }
+        let (rate, length) = (*Sound::RATES.start(), Duration::from_millis(BUFFER_MS.end() + wiring.buffer_ms));
+        let zeros = will_play.then(|| Sound { rate, samples: vec![0.0; sample_count(length, rate)] });
+        self.exchange(wiring, zeros.as_ref(), length, Box::new(|| false), &|_, _| ()).map(drop)
     }
 
     pub(crate) fn exchange(
         self: &Arc<Self>,
+        wiring: &Wiring,
         play: Option<&Sound>,
         length: Duration,
         should_stop: ShouldStop,
-        feed: &Feed,
-    ) -> Result<Sound, DeviceError> {
-        let length = if play.is_some() { length + LATENCY } else { length };
-        let session = Arc::new(Session { should_stop, state: Mutex::default() });
+        sink: Sink<'_>,
+    ) -> Result<Vec<Recording>, DeviceError> {
+        let (mut is_drained, will_play) = (lock(&self.is_drained), play.is_some());
+        let length = if will_play { length + wiring.latency() } else { length };
+        let session = Arc::new(Session::new(wiring.clone(), should_stop));
         let ((close, closing), (closed_sender, closed)) = (mpsc::channel::<()>(), mpsc::channel::<()>());
         let (card, shared, play) = (self.clone(), session.clone(), play.cloned());
         std::thread::spawn(move || {
-            if let Err(error) = card.stream(&shared, play.as_ref(), length, &closing) {
+            if let Err(error) = card.stream(&shared, play.as_ref(), length, &closing, closed_sender) {
                 shared.fail(error);
             }
-            drop(closed_sender);
         });
-        let recording = session.watch(feed);
+        let recordings = session.watch(sink);
         drop(close);
-        if closed.recv_timeout(CLOSE_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
-            tracing::debug!("the audio streams are muted, but not closed yet");
+        let is_closed = closed.recv_timeout(CLOSE_TIMEOUT) != Err(RecvTimeoutError::Timeout);
+        *is_drained = is_closed;
+        match recordings {
+            Err(error @ (DeviceError::Failed(_) | DeviceError::Interrupted)) if will_play => {
+                // Sound that has left the stream, for example over Bluetooth, still plays.
+                std::thread::sleep(wiring.latency());
+                Err(if is_closed { error } else { DeviceError::NotClosed(error.to_string()) })
+            }
+            recordings => recordings,
         }
-        recording
     }
 
-    /// Runs the streams until `closing` is disconnected.
+    /// Runs the streams until `closing` is disconnected. Drops `closed` once the output has closed.
     fn stream(
         &self,
         session: &Arc<Session>,
         play: Option<&Sound>,
         length: Duration,
         closing: &Receiver<()>,
+        closed: Sender<()>,
     ) -> Result<(), String> {
-        let host = self.host()?;
-        let (output, input) = self.ports(&host, play.is_some())?;
+        let (output, input) = self.ports(&session.wiring, play.is_some())?;
+        let host = output.as_ref().unwrap_or(&input).host.clone();
         let rate = input.config.sample_rate();
-        let play = output.as_ref().zip(play).map(|(output, play)| play.resample(output.config.sample_rate()).samples);
-        {
-            let mut state = lock(&session.state);
-            (state.rate, state.capture_count) = (rate, sample_count(length, rate));
-            state.captured = Vec::with_capacity(state.capture_count);
-            state.play = play;
-        }
+        let play = output.as_ref().zip(play).map(|(output, play)| play.resample(output.config.sample_rate()));
+        session.prepare(play, rate, length, host.id() != HostId::PulseAudio);
         // The output comes first, so that it is also closed first.
         let ports: Vec<Port> = output.into_iter().chain([input]).collect();
-        let streams = ports.iter().map(|port| port.start(session)).collect::<Result<Vec<_>, _>>()?;
-        lock(&session.state).is_open = true;
+        let mut streams = ports.iter().map(|port| port.start(session)).collect::<Result<Vec<_>, _>>()?;
+        session.set_open();
         while closing.recv_timeout(PRESENCE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
             // PulseAudio moves the streams of an unplugged device to another one, and reports no error.
             if host.id() == HostId::PulseAudio {
@@ -144,117 +163,15 @@ impl Card {
                 }
             }
         }
-        drop(streams);
+        drop(streams.remove(0));
+        drop(closed);
         Ok(())
-    }
-}
-
-/// One exchange.
-struct Session {
-    should_stop: ShouldStop,
-    state: Mutex<State>,
-}
-
-#[derive(Default)]
-struct State {
-    /// At the rate of the output.
-    play: Option<Vec<f32>>,
-    played_count: usize,
-    rate: u32,
-    captured: Vec<f32>,
-    capture_count: usize,
-    /// Both streams were started.
-    is_open: bool,
-    /// The input has delivered samples since then, so it cannot miss the start of the playback.
-    is_listening: bool,
-    /// Playback and recording have begun.
-    has_started: bool,
-    /// Once set, the output is silent.
-    end: Option<Result<(), DeviceError>>,
-}
-
-impl State {
-    fn fail(&mut self, reason: String) {
-        let error = if self.has_started { DeviceError::Failed(reason) } else { DeviceError::NotStarted(reason) };
-        self.end.get_or_insert(Err(error));
-    }
-
-    fn interrupt(&mut self) {
-        let error = if self.has_started { DeviceError::Interrupted } else { stopped_before_start() };
-        self.end.get_or_insert(Err(error));
-    }
-}
-
-impl Session {
-    fn fail(&self, reason: String) {
-        lock(&self.state).fail(reason);
-    }
-
-    /// Waits for the end of the exchange.
-    fn watch(&self, feed: &Feed) -> Result<Sound, DeviceError> {
-        let (mut shown_count, mut deadline) = (0, Instant::now() + START_TIMEOUT);
-        loop {
-            std::thread::sleep(STOP_INTERVAL);
-            let mut state = lock(&self.state);
-            if state.captured.len() > shown_count {
-                feed.push(state.rate, &state.captured[shown_count..]);
-                (shown_count, deadline) = (state.captured.len(), Instant::now() + STALL_TIMEOUT);
-            }
-            if (self.should_stop)() {
-                state.interrupt();
-            } else if Instant::now() > deadline {
-                state.fail("the audio device delivers no samples".to_owned());
-            }
-            if let Some(end) = state.end.clone() {
-                return end.map(|()| Sound { rate: state.rate, samples: std::mem::take(&mut state.captured) });
-            }
-        }
-    }
-
-    /// The output callback. Every channel gets the same signal.
-    fn fill<T: SizedSample + FromSample<f32>>(&self, buffer: &mut [T], channels: usize) {
-        buffer.fill(T::EQUILIBRIUM);
-        let state = &mut *lock(&self.state);
-        if (self.should_stop)() {
-            state.interrupt();
-        }
-        let Some(play) = state.play.as_ref().filter(|_| state.is_listening && state.end.is_none()) else { return };
-        state.has_started = true;
-        for (frame, sample) in buffer.chunks_exact_mut(channels).zip(&play[state.played_count..]) {
-            frame.fill(T::from_sample(sample.clamp(-1.0, 1.0)));
-            state.played_count += 1;
-        }
-    }
-
-    /// The input callback. Channels are averaged.
-    fn record<T: SizedSample>(&self, buffer: &[T], channels: usize)
-    where
-        f32: FromSample<T>,
-    {
-        let state = &mut *lock(&self.state);
-        state.is_listening = state.is_open;
-        if state.end.is_some() {
-            return;
-        }
-        state.has_started |= state.is_listening && state.play.is_none();
-        if !state.has_started {
-            return;
-        }
-        let mix = |frame: &[T]| frame.iter().map(|&sample| sample.to_sample::<f32>()).sum::<f32>() / channels as f32;
-        let missing_count = state.capture_count - state.captured.len();
-        state.captured.extend(buffer.chunks_exact(channels).take(missing_count).map(mix));
-        if state.captured.len() < state.capture_count {
-            return;
-        }
-        if state.play.as_ref().is_some_and(|play| state.played_count < play.len()) {
-            state.fail("the output stalled before the end of the sound".to_owned());
-        }
-        state.end.get_or_insert(Ok(()));
     }
 }
 
 /// One direction of a device, in its own format.
 struct Port {
+    host: Arc<Host>,
     device: cpal::Device,
     config: SupportedStreamConfig,
     is_input: bool,
@@ -300,10 +217,15 @@ fn default_config(device: &cpal::Device, is_input: bool) -> Result<SupportedStre
 }
 
 impl Port {
-    fn find(host: &Host, wanted: &str, is_input: bool) -> Result<Self, String> {
+    fn find(
+        host: Arc<Host>,
+        wanted: &str,
+        is_input: bool,
+        highest_channel: Option<NonZeroU16>,
+    ) -> Result<Self, String> {
         let direction = if is_input { "input" } else { "output" };
         let (label, device) = if wanted.is_empty() {
-            (format!("the default {direction}"), default_device(host, is_input))
+            (format!("the default {direction}"), default_device(&host, is_input))
         } else {
             let mut devices = host.devices().map_err(|error| format!("cannot list the audio devices: {error}"))?;
             let is_named = |device: &cpal::Device| name(device) == wanted || description(device) == wanted;
@@ -318,7 +240,10 @@ impl Port {
         if !Sound::RATES.contains(&config.sample_rate()) {
             return Err(format!("{label} runs at {} Hz, the range is {:?}", config.sample_rate(), Sound::RATES));
         }
-        Ok(Self { device, config, is_input, label })
+        if let Some(channel) = highest_channel.filter(|channel| channel.get() > config.channels()) {
+            return Err(format!("{direction}_channel is {channel}, but {label} has {} channels", config.channels()));
+        }
+        Ok(Self { host, device, config, is_input, label })
     }
 
     fn start(&self, session: &Arc<Session>) -> Result<Stream, String> {
@@ -335,7 +260,9 @@ impl Port {
     where
         f32: FromSample<T>,
     {
-        let period = if self.is_input { INPUT_PERIOD } else { OUTPUT_PERIOD };
+        // Two periods are queued.
+        let period = Duration::from_millis(session.wiring.buffer_ms / 2);
+        let period = if self.is_input { period.max(INPUT_PERIOD_MIN) } else { period };
         let mut frame_count = sample_count(period, self.config.sample_rate()) as u32;
         if let SupportedBufferSize::Range { min, max } = *self.config.buffer_size() {
             frame_count = frame_count.min(max).max(min);
@@ -345,7 +272,7 @@ impl Port {
         let (session, failing, label) = (session.clone(), session.clone(), self.label.clone());
         let on_error = move |error: cpal::Error| match error.kind() {
             ErrorKind::RealtimeDenied => {}
-            ErrorKind::Xrun => tracing::warn!(device = %label, "buffer underrun or overrun; the sound has a gap"),
+            ErrorKind::Xrun => failing.note_xrun(),
             _ => failing.fail(format!("{label}: {error}")),
         };
         if self.is_input {

@@ -2,6 +2,7 @@
 
 use std::{
     fmt,
+    num::NonZeroU16,
     path::Path,
     sync::{
         Arc,
@@ -10,10 +11,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use arqon_sdk::SilenceHook;
+use tokio::sync::mpsc::UnboundedSender;
+
 use crate::{
-    DeviceConfig, Room, Sound,
-    files::Files,
-    meter::{Feed, Meter},
+    DeviceConfig, Flag, Recording, Room, Sound, Wiring, files::Files, meter::Meter, recording::CLIPPING_LEVEL,
     sound::sample_count,
 };
 
@@ -23,6 +25,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// The rate of a simulated capture without playback.
 const SIMULATED_RATE: u32 = 48_000;
+
+/// Takes the rate and the new samples of a running capture. It must not block.
+pub(crate) type Sink<'a> = &'a dyn Fn(u32, &[f32]);
 
 /// Why an exchange did not complete.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,6 +41,9 @@ pub enum DeviceError {
     /// `should_stop` returned `true` after the start.
     #[error("the sound was interrupted")]
     Interrupted,
+    /// The exchange ended early, and the sound system did not close the output.
+    #[error("{0}; the output did not close, so sound may still be queued")]
+    NotClosed(String),
 }
 
 #[derive(Debug)]
@@ -56,6 +64,8 @@ pub struct Device {
     backend: Arc<Backend>,
     needs_output: bool,
     meter: Option<Meter>,
+    wiring: Wiring,
+    listener: Option<UnboundedSender<Sound>>,
 }
 
 impl Device {
@@ -72,7 +82,65 @@ impl Device {
             DeviceConfig::Wav(path) => Backend::Files(Files::new(base_directory.join(path))),
             DeviceConfig::Room { room, realtime } => Backend::Room { room, realtime, exchange_count: 0.into() },
         };
-        Ok(Self { backend: Arc::new(backend), needs_output: true, meter: None })
+        Ok(Self {
+            backend: Arc::new(backend),
+            needs_output: true,
+            meter: None,
+            wiring: Wiring::default(),
+            listener: None,
+        })
+    }
+
+    /// Selects the channels and the latency allowance.
+    ///
+    /// # Errors
+    /// A time is out of range, or the device is no sound card and `wiring` is not the default.
+    pub fn with_wiring(self, wiring: Wiring) -> Result<Self, String> {
+        wiring.check(self.is_hardware())?;
+        Ok(Self { wiring, ..self })
+    }
+
+    /// The same sound card, recording `channels`.
+    ///
+    /// # Errors
+    /// As [`Self::with_wiring`].
+    pub fn with_inputs(&self, channels: impl Iterator<Item = NonZeroU16>) -> Result<Self, String> {
+        self.clone().with_wiring(Wiring { input_channels: channels.map(Some).collect(), ..self.wiring.clone() })
+    }
+
+    /// See [`Self::with_wiring`].
+    #[must_use]
+    pub fn wiring(&self) -> &Wiring {
+        &self.wiring
+    }
+
+    /// Sends the first recording to `listener` in parts, while it is captured.
+    #[must_use]
+    pub fn with_listener(self, listener: UnboundedSender<Sound>) -> Self {
+        Self { listener: Some(listener), ..self }
+    }
+
+    /// For a sound card, a hook that succeeds once the card has played silence. Other devices have none, because they know
+    /// nothing about the loudspeaker of another gateway.
+    #[must_use]
+    pub fn silence_hook(&self) -> Option<SilenceHook> {
+        let device = self.is_hardware().then(|| self.clone())?;
+        Some(SilenceHook::new(move || {
+            let device = device.clone();
+            async move { tokio::task::spawn_blocking(move || device.probe()).await.map_err(|panic| panic.to_string())? }
+        }))
+    }
+
+    /// As [`Self::check`], but a sound card must also run: it plays silence and records. Blocks for a few seconds at most.
+    ///
+    /// # Errors
+    /// What is wrong with the device.
+    pub fn probe(&self) -> Result<(), String> {
+        #[cfg(feature = "cpal")]
+        if let Backend::Card(card) = &*self.backend {
+            return card.silence(&self.wiring, self.needs_output).map_err(|error| error.to_string());
+        }
+        self.check().map_err(|error| error.to_string())
     }
 
     /// If `show`, draws level and spectrum of every capture on stderr.
@@ -100,7 +168,7 @@ impl Device {
     pub fn check(&self) -> Result<(), DeviceError> {
         match &*self.backend {
             #[cfg(feature = "cpal")]
-            Backend::Card(card) => card.check(self.needs_output),
+            Backend::Card(card) => card.check(&self.wiring, self.needs_output),
             Backend::Files(files) => files.check(self.needs_output),
             Backend::Room { .. } => Ok(()),
         }
@@ -137,38 +205,48 @@ impl Device {
     /// Plays `play` and records, and blocks until both are done.
     ///
     /// `capture` is the whole length of the recording, from the start of the playback: pass the duration of `play` plus the
-    /// time for the echo. It is raised to the duration of `play`. With playback, a sound card records 0.3 s more to cover its
-    /// latency. A WAV file may be shorter or longer.
+    /// time for the echo. It is raised to the duration of `play`. With playback, a sound card also records for its latency
+    /// allowance. A WAV file may be shorter or longer.
     ///
-    /// The recording has the device's rate, which may differ from that of `play`.
+    /// Returns one recording for each of [`Wiring::input_channels`].
     ///
     /// # Errors
-    /// See [`DeviceError`]. The device is silent when this returns.
+    /// See [`DeviceError`]. The device is silent when this returns, except after [`DeviceError::NotClosed`].
     pub fn exchange(
         &self,
         play: Option<&Sound>,
         capture: Duration,
         should_stop: impl Fn() -> bool + Send + Sync + 'static,
-    ) -> Result<Sound, DeviceError> {
+    ) -> Result<Vec<Recording>, DeviceError> {
         if should_stop() {
             return Err(stopped_before_start());
         }
         let (length, feed) = (length(play, capture), self.meter.as_ref().map(Meter::feed).unwrap_or_default());
-        let sound = match &*self.backend {
+        let sink = |rate, samples: &[f32]| {
+            feed.push(rate, samples);
+            if let Some(listener) = &self.listener {
+                drop(listener.send(Sound { rate, samples: samples.to_vec() }));
+            }
+        };
+        let recording = match &*self.backend {
             #[cfg(feature = "cpal")]
-            Backend::Card(card) => return card.exchange(play, length, Box::new(should_stop), &feed),
-            Backend::Files(files) => files.exchange(play, length)?,
+            Backend::Card(card) => return card.exchange(&self.wiring, play, length, Box::new(should_stop), &sink),
+            Backend::Files(files) => {
+                let sound = files.exchange(play, length)?;
+                let is_clipped = sound.samples.iter().any(|sample| sample.abs() >= CLIPPING_LEVEL);
+                Recording { sound, flags: is_clipped.then_some(Flag::Clipping).into_iter().collect() }
+            }
             Backend::Room { room, realtime, exchange_count } => {
                 let start = Instant::now();
                 let sound = simulate(room, play, length, exchange_count.fetch_add(1, Ordering::Relaxed));
                 if *realtime {
-                    return pace(sound, start, should_stop, &feed);
+                    return Ok(vec![pace(sound, start, should_stop, &sink)?.into()]);
                 }
-                sound
+                sound.into()
             }
         };
-        feed.push(sound.rate, &sound.samples);
-        Ok(sound)
+        sink(recording.sound.rate, &recording.sound.samples);
+        Ok(vec![recording])
     }
 
     /// As [`Self::exchange`], without touching the device: in the configured room, or else in the default one. The same
@@ -194,7 +272,7 @@ fn simulate(room: &Room, play: Option<&Sound>, length: Duration, seed: u64) -> S
 }
 
 /// Returns `sound` when a real recording that began at `start` would have ended.
-fn pace(sound: Sound, start: Instant, should_stop: impl Fn() -> bool, feed: &Feed) -> Result<Sound, DeviceError> {
+fn pace(sound: Sound, start: Instant, should_stop: impl Fn() -> bool, sink: Sink<'_>) -> Result<Sound, DeviceError> {
     let mut position = 0;
     while position < sound.samples.len() {
         if should_stop() {
@@ -202,7 +280,7 @@ fn pace(sound: Sound, start: Instant, should_stop: impl Fn() -> bool, feed: &Fee
         }
         std::thread::sleep(STOP_INTERVAL);
         let end = sample_count(start.elapsed(), sound.rate).min(sound.samples.len());
-        feed.push(sound.rate, &sound.samples[position..end]);
+        sink(sound.rate, &sound.samples[position..end]);
         position = end;
     }
     Ok(sound)

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use arqon_operators::{AttemptError, JobError, RigJob};
 use arqon_sdk::{Cost, Pulse};
 
-use crate::{Device, DeviceError, Sound, device::length, sound::sample_count};
+use crate::{Device, DeviceError, Recording, Sound, device::length, sound::sample_count};
 
 /// Reserved beyond the length of an exchange, for opening the device and for its latency.
 const TIME_MARGIN: Duration = Duration::from_secs(5);
@@ -28,7 +28,7 @@ fn cost_until(time: Duration, play: Option<&Sound>, watts: f64) -> Cost {
     Cost { runs: 1, joules, time }
 }
 
-/// Fires, runs [`Device::exchange`], and returns the recording with the cost that was reported. `watts` is the power at
+/// Fires, runs [`Device::exchange`], and returns the recordings with the cost that was reported. `watts` is the power at
 /// full scale. Simulated devices fire too, and cost the length of their sound.
 ///
 /// A job without effects uses [`Device::simulate`], does not fire, and costs 0 runs.
@@ -41,12 +41,12 @@ pub async fn fire_and_exchange(
     play: Option<Sound>,
     capture: Duration,
     watts: f64,
-) -> Result<(Sound, Cost), AttemptError> {
+) -> Result<(Vec<Recording>, Cost), AttemptError> {
     let device = device.clone();
     if !job.has_effects() {
         let sound = tokio::task::spawn_blocking(move || device.simulate(play.as_ref(), capture)).await;
         let sound = sound.map_err(|panic| JobError::failed(format!("the simulator failed: {panic}")))?;
-        return Ok((sound, Cost { runs: 0, ..Cost::default() }));
+        return Ok((vec![sound.into()], Cost { runs: 0, ..Cost::default() }));
     }
     let pulse = job.fire(worst_case(play.as_ref(), capture, watts)).await?;
     let signal = pulse.signal().clone();
@@ -68,13 +68,14 @@ fn run(
     play: Option<&Sound>,
     capture: Duration,
     watts: f64,
-) -> Result<(Sound, Cost), DeviceError> {
+) -> Result<(Vec<Recording>, Cost), DeviceError> {
     let (start, signal) = (Instant::now(), pulse.signal().clone());
     let recording = device.exchange(play, capture, move || signal.interruption().is_some());
     let time = if recording.is_ok() && !device.is_hardware() { length(play, capture) } else { start.elapsed() };
     let cost = cost_until(time, play, watts);
-    match recording {
+    match &recording {
         Err(DeviceError::NotStarted(_)) => pulse.abandon(),
+        Err(error @ DeviceError::NotClosed(_)) => pulse.leave_open(error.to_string()),
         _ => pulse.finish(cost),
     }
     Ok((recording?, cost))

@@ -1,6 +1,8 @@
-"""The cpal build of nvm-operator, on a private PulseAudio server with null sinks. `pytest -s` prints the stop time."""
+"""The cpal builds of the daemons, on a private PulseAudio server with null sinks. `pytest -s` prints measurements."""
 
+import json
 import os
+import signal
 import subprocess
 import tempfile
 import threading
@@ -10,13 +12,22 @@ from pathlib import Path
 import numpy as np
 import pytest
 from arqonbus import JobFailed
+from jsonschema import validate
 
 pytestmark = pytest.mark.full
 
 TIMEOUT = 30
 TEXT = "The quick brown fox jumps over the lazy dog. " * 10
+# The frequency and bandwidth, in Hz, of the resonator on each input channel.
+BOWLS = {"low": (330, 3), "high": (1200, 6)}
+TOLERANCES = {"energy": 0.02, "centroid_hz": 0.005, "decay_seconds": 0.05}
+# A shared machine can pause for longer than the default.
+BUFFER = "buffer_ms = 400\n"
 TONE_SECONDS = 20
-TONE = {"waveform": {"rate": 4000, "samples": [0, 0.5, 0, -0.5] * 1000 * TONE_SECONDS}}
+
+
+def tone(seconds):
+    return {"waveform": {"rate": 4000, "samples": [0, 0.5, 0, -0.5] * 1000 * seconds}}
 
 
 def wait_until(condition):
@@ -112,7 +123,7 @@ def jobs(bus, prefix):
 @pytest.fixture
 def start(pulse, daemon, jobs, programs):
     def start(device="cpal:lab|lab.monitor", wait=True):
-        config = f'jobs_topic = "{jobs}"\n[settings]\ndevice = "{device}"'
+        config = f'jobs_topic = "{jobs}"\nlease_ms = 3000\n[settings]\ndevice = "{device}"\n{BUFFER}latency_ms = 700'
         return daemon([programs / "nvm-operator"], config, env=pulse.env, wait=wait)
 
     return start
@@ -157,7 +168,7 @@ def test_emergency_stop_silences_the_sink(arqon, bus, jobs, pulse, start):
     pulse.plug_in()
     start()
     with Monitor(pulse) as monitor:
-        job = bus.submit(jobs, TONE)
+        job = bus.submit(jobs, tone(TONE_SECONDS))
         wait_until(lambda: monitor.loud_seconds > 0.5)
         command_time = time.monotonic()
         try:
@@ -192,10 +203,180 @@ def test_unplugging_during_a_pulse_ends_only_that_job(bus, jobs, pulse, start, h
     pulse.plug_in()
     start()
     with Monitor(pulse) as monitor:
-        job = bus.submit(jobs, TONE)
+        job = bus.submit(jobs, tone(TONE_SECONDS))
         wait_until(lambda: monitor.loud_seconds > 0.2)
         pulse.unplug()
     with pytest.raises(JobFailed, match="EFFECT_UNKNOWN.*the audio device failed"):
         job.result(TIMEOUT)
     pulse.plug_in()
     assert_decoded(send(bus, jobs))
+
+
+def without_gap(measure):
+    """Repeats a measurement that reports a gap, which a busy machine can cause."""
+    for _ in range(5):
+        if "gap" not in str(result := measure()).replace("no gap", ""):
+            return result
+        print("repeated after a gap")
+    raise AssertionError(result)
+
+
+@pytest.fixture
+def bench(pulse, programs, tmp_path):
+    """Runs a daemon without a bus, and returns what it prints."""
+
+    def run(program, settings, *flags, code=0):
+        (tmp_path / "bench.toml").write_text(f"[settings]\n{BUFFER}{settings}")
+        command = [programs / program, "--config", tmp_path / "bench.toml", *flags]
+        ended = without_gap(
+            lambda: subprocess.run(command, env=pulse.env, capture_output=True, text=True, timeout=120, check=False)
+        )
+        print(output := ended.stdout + ended.stderr)
+        assert ended.returncode == code
+        return output
+
+    return run
+
+
+def test_the_self_test_finds_wrong_channels_and_latency(pulse, bench):
+    pulse.plug_in("rate=48000 channels=2")
+    for settings, code, line in [
+        ("input_channel = 2\nlatency_ms = 700", 0, "ok    modem: decoded"),
+        ("input_channel = 1", 1, "FAIL  level: "),
+        ("input_channel = 3", 1, 'input_channel is 3, but the input "lab.monitor" has 2 channels'),
+        ("latency_ms = 10", 1, "FAIL  latency: "),
+    ]:
+        device = 'device = "cpal:lab|lab.monitor"\noutput_channel = 2\n'
+        assert line in bench("nvm-operator", device + settings, "--self-test", code=code)
+
+
+def test_a_gap_and_clipping_are_flagged(bus, jobs, pulse, start):
+    pulse.plug_in("rate=48000")
+    start()
+    assert "flags" not in without_gap(lambda: bus.submit(jobs, tone(1)).result(TIMEOUT).json())
+    with Monitor(pulse) as monitor:
+        job = bus.submit(jobs, tone(3))
+        wait_until(lambda: monitor.loud_seconds > 0.3)
+        pulse.pactl("suspend-sink", "lab", "1")
+        time.sleep(0.1)  # The length of the gap.
+        pulse.pactl("suspend-sink", "lab", "0")
+    assert job.result(TIMEOUT).json()["flags"] == ["gap"]
+    pulse.pactl("set-source-volume", "lab.monitor", "200%")
+    assert "clipping" in bus.submit(jobs, tone(1)).result(TIMEOUT).json()["flags"]
+
+
+@pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP])
+def test_a_successor_closes_an_open_pulse_once_the_card_plays(arqon, bus, jobs, pulse, start, fault):
+    arqon("queue", "set", jobs, "--require-silence")
+    pulse.plug_in()
+    first = start()
+    with Monitor(pulse) as monitor:
+        bus.submit(jobs, tone(TONE_SECONDS))
+        wait_until(lambda: monitor.loud_seconds > 0.3)
+        first.send_signal(fault)
+        wait_until(lambda: bus.budget(jobs).open_pulses and monitor.silent_seconds > 0.5)
+        loud_seconds = monitor.loud_seconds
+        pulse.pactl("suspend-sink", "lab", "1")
+        start(wait=False)
+        wait_until(lambda: bus.budget(jobs).silence_error)
+        assert bus.budget(jobs).open_pulses
+        pulse.pactl("suspend-sink", "lab", "0")
+        wait_until(lambda: not bus.budget(jobs).open_pulses)
+        first.send_signal(signal.SIGCONT)
+        silent_seconds = monitor.silent_seconds
+        wait_until(lambda: monitor.silent_seconds > silent_seconds + 1)
+        assert monitor.loud_seconds == loud_seconds
+    assert_decoded(send(bus, jobs))
+
+
+def test_a_frozen_sound_server_leaves_the_pulse_open(bus, jobs, pulse, start):
+    pulse.plug_in()
+    start()
+    with Monitor(pulse) as monitor:
+        bus.submit(jobs, tone(TONE_SECONDS))
+        wait_until(lambda: monitor.loud_seconds > 0.3)
+        pulse.process.send_signal(signal.SIGSTOP)
+        try:
+            wait_until(lambda: bus.budget(jobs).silence_error)
+            assert bus.budget(jobs).open_pulses
+        finally:
+            pulse.process.send_signal(signal.SIGCONT)
+    wait_until(lambda: not bus.budget(jobs).open_pulses)
+    assert_decoded(send(bus, jobs))
+
+
+@pytest.fixture
+def resonators(pulse):
+    """sox filters channel 2 of the sink `lab` into one channel of the sink `bowls` per bowl, and adds noise."""
+    pulse.plug_in("rate=48000 format=float32le channels=2")
+    pulse.pactl("load-module", "module-null-sink", "sink_name=bowls norewinds=1 rate=44100 format=float32le channels=2")
+    raw, stream = "-t f32 -r 48000 -c 2 -", "--format=float32le --rate=48000 --channels=2"
+    listen = f"parec -d lab.monitor --latency-msec=20 {stream} | sox -q --buffer 4096 {raw} {raw} remix 2"
+    sources = [f"sox -q -R -n {raw} synth whitenoise vol 0.00003"] + [
+        f"{listen} bandpass {hz} {width}h remix {channels}"
+        for (hz, width), channels in zip(BOWLS.values(), ["1 0", "0 1"], strict=True)
+    ]
+    script = "".join(f"{source} | pacat -d bowls --latency-msec=400 {stream} & " for source in sources) + "wait"
+    with subprocess.Popen(["sh", "-c", script], env=pulse.env, start_new_session=True) as shell:
+        try:
+            wait_until(lambda: len(pulse.pactl("list", "short", "sink-inputs").splitlines()) == len(sources))
+            # The pipes have filled their buffers once the sink has played for a while.
+            with Monitor(pulse) as monitor:
+                wait_until(lambda: monitor.silent_seconds > 2)
+            yield
+        finally:
+            os.killpg(shell.pid, signal.SIGKILL)
+
+
+@pytest.mark.usefixtures("resonators")
+def test_real_bowls_agree_with_their_measured_models(arqon, bench, bus, daemon, jobs, prefix, programs, pulse):
+    settings = 'device = "cpal:lab|bowls.monitor"\noutput_channel = 2\nlatency_ms = 1000\n' + "".join(
+        f'[[settings.bowls]]\nname = "{name}"\ninput_channel = {channel}\nimpulse_response = "{name}.wav"\n'
+        for channel, name in enumerate(BOWLS, 1)
+    )
+
+    def sweep(flag, settings=settings, code=0):
+        return bench("bowlnet-operator", settings, flag, "--ring-seconds=2", code=code)
+
+    assert "record it with --measure" in bench("bowlnet-operator", settings, code=1)
+    assert "too weak" in sweep("--measure", settings.replace("output_channel = 2", "output_channel = 1"), code=1)
+    sweep("--measure")
+    assert "nothing to measure" in sweep("--measure", code=1)
+    sweep("--self-test")
+
+    config = f'jobs_topic = "{jobs}"\noperator_id = "{prefix}"\n[settings]\n{BUFFER}{settings}'
+    daemon([programs / "bowlnet-operator"], config, env=pulse.env)
+    schema = json.loads((Path(__file__).parents[2] / "bowlnet/result.schema.json").read_text())
+    live = {}
+    for sound in ["0.5 whitenoise", "0.2 sine 200-2000", "1 sine 330 synth 1 sine mix 1200"]:
+        file = subprocess.check_output(f"sox -V1 -R -n -r 16000 -t wav - synth {sound} vol 0.7".split())
+        job = {"audio": bus.put_artifact(jobs, file), "bowls": ["high", "a2", "low"]}
+        result = without_gap(lambda job=job: bus.submit(jobs, job | {"job_id": time.time_ns()}).result(TIMEOUT).json())
+        validate(result, schema)
+        assert (result.get("flags"), result["simulated"]) == (None, False), result
+        assert [bowl.get("physical") for bowl in result["bowls"]] == [True, None, True]
+        for bowl in result["bowls"][::2]:
+            hz, width = BOWLS[bowl["name"]]
+            assert bowl["centroid_hz"] == pytest.approx(hz, rel=0.05)
+            assert bowl["decay_seconds"] == pytest.approx(np.log(1000) / (np.pi * width), rel=0.05)
+        live[result["job_id"]] = result["bowls"]
+
+    run_count, errors = bus.budget(jobs).runs.spent, {feature: [] for feature in TOLERANCES}
+    assert run_count >= len(live)
+    replay = arqon("replay", "start", "--source", jobs, "--operator", prefix)
+    with bus.consume(replay["results"], start="earliest") as consumer:
+        while live:
+            model = consumer.next(TIMEOUT).json()
+            assert model["simulated"] and "physical" not in str(model)
+            for real, modelled in zip(live.pop(model["job_id"], []), model["bowls"], strict=False):
+                for feature, found in errors.items():
+                    found.append(abs(real[feature] / modelled[feature] - 1))
+    assert bus.budget(jobs).runs.spent == run_count
+    print("largest differences:", {feature: f"{max(found):.3%}" for feature, found in errors.items()})
+    assert all(max(errors[feature]) < tolerance for feature, tolerance in TOLERANCES.items())
+
+    # The live features follow the hardware, not the model.
+    pulse.pactl("set-source-volume", "bowls.monitor", "0.5")
+    quieter = without_gap(lambda: bus.submit(jobs, job).result(TIMEOUT).json())
+    assert quieter["bowls"][0]["energy"] == pytest.approx(result["bowls"][0]["energy"] / 4, rel=0.02)
+    assert "but its file has" in sweep("--self-test", code=1)

@@ -19,12 +19,21 @@ pub(crate) fn sum_of_squares(samples: &[f32]) -> f64 {
     samples.iter().fold(0.0, |sum, &sample| sum + square(sample))
 }
 
+/// The mean square; zero for no samples.
+pub(crate) fn power(samples: &[f32]) -> f64 {
+    sum_of_squares(samples) / samples.len().max(1) as f64
+}
+
+pub(crate) fn peak(samples: &[f32]) -> f32 {
+    samples.iter().fold(0.0, |peak, sample| peak.max(sample.abs()))
+}
+
 /// The time to fall by 60 dB, extrapolated from the -5 dB and -25 dB points of the remaining energy (Schroeder's
-/// backward integration). `None` for silence.
-pub(crate) fn decay_seconds(ring_out: &[f32]) -> Option<f64> {
-    let total = Some(sum_of_squares(ring_out)).filter(|total| *total > 0.0)?;
+/// backward integration), less that of the noise. `None` for silence.
+pub(crate) fn decay_seconds(ring_out: &[f32], noise_power: f64) -> Option<f64> {
+    let total = Some(sum_of_squares(ring_out) - noise_power * ring_out.len() as f64).filter(|total| *total > 0.0)?;
     let remaining = ring_out.iter().rev().scan(0.0, |sum, &sample| {
-        *sum += square(sample);
+        *sum += square(sample) - noise_power;
         Some(*sum)
     });
     let count = remaining.filter(|sum| *sum > total * MINUS_25_DB && *sum <= total * MINUS_5_DB).count();

@@ -5,13 +5,20 @@ use serde::Serialize;
 use crate::{
     Bowl, RATE_HZ,
     convolution::{Convolver, Spectra},
-    features::{Welch, decay_seconds, sum_of_squares},
+    features::{Welch, decay_seconds, peak, sum_of_squares},
     limits,
 };
 
 /// The excitation ends with the last sample that reaches this share of the peak (-40 dB). Otherwise the decay time of a
 /// recording would describe the noise at its end.
 const EXCITATION_LEVEL_MIN: f32 = 0.01;
+
+/// `audio` without its quiet end. Empty for silence.
+pub(crate) fn excitation(audio: &[f32]) -> &[f32] {
+    let level_min = peak(audio) * EXCITATION_LEVEL_MIN;
+    let last = audio.iter().rposition(|sample| *sample != 0.0 && sample.abs() >= level_min);
+    &audio[..last.map_or(0, |last| last + 1)]
+}
 
 /// How one bowl responds to some audio.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -78,13 +85,11 @@ impl Network {
             centroid_hz: None,
             decay_seconds: None,
         };
-        let peak = audio.iter().fold(0.0, |peak: f32, sample| peak.max(sample.abs()));
-        let is_loud = |sample: &f32| *sample != 0.0 && sample.abs() >= peak * EXCITATION_LEVEL_MIN;
-        let Some(last) = audio.iter().rposition(is_loud) else {
+        let Some(last) = excitation(audio).len().checked_sub(1) else {
             return bowls.iter().copied().map(silent).collect();
         };
         // Floating-point files can have any level. At a peak of one, nothing overflows or underflows.
-        let peak = f64::from(peak);
+        let peak = f64::from(peak(audio));
         let whole = self.convolver.transform(audio, 1.0 / peak);
         // Earlier samples no longer ring in any bowl.
         let earliest = last.saturating_sub((limits::RESPONSE_SECONDS_MAX * f64::from(RATE_HZ)) as usize);
@@ -95,7 +100,7 @@ impl Network {
             Features {
                 energy: sum_of_squares(&output) * peak * peak / f64::from(RATE_HZ),
                 centroid_hz: self.welch.centroid_hz(&output),
-                decay_seconds: decay_seconds(&ring_out),
+                decay_seconds: decay_seconds(&ring_out, 0.0),
                 ..silent(bowl)
             }
         };

@@ -1,24 +1,24 @@
 //! One job from start to end: validate, get the audio, analyze, store.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::Arc,
     time::Duration,
 };
 
-use arqon_audio::{Device, DeviceConfig, Sound, fire_and_exchange};
+use arqon_audio::{Device, DeviceConfig, Flag, Recording, Sound, fire_and_exchange};
 use arqon_daemon::{Artifacts, Config, Daemon, Failure, Kind, json_result};
 use arqon_operators::{AttemptError, JobError, Rig, RigJob};
-use arqon_sdk::{Client, NewEvent};
+use arqon_sdk::{Client, NewEvent, SilenceHook};
 use serde::Serialize;
+use tokio::sync::watch;
 
 use crate::{
     Features, Network, RATE_HZ,
     job::{Job, Source},
     limits,
+    physical::{PhysicalBowl, stimulus},
     settings::Settings,
 };
 
@@ -28,16 +28,32 @@ pub const KIND: Kind = Kind { operator_type: "bowlnet", hardware_profile: "audio
 struct BowlNet {
     network: Arc<Network>,
     device: Option<Device>,
-    /// Set when a capture could not start. Only then is the device polled, so that no other job ever opens it.
-    is_device_suspect: AtomicBool,
+    /// By index in the network.
+    physical: BTreeMap<usize, PhysicalBowl>,
+    volume: f64,
+    watts: f64,
+    /// The device as wired for a pulse that could not start. Only then is it polled, so that no other job ever opens it.
+    suspect: watch::Sender<Option<Device>>,
     artifacts: Artifacts,
     client: Client,
+}
+
+#[derive(Serialize)]
+struct BowlResult {
+    #[serde(flatten)]
+    features: Features,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    physical: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    flags: Vec<Flag>,
 }
 
 #[derive(Default, Serialize)]
 struct JobResult {
     seconds: f64,
-    bowls: Vec<Features>,
+    bowls: Vec<BowlResult>,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    flags: BTreeSet<Flag>,
     simulated: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     capture: Option<String>,
@@ -45,16 +61,16 @@ struct JobResult {
     capture_error: Option<String>,
 }
 
-/// Runs the daemon until SIGINT or SIGTERM.
+/// Runs the daemon until a signal ends it.
 ///
 /// # Errors
 /// The configuration is invalid, the bus rejects the daemon, or its queue is missing. With a device, the queue must be
 /// exclusive.
 pub async fn serve(config_file: Option<&Path>) -> Result<(), Failure> {
     let config = Config::<Settings>::load(KIND, config_file)?;
-    let network = Arc::new(config.settings.network(&config.directory)?);
-    let device = config.settings.device.clone().map(|device| Device::new(device, &config.directory));
-    let device = device.transpose()?.map(Device::capture_only);
+    let device = config.settings.device(&config.directory)?;
+    let (network, physical) = config.settings.network(&config.directory)?;
+    let (network, volume, watts) = (Arc::new(network), config.settings.volume, config.settings.watts);
     let kind = if device.is_some() { KIND } else { Kind { hardware_profile: "cpu", ..KIND } };
     let daemon = Daemon::connect(kind, &config).await?;
     let (artifacts, client) = (daemon.artifacts(), daemon.client.clone());
@@ -62,7 +78,9 @@ pub async fn serve(config_file: Option<&Path>) -> Result<(), Failure> {
         daemon.require_exclusive()?;
         artifacts.check().await?;
     }
-    daemon.run(BowlNet { network, device, is_device_suspect: false.into(), artifacts, client }).await
+    daemon
+        .run(BowlNet { network, device, physical, volume, watts, suspect: watch::Sender::new(None), artifacts, client })
+        .await
 }
 
 /// Keeps signal processing off the threads that renew the lease.
@@ -79,7 +97,8 @@ impl Rig for BowlNet {
             Source::Artifact(name) => self.read_wav(&name).await?,
             Source::Stream(range) => range.read(&self.client, job.attempt()).await?,
             Source::Capture(duration) => {
-                let sound = self.capture(job, duration).await?;
+                let Recording { sound, flags } = self.capture(job, duration).await?;
+                result.flags.extend(flags);
                 let (file, sound) = compute(|| (sound.to_wav(), sound)).await?;
                 let stored = self.artifacts.store(&file).await;
                 let stored = stored.inspect_err(|error| tracing::warn!(%error, "cannot store the capture"));
@@ -91,20 +110,28 @@ impl Rig for BowlNet {
             }
         };
         result.seconds = sound.samples.len() as f64 / f64::from(sound.rate);
-        let network = self.network.clone();
-        result.bowls = compute(move || {
-            let resampled = sound.resample(RATE_HZ);
-            drop(sound);
-            network.analyze(&resampled.samples, &bowls)
-        })
-        .await?;
+        result.simulated |= !job.has_effects() && bowls.iter().any(|bowl| self.physical.contains_key(bowl));
+        let (network, audio) = (self.network.clone(), compute(move || sound.resample(RATE_HZ).samples).await?);
+        let audio = Arc::new(audio);
+        let mut found = self.play(job, audio.clone(), &bowls).await?;
+        let modelled: Vec<usize> = bowls.iter().copied().filter(|bowl| !found.contains_key(bowl)).collect();
+        for (features, bowl) in compute(move || network.analyze(&audio, &modelled).into_iter().zip(modelled)).await? {
+            found.insert(bowl, BowlResult { features, physical: false, flags: Vec::new() });
+        }
+        result.bowls = bowls.iter().filter_map(|bowl| found.remove(bowl)).collect();
+        result.flags.extend(result.bowls.iter().flat_map(|bowl| &bowl.flags));
         Ok(artifact.iter().fold(json_result(job.event(), &result)?, NewEvent::artifact))
     }
 
+    fn silence_hook(&self) -> Option<SilenceHook> {
+        self.device.as_ref()?.silence_hook()
+    }
+
     async fn ready(&self) {
-        if let Some(device) = self.device.as_ref().filter(|_| self.is_device_suspect.load(Ordering::Relaxed)) {
+        let suspect = self.suspect.borrow().clone();
+        if let Some(device) = suspect {
             device.wait_until_available().await;
-            self.is_device_suspect.store(false, Ordering::Relaxed);
+            self.suspect.send_replace(None);
         }
     }
 }
@@ -118,7 +145,7 @@ impl BowlNet {
         Ok(sound)
     }
 
-    async fn capture(&self, job: RigJob<'_>, duration: Duration) -> Result<Sound, AttemptError> {
+    async fn capture(&self, job: RigJob<'_>, duration: Duration) -> Result<Recording, AttemptError> {
         let device = match &self.device {
             Some(device) => device.clone(),
             None if job.has_effects() => {
@@ -129,9 +156,41 @@ impl BowlNet {
             None => Device::new(DeviceConfig::default(), Path::new(""))
                 .map_err(|error| JobError::failed(error.to_string()))?,
         };
-        let captured = fire_and_exchange(job, &device, None, duration, 0.0).await;
+        Ok(self.fire(job, device, None, duration).await?.remove(0))
+    }
+
+    /// Plays `audio` to the physical ones among `bowls`, in one pulse. Returns nothing for silence or a job without effects.
+    async fn play(
+        &self,
+        job: RigJob<'_>,
+        audio: Arc<Vec<f32>>,
+        bowls: &[usize],
+    ) -> Result<BTreeMap<usize, BowlResult>, AttemptError> {
+        let bowls: Vec<_> =
+            bowls.iter().filter_map(|index| Some((*index, self.physical.get(index)?.clone()))).collect();
+        let (volume, ring_time) = (self.volume, bowls.iter().map(|(_, bowl)| bowl.ring_time()).max());
+        let Some((device, ring_time)) = self.device.as_ref().zip(ring_time) else { return Ok(BTreeMap::new()) };
+        let played = compute(move || stimulus(&audio, volume)).await?.map_err(JobError::failed)?;
+        let Some(played) = played.filter(|_| job.has_effects()) else { return Ok(BTreeMap::new()) };
+        let device = device.with_inputs(bowls.iter().map(|(_, bowl)| bowl.channel)).map_err(JobError::failed)?;
+        let recordings = self.fire(job, device, Some(played.clone()), played.duration() + ring_time).await?;
+        let analyze = move |((index, bowl), recording): ((usize, PhysicalBowl), Recording)| {
+            let (features, flags) = bowl.analyze(&played, volume, recording);
+            (index, BowlResult { features, physical: true, flags })
+        };
+        Ok(compute(move || bowls.into_iter().zip(recordings).map(analyze).collect()).await?)
+    }
+
+    async fn fire(
+        &self,
+        job: RigJob<'_>,
+        device: Device,
+        play: Option<Sound>,
+        length: Duration,
+    ) -> Result<Vec<Recording>, AttemptError> {
+        let captured = fire_and_exchange(job, &device, play, length, self.watts).await;
         if matches!(captured, Err(AttemptError::Postponed { .. })) {
-            self.is_device_suspect.store(true, Ordering::Relaxed);
+            self.suspect.send_replace(Some(device));
         }
         Ok(captured?.0)
     }

@@ -156,6 +156,8 @@ def test_a_device_needs_an_exclusive_queue(bowlnet):
         ('name = "x"', '"x": set either modes or impulse_response'),
         ('name = "x", impulse_response = "missing.wav"', "missing.wav: No such file"),
         ('name = "x", impulse_response = "silent.wav"', '"x": the impulse response is silent'),
+        ('name = "x", input_channel = 1', '"x": input_channel needs impulse_response'),
+        ('name = "x", input_channel = 1, impulse_response = "x.wav"', "input_channel needs a sound card"),
     ],
 )
 def test_a_bad_bowl_prevents_the_start(programs, tmp_path, bowl, error):

@@ -7,6 +7,9 @@
 //!   report.rs    what a result says about a capture
 //!   response.rs  level, noise, delay and frequency response
 //!   signal.rs    power, spectrum and correlation
+//!   stream.rs    the capture as a live stream
+//!   settings.rs  the device and its channels
+//!   self_test.rs checks at the bench
 //! ```
 
 mod gateway;
@@ -14,6 +17,10 @@ mod job;
 pub mod modem;
 mod report;
 mod response;
+mod self_test;
+mod settings;
 mod signal;
+mod stream;
 
 pub use gateway::{KIND, serve};
+pub use self_test::self_test;

@@ -4,7 +4,7 @@ use std::{io::Write, process::ExitCode};
 
 use arqon_daemon::Failure;
 use clap::Parser;
-use nvm_operator::{KIND, serve};
+use nvm_operator::{KIND, self_test, serve};
 
 /// Send bytes through a sound channel, or measure its response, for the jobs of an exclusive queue
 #[derive(Parser)]
@@ -18,6 +18,9 @@ struct Args {
     /// Draw the level and spectrum of each capture in the terminal
     #[arg(long)]
     show: bool,
+    /// Check the loudspeaker and microphone, without a bus. This plays sound, so stop the gateway first
+    #[arg(long, conflicts_with = "list_devices")]
+    self_test: bool,
 }
 
 fn list_devices() -> Result<(), Failure> {
@@ -31,6 +34,13 @@ fn list_devices() -> Result<(), Failure> {
 fn main() -> ExitCode {
     let args = Args::parse();
     arqon_daemon::main(KIND, &args.daemon, async {
-        if args.list_devices { list_devices() } else { serve(args.daemon.config.as_deref(), args.show).await }
+        let config = args.daemon.config.as_deref();
+        if args.list_devices {
+            list_devices()
+        } else if args.self_test {
+            self_test(config, args.show)
+        } else {
+            serve(config, args.show).await
+        }
     })
 }

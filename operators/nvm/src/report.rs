@@ -46,6 +46,15 @@ enum Content {
     Error(String),
 }
 
+impl FrameReport {
+    pub(crate) fn summary(self) -> Result<String, String> {
+        match self.content {
+            Content::Error(error) => Err(error),
+            _ => Ok(format!("decoded, with a clock skew of {} ppm", self.clock_skew_ppm.unwrap_or_default())),
+        }
+    }
+}
+
 impl Stimulus {
     pub(crate) fn new(input: Input) -> Self {
         match input {

@@ -2,6 +2,7 @@
 
 use std::{f64::consts::SQRT_2, ops::Range};
 
+use arqon_audio::Flag;
 use realfft::RealFftPlanner;
 use serde::Serialize;
 
@@ -18,6 +19,10 @@ const GUARD_LENGTH: usize = 480;
 const DECIBELS_MAX: f64 = 120.0;
 /// The sound counts as heard if its correlation with the capture is this many standard deviations above that of noise.
 const DEVIATION_COUNT_MIN: f64 = 6.0;
+/// A sound has an onset if it raises the power by this factor.
+const ONSET_RISE_MIN: f64 = 1.1;
+/// Stands in for the noise of a digital loopback, as a share of the sound's power.
+const NOISE_SHARE_MIN: f64 = 1e-6;
 const OCTAVE_CENTERS_HZ: [f64; 9] = [62.5, 125.0, 250.0, 500.0, 1000.0, 2000.0, 4000.0, 8000.0, 16000.0];
 /// A band is only reported if it has this share of the sound's energy.
 const BAND_SHARE_MIN: f64 = 1e-3;
@@ -26,10 +31,12 @@ const BAND_SHARE_MIN: f64 = 1e-3;
 #[derive(Debug, Serialize)]
 pub(crate) struct Response {
     level_db: f64,
-    peak_db: f64,
-    snr_db: f64,
-    delay_ms: Option<f64>,
+    pub(crate) peak_db: f64,
+    pub(crate) snr_db: f64,
+    pub(crate) delay_ms: Option<f64>,
     bands: Vec<Band>,
+    #[serde(skip)]
+    pub(crate) flag: Option<Flag>,
 }
 
 #[derive(Debug, Serialize)]
@@ -47,13 +54,54 @@ fn part(capture: &[f32], range: Range<usize>) -> &[f32] {
     &capture[range.start.min(capture.len())..range.end.min(capture.len())]
 }
 
+/// The start of the stretch whose power exceeds `threshold` by the most energy (Page's cumulative sum).
+fn onset(samples: &[f32], threshold: f64) -> usize {
+    let (mut start, mut sum, mut best) = (0, 0.0, (0, 0.0));
+    for (index, sample) in samples.iter().enumerate() {
+        sum += f64::from(*sample).powi(2) - threshold;
+        if sum <= 0.0 {
+            (start, sum) = (index + 1, 0.0);
+        } else if sum > best.1 {
+            best = (start, sum);
+        }
+    }
+    best.0
+}
+
+/// A power between `level` and the noise with which `capture` begins. `None` if they are too close.
+fn onset_threshold(capture: &[f32], level: f64) -> Option<f64> {
+    let noise = power(part(capture, 0..LEAD_LENGTH - GUARD_LENGTH)).max(NOISE_SHARE_MIN * level);
+    (level > ONSET_RISE_MIN * noise).then(|| (level * noise).sqrt())
+}
+
+/// Where the sound in `span` first arrives. Without direct sound, that is well before its strongest path.
+fn first_arrival(capture: &[f32], span: &Range<usize>) -> usize {
+    let threshold = onset_threshold(capture, power(part(capture, span.clone())));
+    let plausible =
+        span.start.saturating_sub(2 * LEAD_LENGTH).max(LEAD_LENGTH)..span.start.saturating_sub(GUARD_LENGTH);
+    threshold.map(|threshold| onset(capture, threshold)).filter(|onset| plausible.contains(onset)).unwrap_or(span.start)
+}
+
+/// Where a periodic sound starts, from the rise in power. Its correlation has a peak for every period, and clock skew or
+/// echoes can make any of them the `strongest`. `None` for other sounds.
+fn periodic_start(played: &[f32], capture: &[f32], strongest: usize) -> Option<usize> {
+    let similarity = correlate(played, played);
+    similarity.iter().skip(GUARD_LENGTH).find(|value| value.abs() > similarity[0] / 2.0)?;
+    let level_from = |start| power(part(capture, start..start + played.len()));
+    let level = level_from(strongest).max(level_from(LEAD_LENGTH));
+    let threshold = onset_threshold(capture, level)?;
+    let start = onset(capture, threshold).saturating_sub(onset(played, threshold / level * power(played)));
+    // Where both agree, the correlation is more precise.
+    Some(if start.abs_diff(strongest) < GUARD_LENGTH / 10 { strongest } else { start })
+}
+
 fn silence_before(capture: &[f32], start: usize) -> &[f32] {
     part(capture, start.saturating_sub(LEAD_LENGTH)..start.saturating_sub(GUARD_LENGTH))
 }
 
 /// The SNR of the sound in `span` over the full band, against the noise just before it.
 pub(crate) fn snr_db(capture: &[f32], span: Range<usize>) -> f64 {
-    let noise = power(silence_before(capture, span.start));
+    let noise = power(silence_before(capture, first_arrival(capture, &span)));
     decibels((power(part(capture, span)) - noise).max(0.0) / noise.max(f64::MIN_POSITIVE))
 }
 
@@ -73,15 +121,17 @@ pub(crate) fn measure(played: &[f32], capture: &[f32]) -> Response {
     let played_energy = power(played) * played.len() as f64;
     let correlation = correlate(capture, played);
     let strongest = argmax(correlation.iter().map(|value| value.abs()));
-    let noise_power = power(silence_before(capture, strongest.max(LEAD_LENGTH)));
+    let found = periodic_start(played, capture, strongest).unwrap_or(strongest);
+    let arrival = first_arrival(capture, &(found..found + played.len()));
+    let noise_power = power(silence_before(capture, arrival.max(LEAD_LENGTH)));
     let threshold = DEVIATION_COUNT_MIN * (noise_power * played_energy).sqrt();
     let is_heard = correlation.get(strongest).is_some_and(|peak| f64::from(peak.abs()) > threshold);
-    let start = if is_heard { strongest } else { LEAD_LENGTH };
+    let (start, arrival) = if is_heard { (found, arrival) } else { (LEAD_LENGTH, LEAD_LENGTH) };
     let span = start..start + played.len();
 
     // The gain includes the reverberation after the sound, and excludes the noise.
-    let silence = silence_before(capture, start);
-    let heard = part(capture, start.saturating_sub(GUARD_LENGTH)..capture.len());
+    let silence = silence_before(capture, arrival);
+    let heard = part(capture, arrival.saturating_sub(GUARD_LENGTH)..capture.len());
     let noise = band_energies(silence).map(|energy| energy * heard.len() as f64 / silence.len().max(1) as f64);
     let (input, output) = (band_energies(played), band_energies(heard));
     let band = |index: usize| Band {
@@ -90,6 +140,7 @@ pub(crate) fn measure(played: &[f32], capture: &[f32]) -> Response {
             .then(|| decibels((output[index] - noise[index]) / input[index])),
     };
     Response {
+        flag: if is_heard { (span.end > capture.len()).then_some(Flag::Late) } else { Some(Flag::Weak) },
         level_db: decibels(power(part(capture, span.clone()))),
         peak_db: decibels(capture.iter().map(|sample| f64::from(*sample).powi(2)).fold(0.0, f64::max)),
         snr_db: snr_db(capture, span),
@@ -101,6 +152,8 @@ pub(crate) fn measure(played: &[f32], capture: &[f32]) -> Response {
 #[cfg(test)]
 mod tests {
     use std::f64::consts::PI;
+
+    use arqon_audio::{Room, Sound};
 
     use super::*;
 
@@ -127,6 +180,25 @@ mod tests {
         for band in &response.bands {
             let expected = decibels(0.2 + 0.16 * (2.0 * PI * band.center_hz / 48_000.0).cos());
             assert!((band.gain_db.unwrap() - expected).abs() < 0.6, "{band:?}, expected {expected}");
+        }
+    }
+
+    #[test]
+    fn clock_skew_and_echoes_do_not_hide_a_sound() {
+        let tone = |hz: f64| (0..24_000).map(|index| (2.0 * PI * hz * f64::from(index) / 48e3).sin() as f32).collect();
+        let cases: [(Vec<f32>, _, _); 4] = [
+            (tone(8000.0), 250.0, 6.0),
+            (tone(440.0), 0.0, 0.0),
+            (tone(1000.0), 0.0, -40.0),
+            (noise(1, 0.5, 24_000), 0.0, -40.0),
+        ];
+        for (played, skew_ppm, direct_db) in cases {
+            let sound = Sound { rate: SAMPLE_RATE, samples: [&[0.0; LEAD_LENGTH][..], &played].concat() };
+            let response =
+                measure(&played, &Room { skew_ppm, direct_db, ..Room::default() }.transmit(&sound, 0).samples);
+            assert!((response.snr_db - 30.0).abs() < 2.0, "{response:?}");
+            assert!((9.0..50.0).contains(&response.delay_ms.unwrap()), "{response:?}");
+            assert!(response.bands.iter().all(|band| band.gain_db.is_some()), "{response:?}");
         }
     }
 

@@ -5,12 +5,14 @@ import io
 import json
 import math
 import random
+import signal
+import subprocess
 import time
 import wave
 from pathlib import Path
 
 import pytest
-from arqonbus import JobFailed, StreamChunk, StreamStart
+from arqonbus import JobFailed, StreamChunk, StreamEnd, StreamStart
 from jsonschema import Draft202012Validator
 
 FOLDER = Path(__file__).parent.parent
@@ -185,3 +187,43 @@ def test_the_daemon_refuses_a_queue_that_is_not_exclusive(start, bus, prefix):
     process = start("room", wait=False)
     assert process.wait(TIMEOUT) == 1
     assert "--exclusive" in process.log.read_text()
+
+
+def test_a_capture_is_streamed_while_it_runs_and_a_hangup_ends_its_pulse(daemon, programs, arqon, bus, topic, prefix):
+    bus.create_topic(f"{prefix}.streams")
+    config = f'jobs_topic = "{topic}"\ndrain_ms = 1\nsettings.device = "cable:realtime"'
+    process = daemon(["env", "--default-signal", programs / "nvm-operator"], config)
+    bus.submit(topic, {"waveform": bus.put_artifact(topic, wav(48_000, [0.5] * 48_000 * 20))})
+    with bus.read_streams(f"{prefix}.streams") as reader:
+        assert len(next(item for item in reader if isinstance(item, StreamChunk)).payload) == 4 * 4800
+        process.send_signal(signal.SIGHUP)
+        assert process.wait(TIMEOUT) == 0
+        assert next(item for item in reader if isinstance(item, StreamEnd)).error == "the pulse did not complete"
+    assert arqon("queue", "budget", topic)["open_pulses"] == []
+
+
+@pytest.mark.parametrize("number", [signal.SIGQUIT, signal.SIGUSR1, signal.SIGRTMAX])
+def test_signals_end_the_daemon_in_order_unless_they_were_ignored(daemon, programs, topic, number):
+    process = daemon(["env", "--default-signal", "nohup", programs / "nvm-operator"], f'jobs_topic = "{topic}"')
+    ignored = Path(f"/proc/{process.pid}/status").read_text().split("SigIgn:")[1].split()[0]
+    assert int(ignored, 16) >> (signal.SIGHUP - 1) & 1
+    process.send_signal(number)
+    assert process.wait(TIMEOUT) == 0
+
+
+@pytest.mark.parametrize(
+    ("settings", "code", "line"),
+    [
+        ('device = "cable"', 0, "ok    modem: decoded"),
+        ('device = "cable:snr=-30"', 1, "FAIL  level: "),
+        ('device = "wav:missing.wav"', 1, "FAIL  device: cannot read"),
+        ("input_channel = 2", 1, "need a sound card"),
+        ("latency_ms = 1001", 1, "settings.latency_ms: is 1001, the limit is 1000"),
+    ],
+)
+def test_the_self_test_names_what_is_wrong(programs, tmp_path, settings, code, line):
+    (tmp_path / "nvm.toml").write_text(f"[settings]\n{settings}")
+    command = [programs / "nvm-operator", "--self-test", "--config", tmp_path / "nvm.toml"]
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
+    assert line in ended.stdout + ended.stderr
+    assert ended.returncode == code

@@ -55,7 +55,7 @@ fn a_sound_card_needs_the_feature() {
 #[test]
 fn a_room_records_for_the_given_time_with_new_noise_but_a_replay_repeats() {
     let (room, sound) = (device("room", Path::new("")), tone(440.0, 8000));
-    let exchange = |play, capture| room.exchange(play, capture, || false).unwrap();
+    let exchange = |play, capture| room.exchange(play, capture, || false).unwrap().remove(0).sound;
     assert_eq!(exchange(Some(&sound), SECOND).duration(), SECOND);
     assert_eq!(exchange(Some(&sound), Duration::ZERO).duration(), sound.duration());
     assert_eq!(exchange(None, SECOND).duration(), SECOND);
@@ -69,7 +69,7 @@ fn a_stop_before_the_start_differs_from_one_after_it() {
     assert!(matches!(cable.exchange(None, SECOND, || true), Err(DeviceError::NotStarted(_))));
     let at_second_call = move || calls.fetch_add(1, Ordering::Relaxed) > 0;
     assert_eq!(cable.exchange(None, SECOND, at_second_call), Err(DeviceError::Interrupted));
-    assert_eq!(cable.exchange(None, SECOND / 20, || false).unwrap().duration(), SECOND / 20);
+    assert_eq!(cable.exchange(None, SECOND / 20, || false).unwrap().remove(0).sound.duration(), SECOND / 20);
 }
 
 #[test]
@@ -80,9 +80,9 @@ fn a_directory_keeps_every_playback_and_loops_back_until_it_has_a_capture() {
     assert!(matches!(exchange(Some(&sound)), Err(DeviceError::NotStarted(_))));
     fs::create_dir(&directory).unwrap();
     assert!(matches!(exchange(None), Err(DeviceError::NotStarted(_))));
-    assert_eq!(exchange(Some(&sound)).unwrap(), sound);
+    assert_eq!(exchange(Some(&sound)).unwrap()[0].sound, sound);
     fs::write(directory.join("capture.wav"), sound.to_wav()).unwrap();
-    assert_eq!(exchange(Some(&other)).unwrap(), sound);
+    assert_eq!(exchange(Some(&other)).unwrap()[0].sound, sound);
     assert_eq!(fs::read(directory.join("played-1.wav")).unwrap(), sound.to_wav());
     assert_eq!(fs::read(directory.join("played-2.wav")).unwrap(), other.to_wav());
 }
@@ -96,7 +96,7 @@ async fn a_file_is_available_once_it_exists() {
     assert!(tokio::time::timeout(SECOND / 20, &mut available).await.is_err());
     fs::write(base.path().join("in.wav"), sound.to_wav()).unwrap();
     available.await;
-    assert_eq!(file.exchange(None, SECOND / 10, || false).unwrap().samples, sound.samples[..800]);
+    assert_eq!(file.exchange(None, SECOND / 10, || false).unwrap().remove(0).sound.samples, sound.samples[..800]);
 }
 
 #[test]
