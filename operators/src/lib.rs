@@ -20,6 +20,8 @@ mod grpc;
 mod http;
 mod json;
 mod shim;
+#[cfg(target_os = "linux")]
+mod signals;
 
 pub use admin::{Admin, AdminKeys};
 pub use config::{Access, Secret, TOKEN_VARIABLES, admin_address, parse_toml};
@@ -38,6 +40,8 @@ pub use shim::{
     rig_keys::RigKeys,
     statuses::FinalStatus,
 };
+#[cfg(target_os = "linux")]
+pub use signals::ExitSignals;
 
 /// The former name of [`AttemptError`].
 #[deprecated(note = "renamed to `AttemptError`")]

@@ -55,8 +55,9 @@ pub enum Bug {
     TrimBeforeUpload,
     /// A new leader's first upload starts one entry late, and the archive's index accepts the gap.
     ArchiveGap,
-/// Releasing a rig drops its unreported pulse, so an emergency stop reports silence while the hardware is on.
-ForgetsOpenPulse, }
+    /// Releasing a rig drops its unreported pulse, so an emergency stop reports silence while the hardware is on.
+    ForgetsOpenPulse,
+}
 
 impl Bug {
     /// All of them.
@@ -79,7 +80,9 @@ impl Bug {
         Self::TaskPanics,
         Self::FiresTwice,
         Self::TrimBeforeUpload,
-        Self::ArchiveGap, Self::ForgetsOpenPulse, ];
+        Self::ArchiveGap,
+        Self::ForgetsOpenPulse,
+    ];
 
     /// As it is written in [`BUG_VARIABLE`].
     #[must_use]
@@ -103,7 +106,8 @@ impl Bug {
             Self::TaskPanics => "task-panics",
             Self::FiresTwice => "fires-twice",
             Self::TrimBeforeUpload => "trim-before-upload",
-            Self::ArchiveGap => "archive-gap", Self::ForgetsOpenPulse => "forgets-open-pulse",
+            Self::ArchiveGap => "archive-gap",
+            Self::ForgetsOpenPulse => "forgets-open-pulse",
         }
     }
 }

@@ -4,7 +4,7 @@
 //! latched: it holds until a server says that it was lifted, whatever happens to the server that reported it.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -30,6 +30,8 @@ pub(crate) struct Interlock(watch::Sender<State>);
 
 #[derive(Debug, Default)]
 struct State {
+    /// The queues of this gateway.
+    topics: BTreeSet<String>,
     /// The tokens of the emergency stops in effect, by id.
     latched: BTreeMap<u64, Bytes>,
     /// A server that is cut off goes on reporting these.
@@ -110,6 +112,7 @@ impl Interlock {
         loop {
             let sent = self.0.borrow().request();
             (request.silent, request.latches) = sent.clone();
+            request.topics = self.0.borrow().topics.iter().cloned().collect();
             let polled = tokio::select! {
                 biased;
                 polled = poll(&router, &server, &request) => polled,
@@ -131,7 +134,7 @@ impl Interlock {
 
 async fn poll(router: &Router, server: &Address, request: &wire::WatchStop) -> Result<wire::StopStatus, Error> {
     let deadline = Instant::now() + WAIT + router.options.attempt_timeout;
-    match router.connection(server).await?.exchange(Body::WatchStop(request.clone()), &[], deadline).await? {
+    match router.connection(server).await?.exchange(Body::WatchStop(request.clone().into()), &[], deadline).await? {
         (Body::StopStatus(status), _) => Ok(*status),
         (Body::Error(error), _) => Err(error.into()),
         _ => Err(Error::unexpected(server.as_str())),
@@ -162,6 +165,7 @@ impl Interlocks {
         let (operator_id, worker) = (operator_id.to_owned(), worker.to_owned());
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let watched = all.entry((operator_id.clone(), worker.clone())).or_default();
+        watched.interlock.0.send_modify(|state| _ = state.topics.insert(queue.topic.clone()));
         let request = wire::WatchStop { operator_id, worker, wait_ms: WAIT.as_millis() as u32, ..Default::default() };
         for server in router.servers_of(queue) {
             if !watched.servers.contains(&server) {

@@ -30,8 +30,8 @@ pub(crate) const EXPIRY: Duration = Duration::from_millis(limits::OPERATOR_EXPIR
 const OPERATOR_COUNT_MAX: usize = 10_000;
 /// Maximum total size of the strings in one registration, in bytes.
 const REGISTRATION_SIZE_MAX: usize = 16 << 10;
-/// Topics remembered for each process that takes replays.
-const REPLAY_TOPIC_COUNT_MAX: usize = 256;
+/// Topics remembered for each process, as sources of replays and as rigs.
+const TOPIC_COUNT_MAX: usize = 256;
 
 /// How long the registration of a new process may take to reach this node.
 const REGISTRATION_LAG_MAX: Duration = Duration::from_secs(3);
@@ -70,6 +70,8 @@ struct Entry {
     has_left: bool,
     // The id of the emergency stop that it has confirmed to this node; 0 for none.
     confirmed_stop: u64,
+    /// The queues that it named in that confirmation.
+    rig_topics: Vec<String>,
     last_seen: Instant,
     last_heartbeat_ms: u64,
     /// As of the last heartbeat.
@@ -173,11 +175,15 @@ impl Operators {
             let oldest = entries.iter().min_by_key(|(_, entry)| entry.last_seen).map(|(key, _)| key.clone());
             oldest.and_then(|oldest| entries.remove(&oldest));
         }
+        let confirmation =
+            entries.get_mut(&key).map(|known| (known.confirmed_stop, std::mem::take(&mut known.rig_topics)));
+        let (confirmed_stop, rig_topics) = confirmation.unwrap_or_default();
         let entry = Entry {
             registration,
             live: seen.is_fresh,
             has_left: false,
-            confirmed_stop: 0,
+            confirmed_stop,
+            rig_topics,
             last_seen: seen.at,
             last_heartbeat_ms: seen.time_ms,
             // Operators periodically send a registration in place of a heartbeat.
@@ -266,7 +272,14 @@ impl Operators {
     ///
     /// # Errors
     /// As [`Self::admit`].
-    pub(crate) fn confirm_stop(&self, session: &Session, id: &str, worker: &str, stop: u64) -> Result<String, Error> {
+    pub(crate) fn confirm_stop(
+        &self,
+        session: &Session,
+        id: &str,
+        worker: &str,
+        stop: u64,
+        topics: &[String],
+    ) -> Result<String, Error> {
         let mut entries = self.lock();
         let siblings = entries.iter_mut().filter(|(key, _)| key.tenant == session.tenant && key.operator_id == id);
         let siblings = siblings.filter(|(_, entry)| !is_other_version(session, &entry.registration));
@@ -276,6 +289,12 @@ impl Operators {
         may_execute(session, &entry.registration)?;
         if stop != 0 && (key.instance == worker || key.instance.is_empty()) {
             entry.confirmed_stop = stop;
+            entry.rig_topics = topics
+                .iter()
+                .filter(|topic| arqon_proto::check_topic(topic).is_ok())
+                .take(TOPIC_COUNT_MAX)
+                .cloned()
+                .collect();
         }
         Ok(entry.registration.operator_type.clone())
     }
@@ -290,6 +309,7 @@ impl Operators {
             key.tenant == stop.tenant && entry.registration.operator_type == stop.operator_type && may_run
         });
         for (key, entry) in concerned.collect::<BTreeMap<_, _>>() {
+            status.topics.extend_from_slice(&entry.rig_topics);
             let list = if entry.confirmed_stop == stop.id { &mut status.confirmed } else { &mut status.unconfirmed };
             list.push(wire::Gateway { operator_id: key.operator_id.clone(), instance: key.instance.clone() });
         }
@@ -303,7 +323,7 @@ impl Operators {
         let mut entries = self.lock();
         let Some(topics) = entries.get_mut(&key).map(|entry| &mut entry.replay_topics) else { return };
         if !topics.contains(topic) {
-            if topics.len() == REPLAY_TOPIC_COUNT_MAX {
+            if topics.len() == TOPIC_COUNT_MAX {
                 topics.pop_first();
             }
             topics.insert(topic.to_owned());
@@ -619,11 +639,11 @@ mod tests {
         let first = registration_of("genesis", "one");
         operators.follow(&operators.rewrite(&old, &first).unwrap(), seen(Instant::now()));
         assert_eq!(operators.admit(&old, "g1", "one").unwrap().version, "1");
-        assert_eq!(operators.confirm_stop(&old, "g1", "one", 7).unwrap(), "genesis");
+        assert_eq!(operators.confirm_stop(&old, "g1", "one", 7, &[]).unwrap(), "genesis");
         assert_eq!(operators.admit(&new, "g1", "one").unwrap_err().kind, ErrorKind::Denied);
         // Its own registration may still be on its way to this node, so it must get an error that it retries.
         assert_eq!(operators.admit(&new, "g1", "two").unwrap_err().kind, ErrorKind::NotFound);
-        assert_eq!(operators.confirm_stop(&new, "g1", "one", 7).unwrap_err().kind, ErrorKind::NotFound);
+        assert_eq!(operators.confirm_stop(&new, "g1", "one", 7, &[]).unwrap_err().kind, ErrorKind::NotFound);
         let known = operators.list("acme").remove(0).registration.unwrap();
         let replacement = wire::OperatorRegistration { version: "2".into(), ..known }.encode_to_vec();
         for batch in [first, heartbeat_of(true, "one"), batch(REGISTRATION_SCHEMA, replacement)] {

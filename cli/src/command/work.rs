@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use arqon_admin::lifecycle::VersionName;
 use arqon_operators::tasks::{Stop, Task, TaskSource, run_tasks};
-use arqon_operators::{Backoff, Presence};
+use arqon_operators::{Backoff, ExitSignals, Presence};
 use arqon_proto::wire::ErrorCode;
 use arqon_proto::{check_label, check_schema, limits};
 use arqon_sdk::{Client, HookGuard, Worker, WorkerOptions};
@@ -27,7 +27,6 @@ use tokio::task::JoinError;
 use tokio::time::timeout;
 
 use crate::connect::ConnectControl;
-use crate::signals::TerminalSignals;
 use crate::time::parse_duration;
 use crate::{Failure, output};
 use idle::IdleTimer;
@@ -231,7 +230,7 @@ fn parse_provenance(text: &str) -> Result<String, String> {
 /// The topic does not exist or its jobs cannot be leased.
 pub async fn work(args: WorkArgs) -> Result<(), Failure> {
     args.check()?;
-    let mut signals = TerminalSignals::listen()?;
+    let mut signals = ExitSignals::listen().map_err(Failure::failed)?;
     let (parallelism, drain) = (args.parallelism.into(), args.drain.unwrap_or(args.timeout));
     let mut run = tokio::select! {
         run = Run::open(args) => run?,

@@ -25,7 +25,7 @@ fn only_an_orderly_exit_or_the_hook_ends_a_pulse() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, &folder.path().join("bus"));
     let cases = [
-        ("exit 3", None, 0),
+        ("exit 3", None, 1),
         ("sh -c 'kill -9 $$'; exit $?", None, 1),
         ("timeout 600 sleep 600 >/dev/null 2>&1 & echo $! > pid", None, 1),
         ("setsid sh -c 'while echo; do sleep 0.1; done' &", None, 1),
@@ -84,5 +84,22 @@ fn the_hook_finishes_before_the_worker_exits() {
     });
     assert!(worker.wait().unwrap().success() && folder.path().join("off").exists());
     assert_eq!(one(&cluster, "operator stop a --now")["silent"], true);
+    cluster.stop();
+}
+
+#[test]
+fn a_standby_of_another_type_is_not_silent_and_the_queue_is_not_deleted() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, &folder.path().join("bus"));
+    create_with_job(&cluster, "a.jobs");
+    text(&cluster, "work a.jobs --group g --limit 1 --exec false", "");
+    let _standby =
+        Role::spawn(&mut cluster.arqon(&["work", "a.jobs", "--group", "g", "--operator-type", "b", "--exec", "cat"]));
+    eventually("the stop names the pulse", TIMEOUT, || {
+        let stop = run(&mut cluster.arqon(&["operator", "stop", "b", "--now"]), b"");
+        assert!(!stop.status.success());
+        String::from_utf8(stop.stdout).unwrap().contains("unconfirmed: a.jobs has an open pulse")
+    });
+    assert!(fail(&mut cluster.arqon(&["topic", "delete", "a.jobs", "--yes"]), b"", 1).contains("open pulse"));
     cluster.stop();
 }

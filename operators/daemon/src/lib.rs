@@ -3,7 +3,6 @@
 //! ```text
 //!   config.rs     the keys that every daemon has, around its own [settings]
 //!   process.rs    command line, logging, exit code, and the run loop
-//!   signals.rs    the signals that end a daemon
 //!   payload.rs    JSON jobs and results
 //!   artifacts.rs  large inputs and outputs
 //!   self_test.rs  the output of --self-test
@@ -14,7 +13,6 @@ mod config;
 mod payload;
 mod process;
 mod self_test;
-mod signals;
 
 pub use arqon_proto::quantity::millis;
 pub use artifacts::Artifacts;

@@ -7,13 +7,13 @@ use std::{
     process::ExitCode,
 };
 
-use arqon_operators::{Admin, AttemptError, Metrics, Rig, RigJob, RunOptions, run_rig};
+use arqon_operators::{Admin, AttemptError, ExitSignals, Metrics, Rig, RigJob, RunOptions, run_rig};
 use arqon_proto::wire;
 use arqon_sdk::{Client, NewEvent, Options, Replays, SilenceHook};
 use serde_json::json;
 use tracing_subscriber::EnvFilter;
 
-use crate::{Artifacts, Config, Kind, signals};
+use crate::{Artifacts, Config, Kind};
 
 /// Why a daemon exits with code 1. Printed as one line.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
@@ -103,7 +103,8 @@ impl Daemon {
     /// The bus permanently rejects the operator.
     pub async fn run(self, rig: impl Rig) -> Result<(), Failure> {
         let Self { client, registration, options, replays, provenance, admin, .. } = self;
-        let shutdown = signals::termination()?;
+        let mut signals = ExitSignals::listen()?;
+        let shutdown = signals.wait();
         let address = admin.as_ref().map(|admin| admin.address.to_string());
         let ready = json!({ "ready": true, "operator": registration.operator_id, "admin": address });
         let (_admin, metrics) = (admin.map(|admin| tokio::spawn(admin.serve())), options.metrics.clone());

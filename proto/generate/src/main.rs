@@ -60,6 +60,7 @@ fn code(messages: FileDescriptorSet) -> Result<String, Box<dyn Error>> {
         "fire",
         "report_pulse",
         "silence_rig",
+        "watch_stop",
         "rig",
         "stop_status",
         "list_jobs",

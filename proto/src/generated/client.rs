@@ -988,7 +988,7 @@ pub mod frame {
         #[prost(message, tag = "53")]
         StopOperator(super::StopOperator),
         #[prost(message, tag = "54")]
-        WatchStop(super::WatchStop),
+        WatchStop(::prost::alloc::boxed::Box<super::WatchStop>),
         #[prost(message, tag = "55")]
         StopStatus(::prost::alloc::boxed::Box<super::StopStatus>),
         #[prost(message, tag = "60")]
@@ -1597,6 +1597,8 @@ pub struct WatchStop {
     pub wait_ms: u32,
     #[prost(message, repeated, tag = "7")]
     pub latches: ::prost::alloc::vec::Vec<StopLatch>,
+    #[prost(string, repeated, tag = "8")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StopLatch {
@@ -1629,6 +1631,8 @@ pub struct StopStatus {
     pub lifted: ::prost::alloc::vec::Vec<u64>,
     #[prost(bool, tag = "11")]
     pub checks_latches: bool,
+    #[prost(string, repeated, tag = "12")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueuePulse {

@@ -433,6 +433,8 @@ class ArtifactWriter:
 class Worker:
     """Any number of threads may wait for jobs concurrently."""
 
+    @property
+    def not_approved(self) -> str | None: ...
     def take(self) -> Job | None: ...
     def take_batch(self) -> list[Job]:
         """Takes the batch that `ready` has gathered, given a `linger` time."""
@@ -632,6 +634,8 @@ class Submitter:
 class Presence:
     """A registered operator. Rust sends its heartbeats, independently of the GIL."""
 
+    @property
+    def failure_count(self) -> int: ...
     @property
     def instance(self) -> str:
         """Identifies this process. Use it as the `name` of its workers."""

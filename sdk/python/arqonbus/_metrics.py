@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -12,7 +11,6 @@ from prometheus_client.openmetrics.exposition import generate_latest
 
 from . import _core
 from .client import BusClient
-from .connection import logger
 from .errors import BusError
 from .job import JobMessage, Retry, Task
 from .operator import Handler
@@ -41,7 +39,7 @@ class Metrics:
         for end in ("done", "failed", "retried", "returned", "lost"):
             self._jobs.labels(end)
         self._bus: BusClient | None = None
-        self._outage = self._not_approved = ""
+        self._outage = ""
 
     def text(self) -> str:
         """All values in the OpenMetrics format."""
@@ -53,7 +51,8 @@ class Metrics:
             return "not registered"
         if (run := self._bus._operator.run) is None or run.shutdown.has_begun:
             return "not taking jobs"
-        return self._outage or self._not_approved
+        refusals = (f"NOT_APPROVED: {reason}" for _, worker in run.workers if (reason := worker.not_approved))
+        return self._outage or next(refusals, "")
 
     def counted(self, handler: Handler) -> Handler:
         def handle(bus: BusClient, job: JobMessage) -> object:
@@ -74,7 +73,11 @@ class Metrics:
         self._bus, ended = bus, threading.Event()
 
         def probe() -> None:
+            counted = 0
             while not ended.wait(PROBE_SECONDS):
+                if (presence := bus._operator._presence) and (count := presence.failure_count) > counted:
+                    self._heartbeat_failures.inc(count - counted)
+                    counted = count
                 try:
                     bus._connection.core.describe_topic(topic).wait(PROBE_SECONDS)
                     self._outage = ""
@@ -82,27 +85,10 @@ class Metrics:
                     self._outage = f"not taking jobs: cannot reach {topic}: {problem}"
 
         threading.Thread(target=probe, name="arqonbus-readiness", daemon=True).start()
-        level = logger.level
-        if not logger.isEnabledFor(logging.INFO):
-            logger.setLevel(logging.INFO)
-        logger.addFilter(self._observe)
         try:
             yield
         finally:
-            logger.removeFilter(self._observe)
-            logger.setLevel(level)
             ended.set()
-
-    def _observe(self, record: logging.LogRecord) -> bool:
-        """The Rust client reports heartbeats and approval to Python only through its log."""
-        message = record.getMessage()
-        if message.startswith("cannot publish the heartbeat"):
-            self._heartbeat_failures.inc()
-        elif message.startswith("NOT_APPROVED"):
-            self._not_approved = message
-        elif message.startswith("the worker is approved"):
-            self._not_approved = ""
-        return True
 
 
 def _end(job: JobMessage, returned: object) -> str:

@@ -103,6 +103,8 @@ struct Operator {
     workers: Mutex<Vec<Weak<worker::Shared>>>,
     /// The last announcement was not written: the bus may have forgotten this operator.
     needs_registration: AtomicBool,
+    /// Announcements that were not written.
+    failure_count: AtomicU32,
 }
 
 impl Operator {
@@ -110,6 +112,7 @@ impl Operator {
         let event = NewEvent::new(payload).schema(schema).key(self.registration.operator_id.clone());
         let written = self.producer.publish(event.event_type(EventType::Control)).await;
         self.needs_registration.store(written.is_err(), Ordering::Relaxed);
+        self.failure_count.fetch_add(written.is_err().into(), Ordering::Relaxed);
         written.map(drop)
     }
 
@@ -154,8 +157,14 @@ impl Presence {
         }
         let producer = client.producer(TOPIC, ProducerOptions::default()).await?;
         let (running, needs_registration) = (AtomicU32::new(0), AtomicBool::new(false));
-        let operator =
-            Arc::new(Operator { producer, registration, running, workers: Mutex::default(), needs_registration });
+        let operator = Arc::new(Operator {
+            producer,
+            registration,
+            running,
+            workers: Mutex::default(),
+            needs_registration,
+            failure_count: 0.into(),
+        });
         operator.register().await?;
         let heartbeater = operator.clone();
         let heartbeats = tokio::spawn(async move { heartbeater.run().await }).abort_handle();
@@ -168,6 +177,11 @@ impl Presence {
     #[getter]
     fn instance(&self) -> PyResult<&str> {
         Ok(&self.0.get()?.operator.registration.instance)
+    }
+
+    #[getter]
+    fn failure_count(&self) -> PyResult<u32> {
+        Ok(self.0.get()?.operator.failure_count.load(Ordering::Relaxed))
     }
 
     fn set_running(&self, count: u32) -> PyResult<()> {

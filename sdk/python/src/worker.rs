@@ -35,6 +35,7 @@ pub struct Shared {
     stores_reports: bool,
     /// Has one receiver for each job that Python holds.
     running: watch::Sender<()>,
+    approval: arqon_sdk::Approval,
     pub prefetch: Prefetch,
     /// Set for an exclusive queue.
     pub gateway: Option<Arc<Gateway>>,
@@ -113,11 +114,20 @@ impl Worker {
         gateway: Option<Arc<Gateway>>,
     ) -> Self {
         let prefetch = Prefetch::new(worker.slots().clone());
+        let approval = worker.approval();
         let taking = PreemptibleLock::new(Taking { worker, next: VecDeque::new() });
         let (results_topic, running) = (queue.results_topic.as_str().into(), watch::Sender::new(()));
         let stores_reports = queue.format >= FORMAT_SCHEDULES;
-        let shared =
-            Arc::new(Shared { taking, results_topic, keeps_slots, stores_reports, running, prefetch, gateway });
+        let shared = Arc::new(Shared {
+            taking,
+            results_topic,
+            keeps_slots,
+            stores_reports,
+            running,
+            approval,
+            prefetch,
+            gateway,
+        });
         if shared.gateway.is_some() {
             Process::current().gateways.add(&shared);
         }
@@ -131,6 +141,11 @@ impl Worker {
 
 #[pymethods]
 impl Worker {
+    #[getter]
+    fn not_approved(&self) -> PyResult<Option<String>> {
+        Ok(self.shared()?.approval.refusal())
+    }
+
     fn take(&self, py: Python<'_>) -> PyResult<Option<Job>> {
         let shared = self.0.get()?;
         if shared.taking.is_closed() {

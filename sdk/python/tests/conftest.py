@@ -31,6 +31,13 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 
 @pytest.fixture
+def cluster_data(local_bus: LocalBus, tmp_path: Path) -> Path:
+    """A cluster with random ports. Another suite could take the default ones while it restarts."""
+    local_bus.run("up", "--prepare", "--nodes", "1", "--data", tmp_path / "data")
+    return tmp_path / "data"
+
+
+@pytest.fixture
 def topic(bus: BusClient) -> str:
     """A new topic for each test."""
     name = f"test-{os.getpid()}-{next(_numbers)}.events"

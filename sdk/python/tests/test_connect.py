@@ -111,8 +111,8 @@ def test_log_mentions_the_connection_but_not_the_token(
     assert local_bus.token not in caplog.text
 
 
-def test_client_retries_through_an_outage(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    with LocalBus(tmp_path / "data") as local, local.connect() as bus:
+def test_client_retries_through_an_outage(cluster_data: Path, caplog: pytest.LogCaptureFixture) -> None:
+    with LocalBus(cluster_data) as local, local.connect() as bus:
         bus.create_topic("some.events")
         events = bus.consume("some.events")
         assert bus.publish("some.events", b"before").offset == 0

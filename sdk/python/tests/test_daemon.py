@@ -1,7 +1,6 @@
 """The configuration, job validation and admin port of daemons. operators/instrument tests hooks and self-tests."""
 
 import json
-import logging
 import re
 import socket
 import ssl
@@ -129,18 +128,13 @@ def test_health_and_the_metrics_of_rust_daemons(local_bus: LocalBus, bus: BusCli
     assert {family.name for family in families} == {f"arqon_operator_{name}" for name in rust}
 
 
-def test_readiness_follows_the_approval_that_the_rust_client_logs(bus: BusClient, jobs: str) -> None:
-    approved, refused = re.findall(r'!\(topic, "(.*)"', (REPOSITORY / "sdk/src/worker/approval.rs").read_text())
-    metrics = Metrics()
-    bus.register_operator("lamp")
-    bus.subscribe(jobs, lambda bus, job: {})
-    bus.start()
-    with metrics.watching(bus, jobs):
-        for message, reason in [(refused, refused), (approved, "")]:
-            logging.getLogger("arqonbus").info(message)
-            assert metrics.not_ready() == reason
-        bus.stop()
-        assert metrics.not_ready() == "not taking jobs"
+def test_an_unapproved_daemon_is_not_ready(cluster_data: Path, tmp_path: Path) -> None:
+    config = cluster_data / "node-1.toml"
+    config.write_text(config.read_text().replace("[auth]\n", "[auth]\nrequire_approval = true\n"))
+    with LocalBus(cluster_data) as strict:
+        strict.run("topic", "create", "lamp.jobs")
+        with lamp(strict, tmp_path / "lamp.toml", "") as address:
+            wait_until(lambda: "NOT_APPROVED" in get(address, "/readyz")[1])
 
 
 @pytest.mark.full

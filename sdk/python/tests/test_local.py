@@ -40,7 +40,7 @@ def test_commands_run_against_this_bus(local_bus: LocalBus, topic: str, monkeypa
         local_bus.run("topic", "describe", "no-such-topic")
 
 
-def test_a_script_without_pytest_keeps_buffered_events_in_its_directory(script: Start, tmp_path: Path) -> None:
+def test_a_script_without_pytest_keeps_buffered_events_in_its_directory(script: Start, cluster_data: Path) -> None:
     program = """
 import sys
 sys.modules["pytest"] = None
@@ -50,12 +50,12 @@ bus.create_topic("kept")
 for number in range(100):
     bus.send("kept", str(number))
 """
-    process = script(program, str(tmp_path / "data"))
+    process = script(program, str(cluster_data))
     assert (process.communicate(timeout=TIMEOUT)[1], process.returncode) == ("", 0)
-    with LocalBus(tmp_path / "data") as local:
+    with LocalBus(cluster_data) as local:
         assert len(local.run("consume", "kept", "--from", "earliest", "--stop-at-end").splitlines()) == 100
         with pytest.raises(RuntimeError, match="already running"):
-            LocalBus(tmp_path / "data")
+            LocalBus(cluster_data)
     local.close()
 
 

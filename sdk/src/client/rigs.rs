@@ -134,7 +134,8 @@ impl Client {
     pub async fn resume_operator(&self, operator_type: &str) -> Result<Option<wire::OperatorStop>, Error> {
         arqon_proto::check_tenant("operator_type", operator_type).map_err(invalid_name)?;
         let request = wire::WatchStop { operator_type: operator_type.to_owned(), ..Default::default() };
-        let Some(stop) = stop_status(self.router().dispatch(Body::WatchStop(request), &[]).await?.0)?.stop else {
+        let Some(stop) = stop_status(self.router().dispatch(Body::WatchStop(request.into()), &[]).await?.0)?.stop
+        else {
             return Ok(None);
         };
         let request = wire::StopOperator { stop: Some(wire::OperatorStop { lifted: true, ..stop.clone() }) };

@@ -40,6 +40,9 @@ impl Router {
             Body::SilenceRig(ref s) => (leader(&s.topic, 0), 0, "silence the rig of"),
             Body::AcknowledgePulses(ref a) => (leader(&a.topic, 0), 0, "acknowledge the open pulses of"),
             Body::ChangeBudget(ref c) => (leader(&c.topic, 0), 0, "access the budget of"),
+            Body::WatchStop(ref watch) if !watch.operator_id.is_empty() => {
+                return Box::pin(self.watch_stop_hedged(watch)).await;
+            }
             Body::WatchStop(ref watch) => (Target::Any, watch.wait_ms, "look up an operator's stop"),
             Body::StopOperator(_) => (Target::Any, STOP_WAIT_MS, "stop or resume an operator"),
             Body::DescribeJob(ref d) => (leader(&d.topic, d.partition), 0, "describe a job of"),

@@ -234,17 +234,19 @@ impl Job {
         Pulse::begin(&self.shared, &self.grant, worst_case, repeatable).await
     }
 
-    /// Like [`Job::fire`], for a job whose time is only an upper limit: it reserves at most the time that the budget has
-    /// left, and is interrupted after that.
+    /// Like [`Job::fire`], for a job whose time is only an upper limit: if that exceeds the whole budget, it reserves the
+    /// time that is left instead of failing, and is interrupted after that.
     ///
     /// # Errors
     /// As [`Job::fire`].
     pub async fn fire_within_budget(&self, mut worst_case: Cost, repeatable: bool) -> Result<Pulse, Refusal> {
         let rig = self.shared.silencer().read_rig().await?;
-        if let Some(limit) = rig.budget.and_then(|budget| budget.microseconds) {
+        if let Some(limit) = rig.budget.and_then(|budget| budget.microseconds)
+            && worst_case.time > Duration::from_micros(limit)
+        {
             // A time of zero would mean no timeout.
             let left = limit.saturating_sub(rig.spent.unwrap_or_default().microseconds).max(1);
-            worst_case.time = worst_case.time.min(Duration::from_micros(left));
+            worst_case.time = Duration::from_micros(left);
         }
         self.fire(worst_case, repeatable).await
     }

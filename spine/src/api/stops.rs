@@ -32,8 +32,15 @@ const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 /// A call that takes longer is repeated, because its leader may be frozen.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The operator ids and instances of the gateways that have confirmed a stop to another node.
-type Confirmed = watch::Sender<BTreeSet<(String, String)>>;
+/// What gateways have confirmed to other nodes.
+#[derive(Default)]
+struct Confirmations {
+    /// Operator ids and instances.
+    gateways: BTreeSet<(String, String)>,
+    topics: BTreeSet<String>,
+}
+
+type Confirmed = watch::Sender<Confirmations>;
 
 /// Serves client requests for operator stops.
 pub(crate) struct StopApi {
@@ -93,8 +100,11 @@ impl StopApi {
         let poll = |node| async move {
             loop {
                 let response = call_with_timeout::<AnnounceStop>(CALL_TIMEOUT, &self.router.host, node, stop).await;
-                let gateways = response.into_iter().flat_map(|status| status.confirmed);
-                confirmed.send_modify(|all| all.extend(gateways.map(|it| (it.operator_id, it.instance))));
+                let status = response.unwrap_or_default();
+                confirmed.send_modify(|all| {
+                    all.gateways.extend(status.confirmed.into_iter().map(|it| (it.operator_id, it.instance)));
+                    all.topics.extend(status.topics);
+                });
                 sleep(CONFIRMATION_INTERVAL).await;
             }
         };
@@ -109,12 +119,15 @@ impl StopApi {
         let not_stored = timeout(LOG_TIMEOUT, self.commit(stop)).await.unwrap_or_else(no_quorum).err();
         let mut silent_after = None;
         loop {
-            let evidence = self.read_logs(stop).await;
-            let wait = if evidence.is_complete() { CONFIRMATION_TIMEOUT } else { LOG_TIMEOUT };
             let mut status = self.operators.confirmations(stop);
-            let is_confirmed =
-                |it: &mut wire::Gateway| elsewhere.borrow().contains(&(it.operator_id.clone(), it.instance.clone()));
+            let is_confirmed = |it: &mut wire::Gateway| {
+                elsewhere.borrow().gateways.contains(&(it.operator_id.clone(), it.instance.clone()))
+            };
             status.confirmed.extend(status.unconfirmed.extract_if(.., is_confirmed));
+            let mut topics = elsewhere.borrow().topics.clone();
+            topics.extend(status.topics.drain(..));
+            let evidence = self.read_logs(stop, &topics).await;
+            let wait = if evidence.is_complete() { CONFIRMATION_TIMEOUT } else { LOG_TIMEOUT };
             (status.stop, status.not_stored) = (Some(stop.clone()), not_stored.clone().unwrap_or_default());
             // Idle gateways cannot change the outcome, but the response names those that have confirmed.
             let have_all_confirmed = status.unconfirmed.is_empty();
@@ -149,7 +162,7 @@ impl StopApi {
     }
 
     /// Reads every exclusive queue of the tenant, since only a queue's log knows who has used its rig.
-    async fn read_logs<'a>(&self, stop: &'a wire::OperatorStop) -> Evidence<'a> {
+    async fn read_logs<'a>(&self, stop: &'a wire::OperatorStop, served: &BTreeSet<String>) -> Evidence<'a> {
         let state = &self.router.metadata.published().state;
         let queues: Vec<_> = state.topics_of(&stop.tenant).filter(|topic| topic.config.exclusive).collect();
         let reads = join_all(queues.iter().map(|topic| timeout(CALL_TIMEOUT, rigs::read(&self.router, topic)))).await;
@@ -157,7 +170,7 @@ impl StopApi {
         for (topic, read) in queues.into_iter().zip(reads) {
             let name = &topic.config.name;
             match read {
-                Ok(Ok(rig)) => evidence.add(name, rig, topic.partitions[0].recoveries),
+                Ok(Ok(rig)) => evidence.add(name, rig, topic.partitions[0].recoveries, served.contains(name)),
                 Ok(Err(cause)) => evidence.add_unreadable(name, &cause.message),
                 Err(_) => evidence.add_unreadable(name, "it has no leader with a quorum"),
             }
@@ -181,7 +194,7 @@ impl StopApi {
             request.operator_type.clone()
         } else {
             let confirmed = if request.silent { request.known } else { 0 };
-            self.operators.confirm_stop(session, &request.operator_id, &request.worker, confirmed)?
+            self.operators.confirm_stop(session, &request.operator_id, &request.worker, confirmed, &request.topics)?
         };
         let current = || self.stops.current(&session.tenant, &operator_type);
         let lifted = || -> Vec<_> {

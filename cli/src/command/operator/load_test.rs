@@ -9,6 +9,7 @@ use arqon_admin::lifecycle::{
     LoadTestOptions, LoadTestRun, Measured, Samples, VersionName, WorkerSearch, change_version, find_queue,
 };
 use arqon_admin::replay::{Replay, waiting_reason};
+use arqon_operators::ExitSignals;
 use arqon_proto::{check_schema, limits, wire};
 use arqon_sdk::Client;
 use bytes::Bytes;
@@ -17,7 +18,6 @@ use tonic::Code;
 
 use super::records::{document, load_test_text};
 use crate::connect::{ConnectControl, Control};
-use crate::signals::TerminalSignals;
 use crate::time::{format_duration, parse_duration};
 use crate::{Failure, files, output, progress};
 
@@ -80,7 +80,7 @@ pub async fn load_test(args: LoadTestArgs) -> Result<(), Failure> {
     let options = LoadTestOptions { operator, topic, job_count, rate, samples };
     let run = LoadTestRun::plan(&client, options, &progress::warn).await?;
 
-    let mut signals = TerminalSignals::listen()?;
+    let mut signals = ExitSignals::listen().map_err(Failure::failed)?;
     // A signal must not interrupt the start, or the replay could appear after it was removed.
     let measured = match run.start(&client, &mut control).await {
         Ok(replay) => tokio::select! {

@@ -2,14 +2,13 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use arqon_operators::{GrpcShim, GrpcShimConfig, HttpShim, HttpShimConfig, Metrics, ShimConfig};
+use arqon_operators::{ExitSignals, GrpcShim, GrpcShimConfig, HttpShim, HttpShimConfig, Metrics, ShimConfig};
 use arqon_sdk::warn_if_public;
 use serde_json::json;
 use tokio::time::timeout;
 
 use crate::logging::LogArgs;
 use crate::role::ConfigArgs;
-use crate::signals::TerminalSignals;
 use crate::{Failure, logging, output};
 
 /// A shim that is not ready after this time prints why, so that a script waiting for its first line can continue.
@@ -44,12 +43,12 @@ pub async fn grpc(args: ConfigArgs, log: LogArgs) -> Result<(), Failure> {
 }
 
 /// Sets up logging and signals for a shim, and returns the operator's ID.
-fn start(config: &ShimConfig, args: &ConfigArgs, log: LogArgs) -> Result<(TerminalSignals, String), Failure> {
+fn start(config: &ShimConfig, args: &ConfigArgs, log: LogArgs) -> Result<(ExitSignals, String), Failure> {
     logging::start(log, "info", false);
     if config.token.is_some() {
         warn_if_public(&args.config);
     }
-    Ok((TerminalSignals::listen()?, config.operator_id.clone()))
+    Ok((ExitSignals::listen().map_err(Failure::failed)?, config.operator_id.clone()))
 }
 
 fn start_failure(args: &ConfigArgs, error: arqon_operators::Error) -> Failure {
@@ -61,7 +60,7 @@ fn start_failure(args: &ConfigArgs, error: arqon_operators::Error) -> Failure {
 
 /// Waits for a signal, or for `report` to fail. Either way the shim then shuts down in order, since a pulse may have begun.
 async fn wait_for_stop(
-    mut signals: TerminalSignals,
+    mut signals: ExitSignals,
     report: impl Future<Output = Result<(), Failure>>,
 ) -> Result<(), Failure> {
     tokio::select! {

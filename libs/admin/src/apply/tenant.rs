@@ -29,6 +29,8 @@ pub struct Tenant {
     pub denied: BTreeMap<Kind, Error>,
     /// The queue settings of each topic, as the cluster stores them.
     pub queues: BTreeMap<String, wire::QueueSettings>,
+    /// The exclusive queues with a pulse that is open or in progress.
+    pub active_rigs: Vec<String>,
     /// Empty before [`Self::read_schedules`].
     pub schedules: Vec<wire::Schedule>,
 }
@@ -66,7 +68,15 @@ impl Tenant {
         let request = control.request(wire::ListTopicsRequest {});
         for topic in tenant.listing(&[Kind::Topic], control.client().list_topics(request).await)?.topics {
             tenant.queues.extend(topic.queue.as_deref().map(|queue| (topic.topic.clone(), *queue)));
-            tenant.objects.topics.insert(topic.topic.clone(), settings(control, topic).await?);
+            let (name, mut topic) = (topic.topic.clone(), Topic::from(topic));
+            if topic.config.exclusive
+                && let Some(rig) = leaders(control, &name).await?.pop().and_then(|leader| leader.rig)
+            {
+                topic.budget = rig.budget.unwrap_or_default();
+                let is_active = !rig.open.is_empty() || rig.holder.is_some_and(|holder| holder.firing);
+                tenant.active_rigs.extend(is_active.then(|| name.clone()));
+            }
+            tenant.objects.topics.insert(name, topic);
         }
         let request = control.request(wire::ListTenantsRequest::default());
         let listed = tenant.listing(&[Kind::Quota], control.client().list_tenants(request).await)?;
@@ -127,15 +137,6 @@ impl Tenant {
         let nodes = self.cluster.nodes.iter().filter_map(|node| node.info.as_ref());
         nodes.filter(|info| !info.leaving).take(3).count() as u32
     }
-}
-
-async fn settings(control: &mut Control, topic: wire::TopicDescription) -> Result<Topic, Error> {
-    let mut topic = Topic::from(topic);
-    if topic.config.exclusive {
-        let rig = leaders(control, &topic.config.name).await?.pop().and_then(|leader| leader.rig);
-        topic.budget = rig.and_then(|rig| rig.budget).unwrap_or_default();
-    }
-    Ok(topic)
 }
 
 /// The status of every partition of a topic.

@@ -13,7 +13,8 @@ def data(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="session")
-def node(data: Path) -> Iterator[LocalBus]:
-    """A separate bus for tests that kill it."""
+def node(local_bus: LocalBus, data: Path) -> Iterator[LocalBus]:
+    """A separate bus for tests that kill it. It has random ports, so that no other suite takes them meanwhile."""
+    local_bus.run("up", "--prepare", "--nodes", "1", "--data", data)
     with LocalBus(data) as node:
         yield node

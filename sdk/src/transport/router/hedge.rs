@@ -10,6 +10,9 @@ use tokio::time::{Instant, sleep};
 use super::{Router, lock};
 use crate::{error::Error, options::Address};
 
+/// Keeps a gateway from polling in a tight loop while a server fails, or servers disagree about a stop.
+const POLL_PAUSE: Duration = Duration::from_millis(200);
+
 impl Router {
     /// The configured servers and the replicas of a topic, without duplicates.
     pub(crate) fn servers_of(&self, topic: &wire::TopicDescription) -> Vec<Address> {
@@ -21,6 +24,42 @@ impl Router {
             }
         }
         servers
+    }
+
+    /// Forwards a gateway's poll to all servers, as a Shield must, so that a frozen one delays no emergency stop.
+    pub(crate) async fn watch_stop_hedged(&self, watch: &wire::WatchStop) -> Result<(Body, Bytes), Error> {
+        let until = Instant::now() + Duration::from_millis(watch.wait_ms.into());
+        let mut polls: FuturesUnordered<_> =
+            self.seeds().iter().map(|it| self.watch_stop_at(it, watch, until)).collect();
+        let mut response = Err(Error::Closed);
+        while response.is_err()
+            && let Some(next) = polls.next().await
+        {
+            response = next;
+        }
+        response
+    }
+
+    async fn watch_stop_at(
+        &self,
+        server: &Address,
+        watch: &wire::WatchStop,
+        until: Instant,
+    ) -> Result<(Body, Bytes), Error> {
+        let is_new = |stop: &wire::OperatorStop| stop.now && watch.latches.iter().all(|latch| latch.id != stop.id);
+        loop {
+            let (request, deadline) = (Body::WatchStop(watch.clone().into()), until + self.options.attempt_timeout);
+            let response = match async { self.connection(server).await?.exchange(request, &[], deadline).await }.await {
+                Ok((Body::Error(error), _)) => Err(error.into()),
+                response => response,
+            };
+            if !matches!(&response, Ok((Body::StopStatus(status), _)) if status.stop.as_ref().is_some_and(is_new)) {
+                sleep(POLL_PAUSE).await;
+            }
+            if response.is_ok() || Instant::now() >= until {
+                return response;
+            }
+        }
     }
 
     /// Dispatches a renewal. While it has no response, also sends it to each of `servers` at `interval`.

@@ -22,8 +22,9 @@ impl<'a> Evidence<'a> {
         Self { operator_type, keeps_pulses, ..Default::default() }
     }
 
-    /// Adds a queue whose partition has been recovered or restored `recoveries` times.
-    pub(super) fn add(&mut self, topic: &str, rig: RigState, recoveries: u32) {
+    /// Adds a queue whose partition has been recovered or restored `recoveries` times. With `is_served`, a gateway
+    /// of the type works on it, if only as a standby.
+    pub(super) fn add(&mut self, topic: &str, rig: RigState, recoveries: u32, is_served: bool) {
         if !self.keeps_pulses && (rig.unreported > 0 || rig.reset != 0 || recoveries > 0) {
             let advice = "check the hardware, then run `arqon cluster finish-upgrade`";
             self.unchecked.push(format!("{topic} does not record open pulses in this cluster format; {advice}"));
@@ -43,7 +44,7 @@ impl<'a> Evidence<'a> {
         });
         for pulse in rig.open.into_iter().chain(firing) {
             let fired_by = pulse.holder.as_ref().map_or("", |holder| &holder.operator_type);
-            if is_own_rig || is_own(fired_by) || fired_by.is_empty() {
+            if is_served || is_own_rig || is_own(fired_by) || fired_by.is_empty() {
                 self.open.push(QueuePulse { topic: topic.to_owned(), pulse: Some(pulse) });
             }
         }
@@ -121,7 +122,7 @@ mod tests {
             ("old format, unreported", RigState { unreported: 1, ..Default::default() }, false, 0, false),
         ] {
             let mut evidence = Evidence::new("lamp", keeps_pulses);
-            evidence.add("bench.jobs", rig, recoveries);
+            evidence.add("bench.jobs", rig, recoveries, false);
             let confirmed = vec![Gateway { operator_id: "lamp".into(), instance: "standby".into() }];
             let status = evidence.conclude(StopStatus { confirmed, ..Default::default() });
             assert_eq!((status.silent, status.unconfirmed.is_empty()), (is_silent, is_silent), "{case}");

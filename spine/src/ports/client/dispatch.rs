@@ -41,7 +41,7 @@ pub(super) async fn dispatch(
             Box::pin(api.stops.stop(session, request)).await.map(Box::new).map(Body::StopStatus)
         }
         Body::WatchStop(request) => {
-            Box::pin(api.stops.watch(session, request)).await.map(Box::new).map(Body::StopStatus)
+            Box::pin(api.stops.watch(session, *request)).await.map(Box::new).map(Body::StopStatus)
         }
         Body::ConsumerSync(request) => api.groups.sync_consumer(session, *request).await.map(Body::ConsumerAssignment),
         Body::CreateTopic(request) => api.topics.get_or_create(session, request).await.map(Body::TopicDescription),

@@ -42,6 +42,12 @@ impl Planner<'_> {
             let name = id.name.clone();
             let action = match id.kind {
                 Kind::Quota | Kind::Schedule => continue,
+                Kind::Topic if self.tenant.active_rigs.contains(&name) => {
+                    let problem = Error::failed(format!("cannot delete {name}: it has a pulse that has not ended"));
+                    return Err(
+                        problem.with_advice("stop its operator, check the hardware, and run `arqon queue acknowledge`")
+                    );
+                }
                 Kind::Topic => Action::DeleteTopic(wire::DeleteTopicRequest { topic: name }),
                 Kind::Circuit => Action::DeleteCircuit(wire::DeleteCircuitRequest { name }),
                 Kind::Policy => Action::RemovePolicy(wire::RemovePolicyRequest { name }),

@@ -1,0 +1,60 @@
+"""Crosses every kind of gateway (gateways.py) with every case (cases.py), with and without a standby.
+
+`pytest testing/gateways -k "sighup and grpc"` runs two cells. `arqon-test-gateway` must be beside the `arqon` binary.
+"""
+
+from collections import defaultdict
+from concurrent.futures import ThreadPoolExecutor
+from multiprocessing import get_context
+
+import pytest
+from cases import CASES
+from cluster import Cluster
+from device import DeviceProcess
+from gateways import KINDS
+from steps import Bench
+
+CONCURRENT_CASE_COUNT = 3
+
+
+def run_case(case, cells, devices, directory):
+    """Runs the cells side by side, and returns the errors of those that fail."""
+    errors = {}
+
+    def steps(cell):
+        bench = Bench(cluster, devices, *cell)
+        try:
+            yield from case(bench) or ()
+        except Exception as error:  # noqa: BLE001 - the cell's test raises it
+            error.add_note(bench.describe())
+            errors[cell] = error
+
+    with Cluster() as cluster, ThreadPoolExecutor(len(cells)) as pool:
+        cluster.start(directory, CASES[case])
+        running = [steps(cell) for cell in cells]
+        while faults := set(pool.map(lambda cell: next(cell, None), running)) - {None}:
+            [fault] = faults
+            fault(cluster)
+    return errors
+
+
+@pytest.fixture(scope="module")
+def runs(request, tmp_path_factory):
+    """Starts the selected cases side by side, since they mostly wait."""
+    selected = defaultdict(list)
+    for cell in (item.callspec.params for item in request.session.items if item.function is test_cell):
+        selected[cell["case"]].append((cell["kind"], cell["setup"]))
+    with DeviceProcess(ctx=get_context("spawn")) as devices, ThreadPoolExecutor(CONCURRENT_CASE_COUNT) as pool:
+        yield {
+            case: pool.submit(run_case, case, cells, devices, tmp_path_factory.mktemp(case.__name__))
+            for case, cells in selected.items()
+        }
+        pool.shutdown(cancel_futures=True)
+
+
+@pytest.mark.parametrize("setup", ["alone", "standby"])
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("case", CASES)
+def test_cell(runs, case, kind, setup):
+    if error := runs[case].result().get((kind, setup)):
+        raise error
