@@ -5,18 +5,17 @@ The cells of a case share a cluster. To disturb it, a case yields a function, wh
 
 from signal import SIGCONT, SIGHUP, SIGKILL, SIGSTOP
 
-from cluster import TIMEOUT, Cluster
+from cluster import Cluster
 
 SHORT_LEASE = 6
 """Seconds, where a case waits for the lease to run out."""
-LONG_LEASE = 10 * TIMEOUT
-"""Where a case must pass without that."""
 
 
 def stop_without_quorum(bench):
     """Without a standby the gateway dies too, so that only one node's disk has the stop."""
     bench.begin(hook=True, lease=2 * SHORT_LEASE)
     yield Cluster.lose_quorum
+    bench.expect_first_pulse()
     report = bench.stop()
     assert not report["silent"] and not report["stored"], report
     bench.wait_until_off()
@@ -96,7 +95,7 @@ def require_silence(bench):
 
 
 def failing_hook(bench):
-    bench.begin(hook=True, lease=LONG_LEASE)
+    bench.begin(hook=True)
     bench.device.jam(True)
     bench.device.drop_connections()
     bench.wait_for_open_pulse()
@@ -114,7 +113,7 @@ def failing_hook(bench):
 
 
 def stop_with_hook(bench):
-    bench.begin(hook=True, lease=LONG_LEASE)
+    bench.begin(hook=True)
     bench.expect_silent()
     bench.expect_held_back("the operator is stopped")
     assert not any(touch.startswith("B") for touch in bench.device.log())
@@ -124,13 +123,13 @@ def stop_with_hook(bench):
 
 def stop_without_hook(bench):
     """Cancelling a handler, a request or a command does not switch the device off."""
-    bench.begin(hook=False, lease=LONG_LEASE)
+    bench.begin(hook=False)
     bench.expect_unconfirmed()
     assert bench.device.log() == ["A on 1"]
 
 
 def sighup(bench):
-    bench.begin(hook=True, lease=LONG_LEASE)
+    bench.begin(hook=True)
     bench.end("A", SIGHUP)
     assert "A off" in bench.device.log()
     bench.start("B")
@@ -138,7 +137,7 @@ def sighup(bench):
 
 
 def dropped_connection(bench):
-    bench.begin(hook=True, lease=LONG_LEASE)
+    bench.begin(hook=True)
     bench.device.drop_connections()
     bench.conclude("A on 1, A off, [AB] on 2")
     bench.expect_silent()
@@ -146,7 +145,7 @@ def dropped_connection(bench):
 
 def spent_budget(bench):
     """The Rust and Python gateways declare no time. The others have a timeout that exceeds the whole budget."""
-    bench.begin(hook=True, lease=LONG_LEASE, runs=1, seconds=300)
+    bench.begin(hook=True, runs=1, seconds=300)
     bench.complete(1)
     bench.expect_held_back("the budget is spent")
     spent = bench.bus.budget(bench.topic).seconds.spent

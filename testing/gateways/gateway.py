@@ -4,7 +4,7 @@ import sys
 from contextlib import closing
 from http.client import HTTPConnection
 
-from arqonbus import BusClient
+from arqonbus import BusClient, PulseInterrupted
 
 operator_type, port, name, lease, *hook = sys.argv[1:]
 
@@ -18,7 +18,11 @@ def call(action, body=b""):
 
 def handle(_, job):
     with job.fire():
-        call("pulse", job.event.payload)
+        try:
+            call("pulse", job.event.payload)
+        except OSError as error:
+            # Any other exception would be an ordinary failed result, not EFFECT_UNKNOWN.
+            raise PulseInterrupted(str(error)) from error
     return {}
 
 

@@ -9,7 +9,7 @@ HERE = Path(__file__).parent
 
 
 def config(bench, name, **settings):
-    settings |= {"lease_ms": bench.lease * 1_000, "drain_ms": 1_000, "group": bench.name}
+    settings |= {"lease_ms": bench.leases[name] * 1_000, "drain_ms": 1_000, "group": bench.name}
     file = bench.directory / f"{name}.toml"
     file.write_text("".join(f"{key} = {json.dumps(value)}\n" for key, value in settings.items()))
     return ["--config", file]
@@ -21,12 +21,13 @@ def rust(bench, name):
 
 
 def python(bench, name):
-    return [sys.executable, HERE / "gateway.py", bench.name, bench.port, name, bench.lease, *["hook"] * bench.has_hook]
+    arguments = [bench.name, bench.port, name, bench.leases[name], *["hook"] * bench.has_hook]
+    return [sys.executable, HERE / "gateway.py", *arguments]
 
 
 def work(bench, name):
     call = shlex.join([str(HERE / "call-device"), str(bench.port), name])
-    options = ["--group", bench.name, "--lease", f"{bench.lease}s", "--drain", "1s", "--exec", f"{call} pulse"]
+    options = ["--group", bench.name, "--lease", f"{bench.leases[name]}s", "--drain", "1s", "--exec", f"{call} pulse"]
     return [bench.cluster.program, "work", bench.topic, *options, *["--silence", f"{call} off"] * bench.has_hook]
 
 

@@ -4,35 +4,53 @@ Gateway A fires job 1. Gateway B is its standby or, in a cell without one, its r
 """
 
 import re
+from threading import Semaphore
 
 from arqonbus import JobFailed
 from cluster import TIMEOUT, wait_until
 from gateways import KINDS
 
+LONG_LEASE = 10 * TIMEOUT
+"""Seconds. No case can pass by waiting for it."""
+STARTING = Semaphore(3)
+"""Starting all gateways at once would starve the nodes."""
+
+
+class PulseEndedEarly(Exception):
+    """The first pulse ended before the case could disturb it, as when a busy machine delays a lease renewal."""
+
 
 class Bench:
-    def __init__(self, cluster, devices, kind, setup):
+    def __init__(self, cluster, devices, kind, setup, lease_factor):
         self.cluster, self.bus, self.kind, self.has_standby = cluster, cluster.bus, kind, setup == "standby"
         self.name, self.topic = f"{kind}-{setup}", f"{kind}-{setup}.jobs"
         self.directory = cluster.directory / self.name
         self.directory.mkdir()
         self.device = devices.Device("grpc" if kind == "grpc" else "http")
         self.port, self.gateways, self.jobs = self.device.port(), {}, {}
-        self.changes_when_silent = None
+        self.changes_when_silent, self.lease_factor = None, lease_factor
 
-    def begin(self, *, hook, lease, require_silence=False, **budget):
-        """Returns during the pulse of job 1, with job 2 waiting."""
-        self.has_hook, self.lease = hook, lease
-        self.bus.create_topic(self.topic, exclusive=True)
-        self.bus.configure_queue(self.topic, require_silence=require_silence)
-        self.bus.budget(self.topic, **budget)
-        self.start("A")
-        self.jobs = {number: self.bus.submit(self.topic, {"number": number}) for number in (1, 2)}
-        self.wait_for_pulse(1)
-        if self.has_standby:
-            self.start("B")
-            self.wait_until(lambda: self.instance_count() == 2, "the standby to register")
-        assert self.device.log() == ["A on 1"]
+    def begin(self, *, hook, lease=None, require_silence=False, **budget):
+        """Returns during the pulse of job 1, with job 2 waiting. `lease` is that of gateway A."""
+        self.has_hook = hook
+        self.leases = {"A": lease * self.lease_factor if lease else LONG_LEASE, "B": LONG_LEASE}
+        with STARTING:
+            self.bus.create_topic(self.topic, exclusive=True)
+            self.bus.configure_queue(self.topic, require_silence=require_silence)
+            self.bus.budget(self.topic, **budget)
+            self.start("A")
+            self.jobs = {number: self.bus.submit(self.topic, {"number": number}) for number in (1, 2)}
+            self.wait_until(self.device.log, "a job to fire")
+            if self.has_standby:
+                self.start("B")
+                self.wait_until(lambda: self.instance_count() == 2, "the standby to register")
+        self.expect_first_pulse()
+
+    def expect_first_pulse(self):
+        log = self.device.log()
+        assert not (log[1:2] == ["B off"] and self.leases["A"] == LONG_LEASE), "the standby has touched the device"
+        if log != ["A on 1"]:
+            raise PulseEndedEarly(log)
 
     def start(self, name):
         """Starts a gateway, unless it runs already."""
@@ -65,13 +83,8 @@ class Bench:
     def wait_for_gauge(self, name, value):
         self.wait_until(lambda: self.cluster.gauge(name, self.topic) == value, f"{name} to be {value}")
 
-    def rig(self):
-        return self.cluster.arqon("queue", "budget", self.topic)[1]
-
     def wait_for_open_pulse(self):
-        # The job ends with the lease, and that is cheaper to wait for.
-        self.result(1)
-        return self.wait_until(lambda: self.rig()["open_pulses"], "an open pulse")
+        self.wait_until(lambda: self.bus.budget(self.topic).open_pulses, "an open pulse")
 
     def expect_held_back(self, reason):
         """Job 2 has not fired, and the queue gives `reason` for that."""

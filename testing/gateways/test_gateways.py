@@ -1,8 +1,10 @@
 """Crosses every kind of gateway (gateways.py) with every case (cases.py), with and without a standby.
 
-`pytest testing/gateways -k "sighup and grpc"` runs two cells. `arqon-test-gateway` must be beside the `arqon` binary.
+`pytest testing/gateways -k "sighup and grpc"` selects cells, of which ARQON_TEST_FULL=1 has twice as many.
+`arqon-test-gateway` must be beside the `arqon` binary.
 """
 
+import os
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from multiprocessing import get_context
@@ -12,17 +14,25 @@ from cases import CASES
 from cluster import Cluster
 from device import DeviceProcess
 from gateways import KINDS
-from steps import Bench
+from steps import Bench, PulseEndedEarly
 
 CONCURRENT_CASE_COUNT = 3
+# The default run alternates between the two setups, so that each case and each kind has both.
+CELLS = [
+    (case, kind, setup)
+    for row, case in enumerate(CASES)
+    for column, kind in enumerate(KINDS)
+    for parity, setup in enumerate(["alone", "standby"])
+    if os.environ.get("ARQON_TEST_FULL") or (row + column) % 2 == parity
+]
 
 
-def run_case(case, cells, devices, directory):
+def run_case(case, cells, devices, directory, lease_factor=1):
     """Runs the cells side by side, and returns the errors of those that fail."""
     errors = {}
 
     def steps(cell):
-        bench = Bench(cluster, devices, *cell)
+        bench = Bench(cluster, devices, *cell, lease_factor)
         try:
             yield from case(bench) or ()
         except Exception as error:  # noqa: BLE001 - the cell's test raises it
@@ -35,6 +45,10 @@ def run_case(case, cells, devices, directory):
         while faults := set(pool.map(lambda cell: next(cell, None), running)) - {None}:
             [fault] = faults
             fault(cluster)
+    # Only a cell that never reached its fault gets another try, with a longer lease.
+    untested = [cell for cell, error in errors.items() if isinstance(error, PulseEndedEarly)]
+    if untested and lease_factor == 1:
+        return errors | dict.fromkeys(untested) | run_case(case, untested, devices, directory / "again", 4)
     return errors
 
 
@@ -52,9 +66,7 @@ def runs(request, tmp_path_factory):
         pool.shutdown(cancel_futures=True)
 
 
-@pytest.mark.parametrize("setup", ["alone", "standby"])
-@pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("case", CASES)
+@pytest.mark.parametrize(("case", "kind", "setup"), CELLS)
 def test_cell(runs, case, kind, setup):
     if error := runs[case].result().get((kind, setup)):
         raise error
