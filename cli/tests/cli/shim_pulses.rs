@@ -100,7 +100,9 @@ fn a_request_is_sent_once_and_only_an_answer_ends_its_pulse() {
     }
     assert_eq!(one(&pump.cluster, "queue budget pump.jobs")["joules"]["spent"], 12.0);
 
-    let late = pump.dose(cases.len());
+    // An expired credential must not use up the queue.
+    answer(pump.dose(cases.len()), 401, "{}");
+    let late = pump.expect("/dose", &format!("x-arqon-job-offset: {}", cases.len()), "{}");
     assert!(!pump.is_silent() && pump.result(cases.len()).contains("emergency stop"));
     answer(late, 200, "{}");
     eventually("the late response ends the pulse", TIMEOUT, || pump.is_silent());

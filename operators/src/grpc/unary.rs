@@ -102,7 +102,10 @@ impl Service {
             let answer = read(response, size_max, &self.final_statuses).await;
             let is_answer = answer.is_ok() || matches!(&answer, Err(Failure::Status(status)) if status.is_answer());
             if let Some(delivery) = delivery.filter(|_| is_answer) {
-                delivery.set_answered();
+                match &answer {
+                    Err(Failure::Status(status)) if status.name == "UNAUTHENTICATED" => delivery.set_unauthenticated(),
+                    _ => delivery.set_answered(),
+                }
             }
             answer
         };

@@ -16,7 +16,7 @@ use super::{client::failed_send, operator::CallError};
 /// How far a request has got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// The service has not received it, and never will.
+    /// The service has not received it and never will, or has turned it away for its credential.
     NotSent,
     /// The service may be working on it.
     Sent,
@@ -51,6 +51,11 @@ impl Delivery {
         *self.stage() = Some(Stage::Answered);
     }
 
+    /// Records that authentication has failed, so the request never reached its handler.
+    pub(crate) fn set_unauthenticated(&self) {
+        *self.stage() = Some(Stage::NotSent);
+    }
+
     fn start_sending(&self) -> Result<(), String> {
         let next = if self.signal.interruption().is_some() { Stage::NotSent } else { Stage::Sent };
         match *self.stage().get_or_insert(next) {
@@ -76,6 +81,8 @@ pub(crate) async fn send(
     *delivery.stage() = Some(match response.as_ref().map(|response| response.status().as_u16()) {
         // Proxies use these two for timeouts.
         Ok(408 | 499) => Stage::Sent,
+        // The request "has not been applied" (RFC 9110, 15.5.2).
+        Ok(401) => Stage::NotSent,
         Ok(307 | 308 | 400..500) => Stage::Answered,
         Ok(_) => Stage::Sent,
         Err(CallError::Lost(_)) => return response,

@@ -15,7 +15,7 @@ use tokio_tungstenite::{
 use wire::{ErrorCode, frame::Body};
 
 /// Frames that only nodes accept.
-const NODES_ONLY: [&str; 8] = [
+const NODES_ONLY: [&str; 9] = [
     "ConfigureQueue",
     "ChangeSchedule",
     "ListSchedules",
@@ -24,6 +24,7 @@ const NODES_ONLY: [&str; 8] = [
     "ListDeadLettersRequest",
     "HandleDeadLettersRequest",
     "StopOperator",
+    "AcknowledgePulses",
 ];
 
 #[tokio::test(flavor = "multi_thread")]

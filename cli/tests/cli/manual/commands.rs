@@ -126,7 +126,7 @@ fn replay() {
 /// the browser guide, `opa build`, or commands in tables.
 #[test]
 fn no_other_command_is_left_out() {
-    let endless = ["arqon up", "arqon operator http", "arqon operator grpc"];
+    let endless = ["arqon up", "arqon operator http", "arqon operator grpc", "arqon work lamp.jobs"];
     for page in pages_in(&root().join("docs/guides")).iter().filter(|page| !page.ends_with("browser.md")) {
         let text = fs::read_to_string(page).unwrap();
         let prose = text.split("```").step_by(2).flat_map(str::lines);
