@@ -17,7 +17,7 @@ const CHUNK_SCHEMA: &str = "arqonbus.nvm.chunk.v1";
 const CHUNKS_PER_SECOND: usize = 10;
 /// The longest that a stream may delay a result.
 const END_TIMEOUT: Duration = Duration::from_secs(3);
-/// A stream is given up this long after the planned end of its capture.
+/// A stream times out this long after the planned end of its capture.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A stream in progress. Dropping it aborts the stream.
