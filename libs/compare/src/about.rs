@@ -13,7 +13,7 @@ pub struct About {
     /// Publish times of the first and the last job.
     pub from: String,
     pub until: String,
-    /// Why the comparison does not cover the whole replay. A JUnit report fails on it.
+    /// Why the comparison does not cover the whole replay. It is also a reason of the verdict.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incomplete: Option<String>,
     /// Caveats that the figures do not show. The terminal report leaves them to the caller, who has stderr.

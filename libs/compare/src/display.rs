@@ -1,7 +1,10 @@
 //! Formats user data and numbers for reports.
 
+use std::fmt;
+
 use crate::{
-    About, Class, Counts, Distribution, Extremes, JobDifference, PathDifference, Summary, excerpt::excerpts_within,
+    About, Class, Counts, Distribution, Extremes, JobDifference, Noise, PathDifference, PathStatus, PathVerdict,
+    Summary, Verdict, excerpt::excerpts_within,
 };
 
 /// Replaces control and invisible characters with escapes such as `\n` or `\u{1b}`.
@@ -39,22 +42,64 @@ pub(crate) fn counted(number: u64, noun: &str) -> String {
     format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
 }
 
-/// The title of a report.
-pub(crate) fn headline(counts: &Counts) -> String {
-    match counts.differing() {
-        0 if counts.jobs == 0 => "No jobs were compared".to_owned(),
-        0 if counts.both_succeeded() == 0 => "No job succeeded in both versions".to_owned(),
-        0 if counts.is_mostly_unchecked() => format!("Nothing was compared in {}", counted(counts.unchecked, "job")),
-        0 => format!("No difference in {}", counted(counts.equal, "job")),
-        differing => format!("{} of {} differ", count(differing), counted(counts.jobs, "job")),
+/// The decision and its reasons on one line, as an error message.
+impl fmt::Display for Verdict {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "verdict {}", self.decision.label())?;
+        for (index, reason) in self.reasons.iter().enumerate() {
+            write!(formatter, "{} {}", if index == 0 { ":" } else { ";" }, printable(&reason.message))?;
+        }
+        Ok(())
     }
 }
 
-/// Everything that qualifies the figures of a report, the most serious first.
+/// What qualifies the figures of a report, and is not a reason for its verdict.
 pub(crate) fn warnings(summary: &Summary, about: &About) -> Vec<String> {
-    let serious = summary.counts.inconclusive().into_iter().chain(about.incomplete.clone());
+    let is_new = |warning: &&String| summary.verdict.reasons.iter().all(|reason| reason.message != **warning);
     let rules = summary.rule_warnings.iter().map(ToString::to_string);
-    serious.chain(rules).chain(about.warnings.iter().cloned()).collect()
+    rules.chain(about.warnings.iter().filter(is_new).cloned()).collect()
+}
+
+/// The jobs that have no class, because they could not be compared.
+pub(crate) fn not_compared(counts: &Counts) -> impl Iterator<Item = (&'static str, u64)> {
+    [("skipped", counts.skipped), ("unreadable", counts.unreadable)].into_iter().filter(|(_, jobs)| *jobs > 0)
+}
+
+/// `jobs` as a percentage of all jobs, including those that have no class.
+pub(crate) fn share(jobs: u64, counts: &Counts) -> String {
+    percent(jobs as f64 / counts.selected().max(1) as f64)
+}
+
+/// Describes the baseline. Contains no user data.
+pub(crate) fn baseline(noise: &Noise) -> String {
+    let mut parts = vec![format!("The baseline reran {} on the old version", counted(noise.jobs, "job"))];
+    parts.extend((noise.failing_once > 0).then(|| format!("{} failed in only one run", count(noise.failing_once))));
+    parts.extend(
+        (noise.jobs_excused > 0)
+            .then(|| format!("{} counted as equal despite noise", counted(noise.jobs_excused, "new result"))),
+    );
+    parts.join("; ") + "."
+}
+
+/// As [`path_label`].
+pub(crate) fn noisy_path_label(one: &PathVerdict, all: &[PathVerdict]) -> String {
+    match one.schema.is_empty() || all.iter().all(|other| other.schema.is_empty() || other.schema == one.schema) {
+        true => printable(&one.path),
+        false => format!("{} in {}", printable(&one.path), printable(&one.schema)),
+    }
+}
+
+/// How often and how much a noisy path differs from the old results: in the baseline, and in the new version.
+pub(crate) fn noisy_path_changes(one: &PathVerdict, noise: &Noise) -> [String; 2] {
+    let found = noise.paths.iter().find(|path| path.noise.path == one.path && path.noise.schema == one.schema);
+    let found = found.filter(|_| one.status != PathStatus::Ignored);
+    let [old, new] = found.map(|path| [path.noise.extremes, path.new_extremes]).unwrap_or_default();
+    [(one.baseline_changed, old), (one.new_changed, new)].map(|(jobs, extremes)| {
+        match distance(&Extremes { relative_max: None, ..extremes }).as_str() {
+            "" => counted(jobs, "job"),
+            distance => format!("{}, {distance}", counted(jobs, "job")),
+        }
+    })
 }
 
 /// Formats a fraction as a percentage. Never rounds to 0% or 100%.

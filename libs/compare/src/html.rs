@@ -3,10 +3,10 @@
 use std::fmt::{Result, Write};
 
 use crate::{
-    About, Class, Distribution, Example, JobExample, Measure, NoisyPath, PathDifference, Summary,
+    About, Class, Distribution, Example, JobExample, Measure, PathDifference, Summary, Verdict,
     display::{
-        change, count, counted, distance, distribution_label, header, headline, number, path_label, percent, printable,
-        sides, warnings,
+        baseline, change, count, counted, distance, distribution_label, header, noisy_path_changes, noisy_path_label,
+        not_compared, number, path_label, printable, share, sides, warnings,
     },
     excerpt::parts,
     markup::escaped,
@@ -26,7 +26,7 @@ pub fn html(summary: &Summary, about: &About) -> String {
 }
 
 fn write_page(out: &mut String, summary: &Summary, about: &About) -> Result {
-    let title = headline(&summary.counts);
+    let title = format!("Verdict: {}", summary.verdict.decision.label());
     let policy = "default-src 'none'; style-src 'unsafe-inline'";
     write!(
         out,
@@ -41,17 +41,30 @@ fn write_page(out: &mut String, summary: &Summary, about: &About) -> Result {
         write!(out, "<div><dt>{name}</dt><dd>{}</dd></div>", escaped(&value))?;
     }
     writeln!(out, "</dl>")?;
+    write_verdict(out, &summary.verdict)?;
     for warning in warnings(summary, about) {
         writeln!(out, "<p><strong>Warning:</strong> {}</p>", escaped(&warning))?;
     }
     write_classes(out, summary)?;
+    write_noise(out, summary)?;
+    out.extend(summary.score.iter().map(crate::score::report::html));
     write_worst(out, summary)?;
     write_distributions(out, &summary.distributions)?;
     write_paths(out, summary)?;
     write_jobs(out, "Newly fixed, with their old errors", &summary.examples.newly_fixed)?;
     write_jobs(out, "Failed in both versions", &summary.examples.both_failed)?;
-    write_noise(out, summary)?;
     writeln!(out, "</main>\n</body>\n</html>")
+}
+
+fn write_verdict(out: &mut String, verdict: &Verdict) -> Result {
+    writeln!(out, "<article class=\"verdict {}\">", verdict.decision.label())?;
+    for reason in &verdict.reasons {
+        writeln!(out, "<p>{}</p>", escaped(&reason.message))?;
+    }
+    if let Some(missed) = &verdict.could_have_missed {
+        writeln!(out, "<p class=\"soft\">{}</p>", escaped(missed))?;
+    }
+    writeln!(out, "</article>")
 }
 
 /// The CSS class that sets the colour.
@@ -76,6 +89,7 @@ fn write_classes(out: &mut String, summary: &Summary) -> Result {
         let (number, examples) = (counts.of(class), summary.examples_of(class));
         let example_text = match (class, counts.unchecked) {
             (Class::Equal, 1..) => format!("nothing was compared in {}", count(counts.unchecked)),
+            (Class::Changed, _) if counts.undecided > 0 => format!("{} of them may be noise", count(counts.undecided)),
             _ => examples.iter().take(4).map(|(job, _)| job.to_string()).collect::<Vec<_>>().join(", "),
         };
         writeln!(
@@ -85,8 +99,13 @@ fn write_classes(out: &mut String, summary: &Summary) -> Result {
             style(class),
             class.label(),
             count(number),
-            escaped(&percent(counts.rate(number)))
+            escaped(&share(number, counts))
         )?;
+    }
+    for (name, jobs) in not_compared(counts) {
+        let (share, jobs) = (escaped(&share(jobs, counts)), count(jobs));
+        write!(out, "<tr><td><span class=\"key\"></span>{name}</td><td class=\"number\">{jobs}</td>")?;
+        writeln!(out, "<td class=\"number\">{share}</td><td></td></tr>")?;
     }
     writeln!(out, "</table></div>")
 }
@@ -244,44 +263,26 @@ fn write_example(out: &mut String, index: usize, path: &PathDifference, all: &[P
 }
 
 fn write_noise(out: &mut String, summary: &Summary) -> Result {
-    let noise = &summary.noise;
+    let Summary { verdict, noise, .. } = summary;
     if noise.jobs == 0 {
         return Ok(());
     }
-    write!(out, "<h2>Noise</h2>\n<p>The baseline reran {} on the old version. ", counted(noise.jobs, "job"))?;
-    match noise.paths.is_empty() {
-        true => write!(out, "Both runs gave the same results.")?,
-        false => write!(
-            out,
-            "Similar differences in the new version are ignored as noise unless they exceed a rule's \
-             limit; as a result, {} counted as equal.",
-            counted(noise.jobs_excused, "job")
-        )?,
-    }
-    if noise.failing_once > 0 {
-        write!(out, " {} failed in only one of the two runs.", counted(noise.failing_once, "job"))?;
-    }
-    writeln!(out, "</p>")?;
-    if noise.paths.is_empty() {
+    writeln!(out, "<h2>Noise</h2>\n<p>{}</p>", baseline(noise))?;
+    if verdict.paths.is_empty() {
         return Ok(());
     }
     writeln!(out, "<div class=\"wide\"><table>")?;
-    writeln!(
-        out,
-        "<tr><th>path</th><th class=\"number\">jobs, baseline vs old</th><th>max difference</th>\
-         <th class=\"number\">jobs, new vs old</th><th>max difference</th></tr>"
-    )?;
-    let all: Vec<_> = noise.paths.iter().map(|path| path.noise.clone()).collect();
-    for NoisyPath { noise: path, new_jobs, new_extremes } in &noise.paths {
-        writeln!(
+    writeln!(out, "<tr><th>path</th><th>result</th><th>baseline vs old</th><th>new vs old</th><th>finding</th></tr>")?;
+    for one in &verdict.paths {
+        let (path, status) = (escaped(&noisy_path_label(one, &verdict.paths)), one.status.label());
+        write!(
             out,
-            "<tr><td><code>{}</code></td><td class=\"number\">{}</td><td>{}</td><td class=\"number\">{}</td><td>{}</td></tr>",
-            escaped(&path_label(path, &all)),
-            count(path.jobs),
-            escaped(&distance(&path.extremes)),
-            count(*new_jobs),
-            escaped(&distance(new_extremes))
+            "<tr><td><code>{path}</code></td><td class=\"name\"><span class=\"key status {status}\"></span>{status}</td>"
         )?;
+        for changes in noisy_path_changes(one, noise) {
+            write!(out, "<td class=\"name\">{}</td>", escaped(&changes))?;
+        }
+        writeln!(out, "<td>{}</td></tr>", escaped(&one.message))?;
     }
     writeln!(out, "</table></div>")?;
     match noise.paths_left_out {

@@ -3,8 +3,8 @@
 use std::fmt::Write;
 
 use crate::{
-    About, Class, Summary,
-    display::{count, counted, distance, header, path_label, percent, value},
+    About, Class, Decision, PathStatus, ReasonKind, Summary,
+    display::{count, counted, distance, header, noisy_path_label, path_label, share, value},
     markup::escaped,
 };
 
@@ -18,7 +18,8 @@ struct Case {
 }
 
 enum Result {
-    Passed,
+    /// With its output, if any.
+    Passed(String),
     /// Reported for information; does not fail the build.
     Skipped(String),
     Failed {
@@ -27,11 +28,11 @@ enum Result {
     },
 }
 
-/// Renders one test case per class and one for each of the first 50 differing paths. A class fails if it has jobs,
-/// except that newly fixed jobs and successful only-new jobs pass. Noisy paths and warnings are skipped tests. An
-/// inconclusive or incomplete comparison fails.
+/// Renders a test case for the verdict, for each class, and for the first 50 differing and noisy paths. A class or path
+/// fails only if it is a reason for the verdict. Ignored paths and warnings are skipped tests.
 pub fn junit(summary: &Summary, about: &About) -> String {
-    let mut cases: Vec<_> = Class::ALL.into_iter().map(|class| class_case(summary, class)).collect();
+    let mut cases = vec![verdict_case(summary)];
+    cases.extend(Class::ALL.map(|class| class_case(summary, class)));
     cases.extend(summary.paths.iter().take(PATH_COUNT_MAX).map(|path| {
         let example = path.worst_example();
         let mut details = format!(
@@ -42,16 +43,22 @@ pub fn junit(summary: &Summary, about: &About) -> String {
         );
         details.extend(example.note.iter().map(|note| format!("\n{note}")));
         let message = format!("{} {}", counted(path.jobs, "job"), distance(&path.extremes)).trim_end().to_owned();
-        Case { group: "path", name: path_label(path, &summary.paths), result: Result::Failed { message, details } }
+        let result = if has_reason(summary, ReasonKind::Changed) {
+            Result::Failed { message, details }
+        } else {
+            Result::Skipped(message)
+        };
+        Case { group: "path", name: path_label(path, &summary.paths), result }
     }));
-    cases.extend(summary.noise.paths.iter().take(PATH_COUNT_MAX).map(|path| {
-        let message = format!("noise: two runs of the old version differ in {}", counted(path.noise.jobs, "job"));
-        Case { group: "noise", name: path.noise.path.clone(), result: Result::Skipped(message) }
+    cases.extend(summary.verdict.paths.iter().take(PATH_COUNT_MAX).map(|path| {
+        let message = format!("{}: {} {}", path.status.label(), path.path, path.message);
+        let result = match path.status {
+            PathStatus::Pass => Result::Passed(message),
+            PathStatus::Ignored | PathStatus::Scored => Result::Skipped(message),
+            _ => Result::Failed { message, details: String::new() },
+        };
+        Case { group: "noise", name: noisy_path_label(path, &summary.verdict.paths), result }
     }));
-    for (name, message) in [("conclusive", summary.counts.inconclusive()), ("complete", about.incomplete.clone())] {
-        let failed = message.map(|message| Result::Failed { message, details: String::new() });
-        cases.extend(failed.map(|result| Case { group: "comparison", name: name.to_owned(), result }));
-    }
     cases.extend(summary.rule_warnings.iter().map(|warning| {
         let name = format!("{} {}", warning.key, warning.path.as_ref().unwrap_or(&warning.schema));
         Case { group: "rule", name, result: Result::Skipped(warning.to_string()) }
@@ -66,26 +73,49 @@ pub fn junit(summary: &Summary, about: &About) -> String {
     out
 }
 
+fn has_reason(summary: &Summary, kind: ReasonKind) -> bool {
+    summary.verdict.reasons.iter().any(|reason| reason.kind == kind)
+}
+
+fn verdict_case(Summary { verdict, score, .. }: &Summary) -> Case {
+    let score = score.iter().flat_map(crate::score::report::terminal);
+    let details = verdict.could_have_missed.iter().cloned().chain(score).collect::<Vec<_>>().join("\n");
+    let result = match &verdict.reasons[..] {
+        _ if verdict.decision == Decision::Pass => Result::Passed(format!("{verdict}\n{details}")),
+        // Fixed jobs need a review before a promotion, but do not break a build.
+        [only] if only.kind == ReasonKind::NewlyFixed => Result::Skipped(verdict.to_string()),
+        _ => Result::Failed { message: verdict.to_string(), details },
+    };
+    Case { group: "comparison", name: "verdict".to_owned(), result }
+}
+
 fn class_case(summary: &Summary, class: Class) -> Case {
     let number = summary.counts.of(class);
-    let is_failure = matches!(class, Class::Changed | Class::NewlyFailing | Class::Missing) && number > 0;
+    let is_failure = match class {
+        Class::Changed => has_reason(summary, ReasonKind::Changed),
+        Class::NewlyFailing => has_reason(summary, ReasonKind::NewlyFailing),
+        Class::Missing => has_reason(summary, ReasonKind::Missing),
+        _ => false,
+    };
     let result = if is_failure {
         let examples = summary.examples.of(class).iter().map(|example| {
             let details = example.failure.clone().unwrap_or_else(|| example.paths.join(", "));
             format!("job {} {details}", example.job).trim_end().to_owned()
         });
         Result::Failed {
-            message: format!("{} of {}", count(number), counted(summary.counts.jobs, "job"))
-                + &format!(" ({})", percent(summary.counts.rate(number))),
+            message: format!("{} of {}", count(number), counted(summary.counts.selected(), "job"))
+                + &format!(" ({})", share(number, &summary.counts)),
             details: examples.collect::<Vec<_>>().join("\n"),
         }
     } else if class == Class::BothFailed && number > 0 {
         Result::Skipped(format!("{} failed in both versions", counted(number, "job")))
-    } else if class == Class::OnlyNew && summary.counts.only_new_failing > 0 {
+    } else if class == Class::OnlyNew && has_reason(summary, ReasonKind::OnlyNewFailing) {
         let failing = counted(summary.counts.only_new_failing, "job");
         Result::Failed { message: format!("{failing} without an old result failed"), details: String::new() }
+    } else if matches!(class, Class::Changed | Class::NewlyFailing) && number > 0 {
+        Result::Skipped(format!("{}; see the verdict", counted(number, "job")))
     } else {
-        Result::Passed
+        Result::Passed(String::new())
     };
     Case { group: "class", name: class.label().to_owned(), result }
 }
@@ -104,14 +134,15 @@ fn write_all(out: &mut String, cases: &[Case], about: &About) -> std::fmt::Resul
         }
         writeln!(out, "    </properties>")?;
     }
+    let lines = |text: &str| text.lines().map(escaped).collect::<Vec<_>>().join("\n");
     for Case { group, name, result } in cases {
         write!(out, "    <testcase classname=\"replay.{group}\" name=\"{}\"", escaped(name))?;
         match result {
-            Result::Passed => writeln!(out, "/>")?,
+            Result::Passed(output) if output.is_empty() => writeln!(out, "/>")?,
+            Result::Passed(output) => writeln!(out, "><system-out>{}</system-out></testcase>", lines(output))?,
             Result::Skipped(message) => writeln!(out, "><skipped message=\"{}\"/></testcase>", escaped(message))?,
             Result::Failed { message, details } => {
-                let details: Vec<_> = details.lines().map(escaped).collect();
-                let (message, details) = (escaped(message), details.join("\n"));
+                let (message, details) = (escaped(message), lines(details));
                 writeln!(out, "><failure message=\"{message}\">{details}</failure></testcase>")?;
             }
         }

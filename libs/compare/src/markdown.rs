@@ -5,8 +5,8 @@ use std::fmt::Write;
 use crate::{
     About, Class, Summary,
     display::{
-        change, count, counted, distance, distribution_label, header, headline, number, path_label, percent, printable,
-        sides, sparkline, value, warnings,
+        baseline, change, count, counted, distance, distribution_label, header, noisy_path_changes, noisy_path_label,
+        not_compared, number, path_label, printable, share, sides, sparkline, value, warnings,
     },
     worst::selection,
 };
@@ -26,12 +26,18 @@ pub fn markdown(summary: &Summary, about: &About) -> String {
 }
 
 fn write_all(out: &mut String, summary: &Summary, about: &About) -> std::fmt::Result {
-    let Summary { counts, paths, paths_left_out, noise, .. } = summary;
-    writeln!(out, "## {}\n", headline(counts))?;
+    let Summary { counts, paths, paths_left_out, verdict, .. } = summary;
+    writeln!(out, "## Verdict: {}\n", verdict.decision.label())?;
     let header = header(about);
     if !header.is_empty() {
         let parts: Vec<_> = header.iter().map(|(name, value)| format!("{name} {}", code(value))).collect();
         writeln!(out, "{}\n", parts.join(", "))?;
+    }
+    for reason in &verdict.reasons {
+        writeln!(out, "- {}\n", code_within(&reason.message, WARNING_LENGTH_MAX))?;
+    }
+    if let Some(missed) = &verdict.could_have_missed {
+        writeln!(out, "{missed}\n")?;
     }
     let warnings = warnings(summary, about);
     for warning in warnings.iter().take(ROW_COUNT_MAX) {
@@ -44,6 +50,9 @@ fn write_all(out: &mut String, summary: &Summary, about: &About) -> std::fmt::Re
     for class in Class::ALL {
         let number = counts.of(class);
         let example_text = match summary.examples_of(class).first() {
+            _ if class == Class::Changed && counts.undecided > 0 => {
+                format!("{} of them may be noise", count(counts.undecided))
+            }
             Some((job, Some(failure))) => format!("{job}: {}", code(failure)),
             Some((job, None)) => job.to_string(),
             None if class == Class::Equal && counts.unchecked > 0 => {
@@ -51,8 +60,13 @@ fn write_all(out: &mut String, summary: &Summary, about: &About) -> std::fmt::Re
             }
             None => String::new(),
         };
-        writeln!(out, "| {} | {} | {} | {example_text} |", class.label(), count(number), percent(counts.rate(number)))?;
+        writeln!(out, "| {} | {} | {} | {example_text} |", class.label(), count(number), share(number, counts))?;
     }
+    for (name, jobs) in not_compared(counts) {
+        writeln!(out, "| {name} | {} | {} | |", count(jobs), share(jobs, counts))?;
+    }
+    out.extend(summary.score.iter().map(crate::score::report::markdown));
+    write_noise(out, summary)?;
     write_worst(out, summary)?;
     write_distributions(out, summary)?;
     if !paths.is_empty() {
@@ -66,28 +80,21 @@ fn write_all(out: &mut String, summary: &Summary, about: &About) -> std::fmt::Re
         }
         write_more(out, paths.len().saturating_sub(ROW_COUNT_MAX) as u64 + paths_left_out)?;
     }
-    if noise.jobs > 0 {
-        writeln!(
-            out,
-            "\nThe baseline reran {} on the old version. Similar differences in the new version are \
-             ignored as noise unless they exceed a rule's limit; as a result, {} counted as equal.",
-            counted(noise.jobs, "job"),
-            counted(noise.jobs_excused, "job")
-        )?;
-    }
-    if !noise.paths.is_empty() {
-        writeln!(
-            out,
-            "\n| noisy path | jobs, baseline vs old | max difference | jobs, new vs old | max difference |\n|---|--:|---|--:|---|"
-        )?;
-        for path in noise.paths.iter().take(ROW_COUNT_MAX) {
-            let (jobs, new_jobs) = (count(path.noise.jobs), count(path.new_jobs));
-            let (old, new) = (distance(&path.noise.extremes), distance(&path.new_extremes));
-            writeln!(out, "| {} | {jobs} | {old} | {new_jobs} | {new} |", code(&path.noise.path))?;
-        }
-        write_more(out, noise.paths.len().saturating_sub(ROW_COUNT_MAX) as u64 + noise.paths_left_out)?;
-    }
     Ok(())
+}
+
+fn write_noise(out: &mut String, Summary { verdict, noise, .. }: &Summary) -> std::fmt::Result {
+    if noise.jobs > 0 {
+        writeln!(out, "\n{}", baseline(noise))?;
+    }
+    if !verdict.paths.is_empty() {
+        writeln!(out, "\n| noisy path | result | baseline vs old | new vs old | finding |\n|---|---|---|---|---|")?;
+    }
+    for one in verdict.paths.iter().take(ROW_COUNT_MAX) {
+        let (path, [old, new]) = (code(&noisy_path_label(one, &verdict.paths)), noisy_path_changes(one, noise));
+        writeln!(out, "| {path} | {} | {old} | {new} | {} |", one.status.label(), code(&one.message))?;
+    }
+    write_more(out, verdict.paths.len().saturating_sub(ROW_COUNT_MAX) as u64 + noise.paths_left_out)
 }
 
 fn write_worst(out: &mut String, summary: &Summary) -> std::fmt::Result {
@@ -127,7 +134,7 @@ fn write_more(out: &mut String, count: u64) -> std::fmt::Result {
 }
 
 /// Formats text as inline code that is also safe in a table cell.
-fn code(text: &str) -> String {
+pub(crate) fn code(text: &str) -> String {
     code_within(text, CELL_LENGTH_MAX)
 }
 

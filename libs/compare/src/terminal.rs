@@ -1,12 +1,12 @@
-//! The terminal report: at most 40 lines of 100 columns, followed by rule warnings.
+//! The terminal report: at most 40 lines of 100 columns, followed by the score, rule warnings and the verdict.
 
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 use crate::{
-    About, Class, Counts, JobDifference, Summary,
+    About, Class, Counts, Decision, JobDifference, PathStatus, Summary,
     display::{
-        change, count, counted, distance, distribution_label, header, number, path_label, percent, printable,
-        sparkline, value,
+        baseline, change, count, counted, distance, distribution_label, header, noisy_path_label, not_compared, number,
+        path_label, printable, share, sparkline, value,
     },
     excerpt::excerpts_within,
     worst::selection,
@@ -18,18 +18,20 @@ const PATH_COUNT_MAX: usize = 8;
 const WORST_COUNT_MAX: usize = 5;
 const DISTRIBUTION_COUNT_MAX: usize = 3;
 const FAILURE_COUNT_MAX: usize = 3;
-const NOISY_PATH_COUNT_MAX: usize = 4;
+const NOISY_PATH_COUNT_MAX: usize = 8;
 
-/// Renders the summary, most serious findings first. `colour` adds ANSI colours. Control characters in user data are
-/// always escaped.
+/// Renders the summary, most serious findings first, and ends with the verdict. `colour` adds ANSI colours. Control
+/// characters in user data are always escaped.
 pub fn terminal(summary: &Summary, about: &About, colour: bool) -> String {
     let mut lines = heading(about);
     lines.extend(classes(&summary.counts, colour));
     lines.extend(worst(summary, colour));
     lines.extend(distributions(summary, colour));
     lines.extend(paths(summary, colour));
-    lines.extend(noise(summary));
+
+    lines.extend(summary.score.iter().flat_map(crate::score::report::terminal));
     lines.extend(summary.rule_warnings.iter().flat_map(|warning| wrapped(&format!("warning: {warning}"))));
+    lines.extend(verdict(summary, colour));
     lines.iter().map(|line| format!("{}\n", line.trim_end())).collect()
 }
 
@@ -61,7 +63,7 @@ fn paint(text: &str, code: &str, colour: bool) -> String {
 }
 
 fn classes(counts: &Counts, colour: bool) -> Vec<String> {
-    let mut lines = vec![counted(counts.jobs, "job")];
+    let mut lines = vec![counted(counts.selected(), "job")];
     if counts.jobs == 0 {
         return lines;
     }
@@ -76,12 +78,18 @@ fn classes(counts: &Counts, colour: bool) -> Vec<String> {
         let remark = match (class, counts.unchecked, counts.only_new_failing) {
             (Class::Equal, unchecked @ 1.., _) => format!("  nothing was compared in {} of them", count(unchecked)),
             (Class::OnlyNew, _, failing @ 1..) => format!("  {} of them failed", count(failing)),
+            (Class::Changed, ..) if counts.undecided > 0 => {
+                format!("  {} of them may be noise", count(counts.undecided))
+            }
             _ => String::new(),
         };
         let mark = paint(&mark.to_string(), code, colour);
-        let share = percent(counts.rate(number));
+        let share = share(number, counts);
         lines.push(format!("{mark} {:<14}{:>13} {share:>8}{remark}", class.label(), count(number)));
     }
+    lines.extend(
+        not_compared(counts).map(|(name, jobs)| format!("  {name:<14}{:>13} {:>8}", count(jobs), share(jobs, counts))),
+    );
     lines
 }
 
@@ -182,29 +190,35 @@ fn paths(summary: &Summary, colour: bool) -> Vec<String> {
     lines
 }
 
-fn noise(summary: &Summary) -> Vec<String> {
-    let noise = &summary.noise;
-    if noise.jobs == 0 {
-        return Vec::new();
-    }
-    let number = noise.paths.len() as u64 + noise.paths_left_out;
-    let failing = match noise.failing_once {
-        0 => String::new(),
-        once => format!("; {} failed in only one run", counted(once, "job")),
+fn verdict(Summary { verdict, noise, .. }: &Summary, colour: bool) -> Vec<String> {
+    let code = match verdict.decision {
+        Decision::Pass => "1;32",
+        Decision::Inconclusive => "1;33",
+        Decision::Fail => "1;31",
     };
-    let (paths, jobs) = (counted(number, "path"), counted(noise.jobs, "job"));
-    let mut lines = vec![format!("noise: {paths}, in a baseline of {jobs}{failing}")];
-    if number > 0 {
-        let paths: Vec<_> =
-            noise.paths.iter().take(NOISY_PATH_COUNT_MAX).map(|path| printable(&path.noise.path)).collect();
-        let more = if number > paths.len() as u64 { ", …" } else { "" };
-        lines.push(truncate(&format!("  paths: {}{more}", paths.join(", ")), WIDTH));
+    let mut texts: Vec<_> = verdict.reasons.iter().map(|reason| format!("- {}", reason.message)).collect();
+    texts.extend((noise.jobs > 0).then(|| baseline(noise)));
+    for paths in verdict.paths.chunk_by(|one, other| one.status == other.status) {
+        let title = match paths[0].status {
+            PathStatus::Pass => "tested, within the noise",
+            PathStatus::Ignored => "ignored as timestamps or UUIDs",
+            PathStatus::Scored => "left to the score",
+            PathStatus::Inconclusive => "tested, inconclusive",
+            PathStatus::Unjudgeable => "cannot be judged",
+            PathStatus::Fail => "tested, beyond the noise",
+        };
+        let (shown, more) = paths.split_at(paths.len().min(NOISY_PATH_COUNT_MAX));
+        let mut names: Vec<_> = shown.iter().map(|one| truncate(&noisy_path_label(one, &verdict.paths), 40)).collect();
+        names.extend((!more.is_empty()).then(|| format!("and {} more", more.len())));
+        texts.push(format!("- {title}: {}", names.join(", ")));
     }
-    lines
+    texts.extend(verdict.could_have_missed.clone());
+    let title = paint(&format!("verdict: {}", verdict.decision.label()), code, colour);
+    [String::new(), title].into_iter().chain(texts.iter().flat_map(|text| wrapped(text))).collect()
 }
 
 /// Breaks a text into lines between words, and indents all but the first.
-fn wrapped(text: &str) -> Vec<String> {
+pub(crate) fn wrapped(text: &str) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in printable(text).split(' ') {
         match lines.last_mut() {
@@ -217,7 +231,7 @@ fn wrapped(text: &str) -> Vec<String> {
 }
 
 /// Truncates to `width` columns, with an ellipsis.
-fn truncate(text: &str, width: usize) -> String {
+pub(crate) fn truncate(text: &str, width: usize) -> String {
     if text.width() <= width {
         return text.to_owned();
     }

@@ -3,14 +3,14 @@
 use std::io::IsTerminal;
 
 use arqon_admin::replay::{self, Manifest};
-use arqon_compare::{html, junit, markdown, terminal};
+use arqon_compare::{Decision, html, junit, markdown, terminal};
 use serde_json::json;
 
 use super::compare::{CompareArgs, warn_about_rules};
 use crate::progress::warn;
 use crate::{Failure, output};
 
-/// The exit code for a comparison that found differences.
+/// The exit code for a comparison that fails.
 pub(super) const EXIT_CODE_DIFFERENCES: u8 = 3;
 
 /// Arguments of `arqon replay diff`.
@@ -52,7 +52,7 @@ struct ReportFormat {
 /// Compares a replay and prints the report.
 ///
 /// # Errors
-/// There are differences (exit code [`EXIT_CODE_DIFFERENCES`]), or the results cannot be compared.
+/// The verdict is a fail (exit code [`EXIT_CODE_DIFFERENCES`]) or inconclusive, or the results cannot be compared.
 pub async fn diff(args: DiffArgs) -> Result<(), Failure> {
     let options = args.compare.options()?;
     let mut control = args.compare.connect.control().await?;
@@ -89,12 +89,10 @@ pub async fn diff(args: DiffArgs) -> Result<(), Failure> {
         };
         output::line(text.trim_end())?;
     }
-    let (all, failing) = (summary.counts.jobs, summary.counts.only_new_failing);
-    let differs = |message: String| Err(Failure::failed(message).with_code(EXIT_CODE_DIFFERENCES));
-    match (summary.counts.differing(), summary.counts.inconclusive().or_else(|| about.incomplete.clone())) {
-        (0, Some(reason)) => Err(Failure::failed(reason)),
-        (0, None) if failing == 0 => Ok(()),
-        (0, None) => differs(format!("{failing} of {all} jobs have no original result and failed in the new version")),
-        (differing, _) => differs(format!("{differing} of {all} jobs have different results")),
+    let verdict = &summary.verdict;
+    match verdict.decision {
+        Decision::Pass => Ok(()),
+        Decision::Inconclusive => Err(Failure::failed(verdict)),
+        Decision::Fail => Err(Failure::failed(verdict).with_code(EXIT_CODE_DIFFERENCES)),
     }
 }

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use arqon_compare::{About, Comparison, JobDifference, Jobs, Rules, Summary};
+use arqon_compare::{About, Comparison, JobDifference, Jobs, ReasonKind, Rules, Summary};
 use arqon_proto::wire::{OperatorStatus, ReplayPhase};
 use arqon_sdk::Client;
 
-use super::inputs::{Inputs, skipped_large_jobs};
+use super::inputs::Inputs;
 use super::original::{OriginalResults, OriginalsInfo};
 use super::results::{Replayed, Side, add_replayed};
 use super::{Replay, list_operators, publish_times};
@@ -26,6 +26,8 @@ pub struct DiffOptions {
     /// The worker group that produced the original results. By default, the group of the operators with the replay's
     /// type or ID.
     pub group: Option<String>,
+    /// How to score the results.
+    pub score: Option<super::Scoring>,
 }
 
 impl DiffOptions {
@@ -36,7 +38,7 @@ impl DiffOptions {
     pub fn read(file: Option<&Path>, group: Option<String>) -> Result<Self, Error> {
         let rules = file.map(read_text).transpose()?.unwrap_or_default();
         let rules_origin = file.map(|path| path.display().to_string()).unwrap_or_default();
-        let options = Self { rules, rules_origin, group };
+        let options = Self { rules, rules_origin, group, score: None };
         options.parse_rules().map(|_| options)
     }
 
@@ -67,8 +69,7 @@ pub struct Diff {
     pub(super) operators: Vec<OperatorStatus>,
     /// The version that ran the baseline.
     pub(super) baseline: Option<String>,
-    /// See [`skipped_large_jobs`].
-    pub(super) skipped: Option<String>,
+
     jobs: Jobs,
 }
 
@@ -91,6 +92,7 @@ impl Diff {
         for job in &mut self.jobs {
             let mut job = job.map_err(Error::failed)?;
             inputs.fill(&mut job).await?;
+            self.summary.score.iter().for_each(|score| score.annotate(&mut job));
             visit(job)?;
         }
         Ok(())
@@ -128,6 +130,9 @@ pub(super) async fn compare(
     progress: ProgressFn<'_>,
 ) -> Result<Diff, Error> {
     let mut comparison = Comparison::new(options.parse_rules()?).map_err(Error::failed)?;
+    if options.score.is_some() {
+        comparison.keep_pairs().map_err(Error::failed)?;
+    }
     let replay = Replay::describe(control, name).await?;
     let all = Replay::list(control, progress).await?;
     let baseline = replay.baseline(&all);
@@ -159,9 +164,22 @@ pub(super) async fn compare(
         comparison.add_missing(replay.completion().0.saturating_sub(replayed.jobs.len() as u64));
     }
     warnings.extend(caveats(&replay, baseline, &originals_info, &replayed));
-    let skipped = skipped_large_jobs(client, &replay.spec).await?;
-    warnings.extend(skipped.clone());
-    let (summary, jobs) = comparison.finish_with_jobs().map_err(Error::failed)?;
+    let skipped = super::skipped_jobs(client, &replay).await?;
+    comparison.add_skipped(skipped.count);
+    warnings.extend(skipped.reason.clone());
+    let pairs = comparison.take_pairs();
+    let (mut summary, jobs) = comparison.finish_with_jobs().map_err(Error::failed)?;
+    if let Some((scoring, pairs)) = options.score.as_ref().zip(pairs) {
+        summary.set_score(scoring.run(client, &replay.spec.source, pairs).await?);
+    }
+    let incomplete = incomplete(&replay);
+    for (kind, reason) in [(ReasonKind::Incomplete, &incomplete), (ReasonKind::Skipped, &skipped.reason)] {
+        // These name the cause and the remedy, which the comparison does not know.
+        if let Some(reason) = reason {
+            summary.verdict.accept(kind);
+            summary.verdict.add(kind, reason);
+        }
+    }
     if let Some(baseline) = baseline.filter(|_| 2 * summary.noise.failing_once > summary.noise.jobs) {
         let (operator, results) = (baseline.operator(), &baseline.spec.results);
         warnings.push(format!(
@@ -180,7 +198,7 @@ pub(super) async fn compare(
         new_version: replay.operator(),
         from: time(first),
         until: time(last),
-        incomplete: incomplete(&replay).or_else(|| skipped.clone()),
+        incomplete: incomplete.or(skipped.reason),
         warnings,
     };
     Ok(Diff {
@@ -193,18 +211,20 @@ pub(super) async fn compare(
         groups: producers.groups,
         operators,
         baseline: baseline_version,
-        skipped,
         jobs,
     })
 }
 
-/// Why jobs are absent from the comparison without being counted as missing.
+/// Why the comparison does not cover the whole replay, and what to do.
 fn incomplete(replay: &Replay) -> Option<String> {
     if replay.has_trimmed_jobs() {
-        return Some("the replay is incomplete: retention removed some of its jobs".to_owned());
+        return Some(
+            "the replay is incomplete: retention removed some of its jobs; replay more recent ones".to_owned(),
+        );
     }
-    let is_partial = replay.state.phase() != ReplayPhase::Done && !replay.selects_all_jobs();
-    is_partial.then(|| format!("the replay is {} and has not run all of its jobs", replay.phase()))
+    let remedy = if replay.has_ended() { "replay them again, or promote with --min-jobs" } else { "let it finish" };
+    let is_partial = replay.state.phase() != ReplayPhase::Done;
+    is_partial.then(|| format!("the replay is {} and has not run all of its jobs; {remedy}", replay.phase()))
 }
 
 /// Warnings about what the figures of a comparison do not show.

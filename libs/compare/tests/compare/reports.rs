@@ -206,10 +206,10 @@ fn junit_fails_only_on_regressions() {
     let same = (Some(succeeded("1")), Some(succeeded("1")), None);
     let fixed =
         compared("", &[(Some(failed("why")), Some(succeeded("1")), None), (None, Some(succeeded("1")), None), same]);
-    assert!(junit(&fixed, &About::default()).contains("tests=\"7\" failures=\"0\""));
+    assert!(junit(&fixed, &About::default()).contains("tests=\"8\" failures=\"0\""));
     let missing =
         compared("", &[(Some(succeeded("1")), None, None), (Some(succeeded("[1]")), Some(succeeded("[2]")), None)]);
-    assert!(junit(&missing, &About::default()).contains("tests=\"8\" failures=\"3\""));
+    assert!(junit(&missing, &About::default()).contains("tests=\"9\" failures=\"4\""));
 }
 
 #[test]
@@ -224,9 +224,28 @@ fn an_empty_summary_gives_valid_reports() {
 #[test]
 fn reports_say_when_no_job_succeeded() {
     let (summary, about) = (compared("", &[(Some(failed("old")), Some(failed("boom")), None)]), About::default());
-    assert!(junit(&summary, &about).contains("<failure message=\"no job succeeded in both versions"));
-    assert!(markdown(&summary, &about).starts_with("## No job succeeded in both versions"));
-    assert!(html(&summary, &about).contains("<h1>No job succeeded in both versions"));
+    assert!(
+        junit(&summary, &about).contains("<failure message=\"verdict inconclusive: no job succeeded in both versions")
+    );
+    assert!(markdown(&summary, &about).starts_with("## Verdict: inconclusive\n\n- `no job succeeded"));
+    assert!(html(&summary, &about).contains("<h1>Verdict: inconclusive"));
     let screen = terminal(&summary, &about, false);
     assert!(screen.contains("both failed") && screen.contains("boom") && !screen.contains("equal"), "{screen}");
+}
+
+#[test]
+fn every_report_shows_the_verdict_and_what_it_could_have_missed() {
+    let result = |job: u32, run: u32| {
+        let (id, weight) = (format!("{job:08x}-{run:04x}-4000-8000-000000000000"), (job + run) % 3);
+        Some(succeeded(&format!(r#"{{"trace":"{id}","essay":"draft {run} of job {job}","weight":{weight}.5}}"#)))
+    };
+    let jobs: Vec<_> = (0..300).map(|job| (result(job, 0), result(job, 1), result(job, 2))).collect();
+    let (summary, about) = (compared("", &jobs), About::default());
+    let screen = terminal(&summary, &about, false).replace("\n  ", " ");
+    for report in [screen, markdown(&summary, &about), html(&summary, &about), junit(&summary, &about)] {
+        let missed = summary.verdict.could_have_missed.as_deref().unwrap();
+        for part in [" inconclusive", "essay", "score", "ignored", "trace", "weight", missed] {
+            assert!(report.contains(part), "{part} is in {report}");
+        }
+    }
 }
