@@ -557,7 +557,7 @@ paths:
                 sample_percent: { type: string }
                 limit_jobs: { $ref: "#/components/schemas/Int64" }
                 rate: { type: string, description: Jobs per second. }
-                baseline: { type: string, description: "The old version, to run the jobs on as well. What varies between its two runs is ignored." }
+                baseline: { type: string, description: "The old version, to run the jobs on as well. The new version is tested against its noise." }
                 allow_effects: { type: boolean }
       responses:
         "201":
@@ -577,8 +577,9 @@ paths:
             application/json:
               schema:
                 type: object
-                required: [replay, promotions]
+                required: [replay, promotions, canary]
                 properties:
+                  canary: { oneOf: [{ $ref: "#/components/schemas/CanaryStatus" }, { type: "null" }] }
                   replay: { $ref: "#/components/schemas/ReplayStatus" }
                   promotions: { type: array, items: { $ref: "#/components/schemas/Promotion" } }
         default: { $ref: "#/components/responses/Error" }
@@ -600,11 +601,15 @@ paths:
         - name: condition
           in: query
           schema: { type: string }
-          description: What the figures must satisfy, such as `data.changed_rate < 0.01`. By default, no differences.
+          description: What the figures must satisfy, such as `data.changed_rate < 0.01`. By default, the verdict must be pass.
         - name: min_jobs
           in: query
           schema: { $ref: "#/components/schemas/Int64" }
           description: How many jobs must have succeeded in both versions.
+        - { name: score, in: query, schema: { type: string }, description: A CEL expression over `input` and `result` that scores each result. }
+        - { name: score_by, in: query, schema: { type: string }, description: The input field that the score is broken down by. }
+        - { name: not_worse_by, in: query, schema: { type: string }, description: The largest acceptable loss in the mean score. }
+        - { name: lower_is_better, in: query, schema: { type: boolean }, description: Whether a lower score is better. }
       responses:
         "200":
           description: OK
@@ -612,12 +617,13 @@ paths:
             application/json:
               schema:
                 type: object
-                required: [summary, old_versions, groups, blocked]
+                required: [summary, old_versions, groups, blocked, accepted_by]
                 properties:
                   summary: { $ref: "#/components/schemas/Comparison" }
                   old_versions: { type: array, items: { type: string } }
                   groups: { type: array, items: { type: string }, description: The worker groups of the original results. }
                   blocked: { type: [string, "null"], description: Why these figures do not allow a promotion. }
+                  accepted_by: { type: [string, "null"], description: The narrowest condition that would allow it. }
         default: { $ref: "#/components/responses/Error" }
   /replays/{name}/jobs/{partition}/{offset}:
     parameters: [{ $ref: "#/components/parameters/name" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
@@ -649,15 +655,24 @@ paths:
           application/json:
             schema:
               type: object
-              required: [retire]
               properties:
-                retire: { type: array, items: { type: string }, description: The versions that get no more jobs. }
+                retire: { type: array, items: { type: string }, description: The versions that get no more jobs. Optional for a canary. }
                 rules: { type: string, description: "Comparison rules in TOML. Without them, every difference counts." }
                 group: { type: string, description: The worker group of the original results. }
                 condition:
                   type: string
-                  description: What the figures must satisfy, such as `data.changed_rate < 0.01`. By default, no differences.
+                  description: What the figures must satisfy, such as `data.changed_rate < 0.01`. By default, the verdict must be pass.
                 min_jobs: { $ref: "#/components/schemas/Int64", description: How many jobs must have succeeded in both versions. }
+                score: { type: string, description: A CEL expression over `input` and `result` that scores each result. }
+                score_by: { type: string, description: The input field that the score is broken down by. }
+                not_worse_by: { type: string, description: The largest acceptable loss in the mean score. }
+                lower_is_better: { type: boolean, description: Whether a lower score is better. }
+                canary_percent: { type: string, description: Starts or changes a canary with this share of live jobs. 100 completes it. }
+                max_extra_failures_percent: { type: string, description: How far the canary's failure rate may exceed the old version's. }
+                max_latency_ratio: { type: string, description: How many times slower the canary may be. }
+                canary_min_jobs: { type: string, description: The number of jobs from which these limits apply. }
+                canary_grace: { type: string, description: How long the canary may be without workers. }
+                retry: { type: boolean, description: Starts a canary again that was rolled back. }
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Promotion" } } } }
         default: { $ref: "#/components/responses/Error" }
@@ -665,7 +680,7 @@ paths:
     parameters: [{ $ref: "#/components/parameters/name" }]
     post:
       operationId: undoPromotion
-      summary: Undo the last promotion of the replay's operator on its queue
+      summary: Undo the canary or the last promotion of the replay's operator on its queue
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Promotion" } } } }
         default: { $ref: "#/components/responses/Error" }
@@ -909,11 +924,13 @@ components:
     Comparison:
       type: object
       description: The summary of `arqon replay diff --json`, whose integers are numbers. These are its main members.
-      required: [counts, worst, paths, paths_left_out, noise, distributions]
+      required: [verdict, counts, worst, paths, paths_left_out, noise, distributions]
       properties:
+        verdict: { $ref: "#/components/schemas/ReplayVerdict" }
+        score: { $ref: "#/components/schemas/Score" }
         counts:
           type: object
-          required: [jobs, equal, unchecked, changed, newly_failing, newly_fixed, both_failed, missing, only_new, only_new_failing]
+          required: [jobs, equal, unchecked, changed, newly_failing, newly_fixed, both_failed, missing, only_new, only_new_failing, undecided, skipped, unreadable]
           properties:
             jobs: { type: integer }
             equal: { type: integer }
@@ -925,6 +942,9 @@ components:
             missing: { type: integer }
             only_new: { type: integer }
             only_new_failing: { type: integer }
+            undecided: { type: integer }
+            skipped: { type: integer }
+            unreadable: { type: integer }
         worst:
           type: array
           items: { $ref: "#/components/schemas/JobDifference" }
@@ -958,6 +978,87 @@ components:
                   type: object
                   required: [from, to, jobs, changed]
                   properties: { from: { type: number }, to: { type: number }, jobs: { type: integer }, changed: { type: integer } }
+    ReplayVerdict:
+      type: object
+      required: [decision, reasons, could_have_missed, paths]
+      properties:
+        decision: { enum: [pass, inconclusive, fail] }
+        reasons: { type: array, items: { type: object, required: [kind, message], properties: { kind: { type: string }, message: { type: string } } } }
+        could_have_missed: { type: [string, "null"], description: A sentence on what the sample cannot show. }
+        paths:
+          type: array
+          description: The paths that vary in the baseline.
+          items:
+            type: object
+            required: [schema, path, status, message, baseline_changed, new_changed]
+            properties:
+              schema: { type: string }
+              path: { type: string }
+              status: { enum: [pass, ignored, scored, inconclusive, unjudgeable, fail] }
+              message: { type: string }
+              baseline_changed: { type: integer }
+              new_changed: { type: integer }
+    Score:
+      type: object
+      required: [scorer, by, lower_is_better, overall, better, worse, unjudged, errors, worst, groups]
+      properties:
+        scorer: { type: string }
+        by: { type: [string, "null"] }
+        lower_is_better: { type: boolean }
+        overall: { oneOf: [{ $ref: "#/components/schemas/ScoreEstimate" }, { type: "null" }] }
+        groups: { type: array, items: { $ref: "#/components/schemas/ScoreEstimate" } }
+        better: { type: integer }
+        worse: { type: integer }
+        unjudged: { type: integer }
+        errors: { type: array, items: { type: string } }
+        worst:
+          type: array
+          items:
+            type: object
+            required: [job, input, old_score, new_score]
+            properties:
+              job: { type: object, required: [partition, offset], properties: { partition: { type: integer }, offset: { type: integer } } }
+              input: { type: string }
+              old_score: { type: number }
+              new_score: { type: number }
+    ScoreEstimate:
+      type: object
+      required: [jobs, old_mean, new_mean, difference, low, high]
+      properties:
+        value: { type: string, description: The value of `score_by` in this group. }
+        jobs: { type: integer }
+        old_mean: { type: number }
+        new_mean: { type: number }
+        difference: { type: number, description: New minus old. Its 95% confidence interval is from `low` to `high`. }
+        low: { type: number }
+        high: { type: number }
+    CanaryStatus:
+      type: object
+      description: The `canary` of `arqon replay status --json`, whose integers are numbers. These are its main members.
+      required: [topic, operator, retires, phase, share, reason, time_ms, ended_ms, limits, old, new]
+      properties:
+        topic: { type: string }
+        operator: { type: string }
+        retires: { type: array, items: { type: string } }
+        phase: { enum: [running, completed, rolled_back, undone] }
+        share: { type: number, description: From 0 to 1. }
+        reason: { type: [string, "null"], description: Why it was rolled back. }
+        time_ms: { type: integer }
+        ended_ms: { type: integer }
+        limits:
+          type: object
+          required: [max_extra_failures, max_latency_ratio, min_jobs, grace_ms]
+          properties:
+            max_extra_failures: { type: number }
+            max_latency_ratio: { type: number }
+            min_jobs: { type: integer }
+            grace_ms: { type: integer }
+        old: { $ref: "#/components/schemas/CanaryVersion" }
+        new: { $ref: "#/components/schemas/CanaryVersion" }
+    CanaryVersion:
+      type: object
+      required: [jobs, failures, p90_ms]
+      properties: { jobs: { type: integer }, failures: { type: integer }, p90_ms: { type: [number, "null"] } }
     PathDifference:
       type: object
       required: [schema, path, jobs]

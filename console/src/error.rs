@@ -6,7 +6,16 @@ use axum::response::{IntoResponse, Response};
 use serde_json::json;
 
 /// The operations of `arqon_admin` name their options as CLI flags. These are the API's names for them.
-const OPTION_NAMES: [(&str, &str); 9] = [
+const OPTION_NAMES: [(&str, &str); 18] = [
+    ("--canary-min-jobs", "canary_min_jobs"),
+    ("--canary-grace", "canary_grace"),
+    ("--canary", "canary_percent"),
+    ("--max-extra-failures", "max_extra_failures_percent"),
+    ("--max-latency-ratio", "max_latency_ratio"),
+    ("--retry", "retry"),
+    ("--not-worse-by", "not_worse_by"),
+    ("--score", "score"),
+    ("--expected", "`arqon replay diff --expected`"),
     ("--if", "condition"),
     ("--min-jobs", "min_jobs"),
     ("--retire", "retire"),

@@ -319,7 +319,7 @@ task("a user replays jobs on a new version, reviews the worst change, promotes i
   await page.getByText("More options").click();
   await page.getByLabel("Name").fill("candidate");
   await confirm("Start replay");
-  await see("2 of 40 jobs differ");
+  await see("2 of 40 jobs have different results");
   await see("29", page.locator("ins"));
   await page.getByRole("list", { name: "Changed jobs" }).getByRole("link").first().press("ArrowDown");
   await see("7.5", page.locator("ins"));
@@ -328,8 +328,11 @@ task("a user replays jobs on a new version, reviews the worst change, promotes i
   await page
     .getByLabel("Rules, in TOML")
     .fill('[[rule]]\nschema = "*"\ntolerance = [{ path = "score", absolute = 1 }]');
+  await page.getByRole("dialog").getByText("Score", { exact: true }).click();
+  await page.getByLabel("Score of a result").fill("result.score == input.score");
   await confirm("Compare");
-  await see("1 of 40 jobs differ");
+  await see("1 of 40 jobs have different results");
+  await see("0 better, 2 worse");
   await press("Promote");
   await page.getByRole("dialog").getByRole("button", { name: "Promote" }).click();
   await page.getByRole("dialog").locator("input[name=accept]:invalid").waitFor();
@@ -339,6 +342,28 @@ task("a user replays jobs on a new version, reviews the worst change, promotes i
   await press("Undo promotion");
   await confirm("Undo");
   assert.equal(await servedBy(), "1");
+});
+
+task("a user starts a canary, raises it, undoes it, and completes a second one", async () => {
+  const start = async (isRetry: boolean): Promise<void> => {
+    await press("Start a canary");
+    await page.getByLabel("Time allowed without workers").fill("10m");
+    await page.getByLabel("I accept that").check();
+    if (isRetry) await page.getByLabel("Try again").check();
+    await confirm("Start canary");
+  };
+  await open("replays/candidate");
+  await start(false);
+  await press("Change share");
+  await page.getByLabel("Share of live jobs").fill("25");
+  await confirm("Change");
+  await see("75%", page.getByRole("region", { name: "Canary" }));
+  await press("Undo canary");
+  await confirm("Undo");
+  await start(true);
+  await press("Complete");
+  await confirm("Complete");
+  await see("scorer@2 gets the live jobs");
 });
 
 task("a stop is unconfirmed after a gateway dies in a pulse, until an administrator acknowledges it", async () => {

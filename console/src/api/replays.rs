@@ -1,9 +1,9 @@
 //! Replays: running past jobs on a new operator version, comparing the results, and promoting it.
 
 use arqon_admin::parse_point;
-use arqon_admin::replay::{self, DiffOptions, PromoteOptions, Replay};
+use arqon_admin::replay::{self, CanaryOptions, DiffOptions, PromoteOptions, Replay, ScoreSettings, Scoring};
 use arqon_proto::wire::{self, ReplayChange};
-use arqon_proto::{Need, Verb, lifecycle::MILLION};
+use arqon_proto::{Need, Verb, lifecycle::MILLION, quantity::parse_span};
 use axum::http::StatusCode;
 use serde_json::{Value, json};
 
@@ -54,7 +54,12 @@ pub(super) async fn list(call: Call) -> Result<Value, Error> {
 pub(super) async fn describe(call: Call) -> Result<Value, Error> {
     let replay = named(&call).await?;
     let operators = replay::list_operators(&mut call.control.clone()).await?;
-    Ok(json!({ "replay": document(&replay, &operators), "promotions": promotions(&call, &replay.spec.source).await? }))
+    let canary = replay::canary_of(&mut call.control.clone(), &replay.spec.name).await?;
+    Ok(json!({
+        "replay": document(&replay, &operators),
+        "promotions": promotions(&call, &replay.spec.source).await?,
+        "canary": canary.as_ref().map(replay::canary_document),
+    }))
 }
 
 pub(super) async fn start(call: Call) -> Result<Reply, Error> {
@@ -102,12 +107,54 @@ pub(super) async fn change(call: Call) -> Result<Value, Error> {
     Ok(json!({}))
 }
 
+/// The value of `name`. Without one, none of `dependents` may be set, because it would have no effect.
+fn leading<'a>(call: &'a Call, name: &'static str, dependents: &[&'static str]) -> Result<Option<&'a str>, Error> {
+    match (call.get(name), dependents.iter().copied().find(|dependent| call.get(dependent).is_some())) {
+        (None, Some(dependent)) => Err(Error::invalid(dependent, format_args!("requires {name}"))),
+        (value, _) => Ok(value),
+    }
+}
+
+/// Only an expression: the console runs no command and reads no file for a caller.
+fn scoring(call: &Call) -> Result<Option<Scoring>, Error> {
+    let Some(scorer) = leading(call, "score", &["score_by", "not_worse_by", "lower_is_better"])? else {
+        return Ok(None);
+    };
+    let settings = ScoreSettings {
+        scorer: scorer.to_owned(),
+        by: call.get("score_by").map(str::to_owned),
+        not_worse_by: call.parse("not_worse_by", |text| text.trim().parse::<f64>())?,
+        lower_is_better: call.flag("lower_is_better")?,
+    };
+    Ok(Some(Scoring::new(settings, None, None)?))
+}
+
+fn canary_options(call: &Call) -> Result<Option<CanaryOptions>, Error> {
+    let limits = ["max_extra_failures_percent", "max_latency_ratio", "canary_min_jobs", "canary_grace", "retry"];
+    leading(call, "canary_percent", &limits)?;
+    let fraction = |text: &str| text.trim().trim_end_matches('%').parse::<f64>().map(|percent| percent / 100.0);
+    let Some(share) = call.parse("canary_percent", fraction)? else { return Ok(None) };
+    Ok(Some(CanaryOptions {
+        share,
+        max_extra_failures: call.parse("max_extra_failures_percent", fraction)?,
+        max_latency_ratio: call.parse("max_latency_ratio", |text| text.trim().parse::<f64>())?,
+        min_jobs: call.number("canary_min_jobs", 1..=u64::MAX)?,
+        grace: call.parse("canary_grace", parse_span)?,
+        retry: call.flag("retry")?,
+    }))
+}
+
 fn options(call: &Call) -> Result<PromoteOptions, Error> {
     let text = |name| call.get(name).map(str::to_owned);
-    let diff = DiffOptions { rules: call.text("rules"), rules_origin: "rules".to_owned(), group: text("group") };
+    let diff = DiffOptions {
+        rules: call.text("rules"),
+        rules_origin: "rules".to_owned(),
+        group: text("group"),
+        score: scoring(call)?,
+    };
     diff.parse_rules().map_err(|error| Error::with_code("VALIDATION_ERROR", error.to_string()))?;
     let (retire, min_jobs) = (call.all("retire").map(str::to_owned).collect(), call.number("min_jobs", 0..=u64::MAX)?);
-    Ok(PromoteOptions { diff, retire, condition: text("condition"), min_jobs })
+    Ok(PromoteOptions { diff, retire, condition: text("condition"), min_jobs, canary: canary_options(call)? })
 }
 
 pub(super) async fn compare(call: Call) -> Result<Value, Error> {
@@ -115,11 +162,13 @@ pub(super) async fn compare(call: Call) -> Result<Value, Error> {
     let _permit = call.nodes.comparisons.acquire().await;
     let diff = replay::diff(call.client(), &mut control, name, options.diff.clone(), &call.progress()).await?;
     diff.summary.rule_warnings.iter().for_each(|warning| call.warnings.add(warning));
+    let blocked = replay::preview_promotion(call.client(), &mut control, &diff, &options).await?;
     Ok(json!({
         "summary": diff.summary,
         "old_versions": diff.old_versions(),
         "groups": diff.groups,
-        "blocked": replay::promotion_blocker(&diff, &options)?.as_deref().map(without_flags),
+        "blocked": blocked.as_ref().map(|blocked| without_flags(&blocked.reason)),
+        "accepted_by": blocked.and_then(|blocked| blocked.accepted_by),
     }))
 }
 
@@ -140,7 +189,9 @@ pub(super) async fn job(call: Call) -> Result<Value, Error> {
 pub(super) async fn promote(call: Call) -> Result<Value, Error> {
     let (options, replay) = (options(&call)?, named(&call).await?);
     call.require(Need::Topic(Verb::Admin, &replay.spec.source)).await?;
-    call.required("retire")?;
+    if options.canary.is_none() {
+        call.required("retire")?;
+    }
     let (_permit, mut control) = (call.nodes.comparisons.acquire().await, call.control.clone());
     let promoted = replay::promote(call.client(), &mut control, &replay.spec.name, options, &call.progress()).await?;
     Ok(to_json(&promoted.promotion))

@@ -5,9 +5,33 @@ import { count, percent, relative, timestamp } from "../format";
 import { link } from "../router";
 
 const STATES_BY_TONE = {
-  good: ["succeeded", "met", "production", "live", "ready", "allow", "active", "promoted", "equal", "enforced"],
+  good: [
+    "succeeded",
+    "met",
+    "production",
+    "live",
+    "ready",
+    "allow",
+    "active",
+    "promoted",
+    "equal",
+    "enforced",
+    "pass",
+    "completed",
+  ],
   info: ["running", "staging", "firing", "newly fixed", "allow with redaction"],
-  warn: ["retrying", "paused", "expired", "changed", "quarantine", "not ready", "leaving", "missing"],
+  warn: [
+    "retrying",
+    "paused",
+    "expired",
+    "changed",
+    "quarantine",
+    "not ready",
+    "leaving",
+    "missing",
+    "inconclusive",
+    "unjudgeable",
+  ],
   bad: [
     "failed",
     "dead",
@@ -18,6 +42,8 @@ const STATES_BY_TONE = {
     "unreachable",
     "newly failing",
     "unconfirmed",
+    "fail",
+    "rolled back",
   ],
 };
 

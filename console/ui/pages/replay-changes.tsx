@@ -22,7 +22,7 @@ const MEASURES: Record<string, string | undefined> = {
   cosine_distance: "cosine distance",
 };
 
-function fieldName(path: string): string {
+export function fieldName(path: string): string {
   return path === "$" ? "whole result" : path;
 }
 
@@ -225,7 +225,7 @@ export function Distributions({ summary }: { summary: Schemas["Comparison"] }): 
                 <span class="muted">Jobs by size of the change (logarithmic)</span>
                 <span>
                   <i class="fill-good" />
-                  within the rules
+                  within the rules or noise
                 </span>
                 <span>
                   <i class="fill-warn" />

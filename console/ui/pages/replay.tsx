@@ -1,21 +1,22 @@
 /** One replay: its progress, its comparison, and the decision to promote. */
-import { ArrowRight, Ban, Pause, Play, Rocket, SlidersHorizontal, Trash2, Undo2 } from "lucide-preact";
+import { ArrowRight, Ban, Bird, Pause, Play, Rocket, SlidersHorizontal, Trash2, Undo2 } from "lucide-preact";
 import type { JSX } from "preact";
-import { get, post, type Input, type Output, type Schemas } from "../api";
+import { get, post, type Input, type Schemas } from "../api";
 import { ask, Command, done } from "../components/commands";
 import { Checkbox, Field, type Values } from "../components/form";
 import { Card, Page } from "../components/layout";
 import { Loaded, Notice } from "../components/states";
 import { Ago, Badge, Meter, topicLink } from "../components/values";
-import { count, counted, duration, percent, sentence } from "../format";
+import { count, duration, percent } from "../format";
 import { useGet, useLoad } from "../polling";
 import { current, go, link, linkWith } from "../router";
 import { useCan } from "../session";
+import { Canary, CanaryFields, isAborted } from "./replay-canary";
 import { ChangedFields, Distributions, WorstChanges } from "./replay-changes";
+import { NoisyFields, Reasons, Score, Verdict, type Comparison } from "./replay-verdict";
 import { isPromoted } from "./replays";
 
 type Status = Schemas["ReplayStatus"];
-type Comparison = Output<"/replays/{name}/comparison">;
 type Options = Input<"/replays/{name}/comparison">;
 type Counts = Schemas["Comparison"]["counts"];
 
@@ -27,6 +28,8 @@ const CLASSES = [
   ["both_failed", "plain"],
   ["missing", "plain"],
   ["only_new", "plain"],
+  ["skipped", "plain"],
+  ["unreadable", "plain"],
 ] as const;
 
 const RULES_EXAMPLE = `[[rule]]
@@ -47,7 +50,16 @@ function listed({ worst, paths }: Schemas["Comparison"], hasEnded: boolean): Sch
   return all.filter((job, index) => all.findIndex((other) => other.reference === job.reference) === index);
 }
 
-function askForRules({ rules, condition, group, min_jobs }: Options): void {
+function askForRules({
+  rules,
+  condition,
+  group,
+  min_jobs,
+  score,
+  score_by,
+  not_worse_by,
+  lower_is_better,
+}: Options): void {
   const body = (
     <>
       <p>Rules decide which differences count. They are part of this page's address, so you can share them.</p>
@@ -64,72 +76,91 @@ function askForRules({ rules, condition, group, min_jobs }: Options): void {
         label="Promote only if"
         value={condition}
         placeholder="data.changed_rate < 0.01"
-        hint="By default, no result may differ."
+        hint="By default, the verdict must be pass."
       />
       <div class="fields">
         <Field name="min_jobs" label="Jobs that must succeed in both" value={min_jobs} placeholder="1" />
         <Field name="group" label="Group of the old results" value={group} placeholder="detected" />
       </div>
+      <details open={Boolean(score)}>
+        <summary>Score</summary>
+        <div class="stack">
+          <Field
+            name="score"
+            label="Score of a result"
+            value={score}
+            placeholder="result.label == input.label"
+            hint="A CEL expression over input and result."
+          />
+          <div class="fields">
+            <Field name="not_worse_by" label="Mean may be worse by" value={not_worse_by} placeholder="only reported" />
+            <Field name="score_by" label="Break down by input field" value={score_by} />
+          </div>
+          <Checkbox name="lower_is_better" checked={lower_is_better}>
+            Lower is better
+          </Checkbox>
+        </div>
+      </details>
     </>
   );
   ask({
     title: "Comparison rules",
     confirm: "Compare",
     body,
-    run: (values) => go(linkWith({ ...values, job: undefined })),
+    run: (values) => go(linkWith({ lower_is_better: undefined, ...values, job: undefined })),
   });
-}
-
-/** The narrowest condition that accepts these differences and no more. */
-function conditionFor(counts: Counts): string {
-  const figures = ["changed", "newly_failing", "newly_fixed", "missing", "only_new_failing"] as const;
-  return figures.map((figure) => `data.${figure} <= ${counts[figure]}`).join(" && ");
 }
 
 function askToPromote(
   replay: Status,
-  { summary: { counts }, old_versions, blocked }: Comparison,
+  { summary: { verdict }, old_versions, accepted_by }: Comparison,
   options: Options,
+  canary?: { last?: Schemas["CanaryStatus"] | null },
 ): void {
-  const mayAccept = blocked !== null && !options.condition && differing(counts) > 0;
-  const run = async ({ retire = "", accept }: Values): Promise<void> => {
-    const condition = accept ? conditionFor(counts) : options.condition;
+  const run = async ({ retire = "", accept, retry, ...limits }: Values): Promise<void> => {
+    const conditions = [options.condition && `(${options.condition})`, accepted_by];
     const promotion = await post("/replays/{name}/promote", {
       ...options,
-      condition,
+      ...limits,
+      condition: accept ? conditions.filter(Boolean).join(" && ") : options.condition,
       retire: retire.split(",").map((version) => version.trim()),
+      retry: retry ? true : undefined,
     });
-    done(`${promotion.topic} is now served by ${replay.operator}.`, promotion);
+    done(`${promotion.topic} is now ${canary ? "partly " : ""}served by ${replay.operator}.`, promotion);
   };
   const body = (
     <>
       <p>
-        {replay.operator} will get the live jobs of {replay.spec.source}. The comparison is checked again and recorded.
-        You can undo this.
+        {replay.operator} will get {canary && "a share of "}the live jobs of {replay.spec.source}. The comparison is
+        checked again and recorded. {canary ? "The cluster rolls it back if it exceeds a limit." : "You can undo this."}
       </p>
+      {canary && <CanaryFields />}
       <Field
         name="retire"
-        label="Versions that get no more jobs"
+        label={canary ? "Versions that it replaces" : "Versions that get no more jobs"}
         required
         value={old_versions.filter((version) => version !== replay.spec.version).join(", ")}
       />
-      {mayAccept && (
-        <Checkbox name="accept" required>
-          I accept that{" "}
-          <strong>
-            {count(differing(counts))} of {counted(counts.jobs, "job")}
-          </strong>{" "}
-          differ
-          {counts.newly_failing > 0 && (
-            <>
-              , including <strong class="text-bad">{count(counts.newly_failing)} newly failing</strong>
-            </>
-          )}
+      {accepted_by && (
+        <>
+          <Notice severity="warn">
+            <strong>Verdict: {verdict.decision}.</strong>
+            <Reasons verdict={verdict} />
+          </Notice>
+          <Checkbox name="accept" required>
+            I accept that, up to <code>{accepted_by}</code>
+          </Checkbox>
+        </>
+      )}
+      {canary?.last && isAborted(canary.last) && (
+        <Checkbox name="retry" required>
+          Try again, although its last canary was {canary.last.phase.replace("_", " ")}
         </Checkbox>
       )}
     </>
   );
-  ask({ title: `Promote ${replay.operator}?`, confirm: "Promote", body, run });
+  const title = canary ? `Start a canary of ${replay.operator}?` : `Promote ${replay.operator}?`;
+  ask({ title, confirm: canary ? "Start canary" : "Promote", body, run });
 }
 
 function Lifecycle({ replay: { name, phase } }: { replay: Status }): JSX.Element {
@@ -239,7 +270,10 @@ function Outcomes({ counts, hasEnded }: { counts: Counts; hasEnded: boolean }): 
             </dt>
             <dd>
               <strong>{count(counts[name])}</strong>{" "}
-              <span class="muted">{percent(counts[name] / Math.max(counts.jobs, 1))}</span>
+              <span class="muted">
+                {percent(counts[name] / Math.max(counts.jobs + counts.skipped + counts.unreadable, 1))}
+                {name === "changed" && counts.undecided > 0 && `, ${count(counts.undecided)} may be noise`}
+              </span>
             </dd>
           </div>
         ))}
@@ -248,52 +282,13 @@ function Outcomes({ counts, hasEnded }: { counts: Counts; hasEnded: boolean }): 
   );
 }
 
-function Verdict({
-  comparison: { blocked, summary },
-  options,
-}: {
-  comparison: Comparison;
-  options: Options;
-}): JSX.Element {
-  const { counts, noise } = summary;
-  const noisy =
-    noise.jobs_excused > 0 &&
-    ` ${counted(noise.jobs_excused, "job")} differ only in fields that vary between runs of the old version: ${noise.paths
-      .slice(0, 5)
-      .map(({ path }) => path)
-      .join(", ")}.`;
-  if (blocked === null) {
-    return (
-      <Notice severity="good">
-        <strong>Ready to promote.</strong>{" "}
-        {options.condition ? (
-          <>
-            The comparison satisfies <code>{options.condition}</code>.
-          </>
-        ) : (
-          `No result differs${options.rules ? " under the rules" : ""}.`
-        )}
-        {noisy}
-      </Notice>
-    );
-  }
-  const reason =
-    options.condition || differing(counts) === 0
-      ? `${sentence(blocked)}.`
-      : `${count(differing(counts))} of ${counted(counts.jobs, "job")} differ. Review them below, then set rules for harmless differences or accept them when you promote.`;
-  return (
-    <Notice severity={counts.newly_failing > 0 ? "bad" : "warn"}>
-      <strong>Needs review.</strong> {reason}
-      {noisy}
-    </Notice>
-  );
-}
-
 export function Replay({ name }: { name: string }): JSX.Element {
   const status = useGet("/replays/{name}", { name }, ({ replay }) => (replay.ended_ms ? 5_000 : 1_000));
   const [replay, promotions] = [status.data?.replay, status.data?.promotions ?? []];
-  const { rules, condition, group, min_jobs } = current().query;
-  const [options, hasEnded] = [{ name, rules, condition, group, min_jobs }, Boolean(replay?.ended_ms)];
+  const { rules, condition, group, min_jobs, score, score_by, not_worse_by, lower_is_better } = current().query;
+  const scoring = { score, score_by, not_worse_by, lower_is_better: lower_is_better ? true : undefined };
+  const [options, hasEnded] = [{ name, rules, condition, group, min_jobs, ...scoring }, Boolean(replay?.ended_ms)];
+  const canary = status.data?.canary;
   // A baseline may still be running after the replay has ended, which a warning reports.
   const compared = useLoad(
     replay ? JSON.stringify([replay.id, hasEnded, options]) : null,
@@ -304,6 +299,8 @@ export function Replay({ name }: { name: string }): JSX.Element {
   const canChange = replay && can("admin", replay.spec.source);
   const latest = promotions.findLast((promotion) => promotion.operator_type === replay?.spec.operator_type);
   const promotion = latest?.replay === replay?.id ? latest : undefined;
+  const isOpen = !promotion && canary?.phase !== "running";
+
   const labels: [string, string] = [
     comparison?.old_versions.map((version) => `${replay?.spec.operator_type ?? ""}@${version}`).join(", ") ||
       "original results",
@@ -313,18 +310,25 @@ export function Replay({ name }: { name: string }): JSX.Element {
     <>
       <button onClick={() => askForRules(options)}>
         <SlidersHorizontal size={14} />
-        Rules{rules && " (set)"}
+        Rules{(rules ?? score) && " (set)"}
       </button>
-      {canChange && <Lifecycle replay={replay} />}
+      {canChange && !(hasEnded && canary?.phase === "running") && <Lifecycle replay={replay} />}
       {canChange && promotion && <Undo name={name} promotion={promotion} />}
-      {canChange && !promotion && hasEnded && comparison && !replay.spec.baseline && (
-        <Command
-          icon={Rocket}
-          tone={comparison.blocked === null ? "primary" : undefined}
-          run={() => askToPromote(replay, comparison, options)}
-        >
-          Promote
-        </Command>
+      {canChange && isOpen && hasEnded && comparison && !replay.spec.baseline && (
+        <>
+          <Command icon={Bird} run={() => askToPromote(replay, comparison, options, { last: canary })}>
+            Start a canary
+          </Command>
+          {!isAborted(canary) && (
+            <Command
+              icon={Rocket}
+              tone={comparison.blocked === null ? "primary" : undefined}
+              run={() => askToPromote(replay, comparison, options)}
+            >
+              Promote
+            </Command>
+          )}
+        </>
       )}
     </>
   );
@@ -338,6 +342,7 @@ export function Replay({ name }: { name: string }): JSX.Element {
       <Loaded from={status}>
         {({ replay }) => (
           <>
+            {canary && <Canary name={name} canary={canary} canChange={Boolean(canChange)} />}
             <Card>
               <div class="stack">
                 <div class="row">
@@ -379,13 +384,14 @@ export function Replay({ name }: { name: string }): JSX.Element {
                   {(comparison) => (
                     <>
                       <Outcomes counts={comparison.summary.counts} hasEnded={hasEnded} />
-                      {promotion ? (
+                      {promotion && (
                         <Notice severity="good">
                           <strong>Promoted</strong> <Ago ms={promotion.time_ms} />. {replay.operator} gets the live jobs
                           instead of version {promotion.retires.join(", ")}.
                         </Notice>
-                      ) : (
-                        hasEnded && <Verdict comparison={comparison} options={options} />
+                      )}
+                      {hasEnded && (
+                        <Verdict comparison={comparison} condition={condition} isOpen={isOpen && !isAborted(canary)} />
                       )}
                     </>
                   )}
@@ -394,6 +400,8 @@ export function Replay({ name }: { name: string }): JSX.Element {
             </Card>
             {comparison && (
               <>
+                {comparison.summary.score && <Score score={comparison.summary.score} />}
+                <NoisyFields summary={comparison.summary} />
                 <WorstChanges
                   replay={replay}
                   labels={labels}

@@ -61,7 +61,7 @@ async function askToStart(mayReplay: (topic: string) => boolean): Promise<void> 
             name="baseline"
             label="Baseline version"
             placeholder="none"
-            hint="Also runs the jobs on this old version, and ignores what varies between its two runs."
+            hint="Also runs the jobs on this old version, and tests the new version against that noise."
           />
           <Checkbox name="allow_effects">Allow side effects, such as email, payments or hardware</Checkbox>
         </div>

@@ -5,17 +5,19 @@ from __future__ import annotations
 import heapq
 import importlib
 import json
+import math
 import os
 import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, asdict, dataclass
 from datetime import datetime, timedelta
 from html import escape
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, TypedDict, Unpack
+from typing import TYPE_CHECKING, Any, Literal, Unpack
 
+from . import scores
 from ._admin import Admin
 from .connection import logger
 from .errors import AccessDenied, BusError, Invalid, TimedOut
@@ -32,7 +34,7 @@ _KINDS = ("newly_failing", "only_new_failing", "changed", "missing", "newly_fixe
 _MEASURES = ("structure", "cosine_distance", "bit_error_rate", "absolute", "content", None)
 
 
-class CompareOptions(TypedDict, total=False):
+class CompareOptions(scores.ScoreOptions, total=False):
     """How results are compared. By default, every difference counts. Paths are as in docs/guides/replay-compare.md."""
 
     cosine: float | Mapping[str, float]
@@ -47,6 +49,35 @@ class CompareOptions(TypedDict, total=False):
     """The path of a rules file, instead of the options above."""
     group: str
     """The worker group of the old results. Default: that of the replayed operator."""
+
+
+@dataclass(frozen=True)
+class Canary:
+    """A share of live jobs, and the limits beyond which the cluster rolls it back. See docs/guides/canary.md."""
+
+    share: float
+    """The fraction of the jobs, above 0 and at most 1."""
+    _: KW_ONLY
+    max_extra_failures: float | None = None
+    """How much the fraction of failures may exceed the old version's."""
+    max_latency_ratio: float | None = None
+    """How many times slower than the old version it may be."""
+    min_jobs: int | None = None
+    """The number of jobs from which these limits apply."""
+    grace: Seconds | None = None
+    """How long it may be without workers."""
+    retry: bool = False
+    """Starts a version again that was rolled back."""
+
+    def _arguments(self) -> dict[str, Any]:
+        if isinstance(self.share, bool | str) or not 0 < self.share <= 1:
+            message = f"canary is {self.share!r}, it must be a fraction above 0 and at most 1, such as 0.05"
+            raise Invalid(message, "INVALID", field="canary")
+        limits = asdict(self) | {"grace": None if self.grace is None else seconds(self.grace)}
+        for field, limit in limits.items():
+            if limit is not None and (isinstance(limit, str) or not 0 <= limit < math.inf):
+                raise Invalid(f"{field} is {limit!r}, it must be a number from 0", "INVALID", field=field)
+        return limits | {"grace_ms": None if self.grace is None else math.ceil(1_000 * seconds(self.grace))}
 
 
 class Replays:
@@ -157,7 +188,7 @@ class Replays:
         rows = []
         with _comparison(options) as compare, tempfile.TemporaryDirectory(prefix="arqonbus-") as directory:
             file = os.path.join(directory, "rows") if rows_max > 0 else None
-            report = self._admin.run("diff", name=name, compare=compare, rows_file=file)
+            report = self._admin.run("diff", name=name, **compare, rows_file=file)
             if file is not None:
                 with open(file, "rb") as jobs:
                     rows = heapq.nsmallest(rows_max, (_row(json.loads(job)) for job in jobs), key=_rank)
@@ -169,37 +200,56 @@ class Replays:
         self,
         name: str,
         *,
-        retire: str | Sequence[str],
+        retire: str | Sequence[str] = (),
         condition: str | None = None,
         min_jobs: int | None = None,
+        canary: float | Canary | None = None,
         **options: Unpack[CompareOptions],
     ) -> dict[str, Any]:
         """Sends live jobs to the replayed version instead of the versions in `retire`, and returns the promotion.
 
-        Raises `BusError` if any result differs or, given a CEL `condition` such as `data.changed_rate < 0.01`, if that
-        is false. At least `min_jobs` jobs must have succeeded in both versions.
+        Raises `BusError` unless the verdict is a pass, or a CEL `condition` such as `data.changed_rate < 0.01` is true
+        and sets a limit for what failed. At least `min_jobs` jobs must have succeeded in both versions.
+
+        With `canary`, the version gets only that fraction of the jobs, and `retire` is optional. Call this again to
+        change the fraction, or with `canary=1` to complete the promotion; neither compares again.
         """
         versions = [str(retire)] if isinstance(retire, str | int) else list(map(str, retire))
-        if not versions:
+        if not versions and canary is None:
             raise Invalid("retire needs at least one version", "INVALID", field="retire")
         with _comparison(options) as compare:
             gate: dict[str, Any] = {"condition": condition, "min_jobs": min_jobs}
-            return dict(self._admin.run("promote", name=name, compare=compare, retire=versions, **gate))
+            if canary is not None:
+                gate["canary"] = (canary if isinstance(canary, Canary) else Canary(canary))._arguments()
+            return dict(self._admin.run("promote", name=name, **compare, retire=versions, **gate))
+
+    def canary(self, name: str) -> dict[str, Any] | None:
+        """Returns the last canary of the replay's version: its `phase`, `share`, `old` and `new` figures and more.
+
+        The phase is `running`, `completed`, `undone`, or `rolled_back` with a `reason`.
+        """
+        found = self._admin.run("canary", name=name)
+        return None if found is None else dict(found)
 
     def undo(self, name: str) -> dict[str, Any]:
-        """Undoes the last promotion of the replay's operator on its topic, and returns that promotion."""
+        """Undoes the canary or the last promotion of the replay's operator on its topic, and returns that promotion."""
         return dict(self._admin.run("undo", name=name))
 
 
 @dataclass(frozen=True, repr=False)
 class Diff:
-    """The comparison of a replay. Printed or in a notebook, it shows the counts, worst jobs and distributions."""
+    """The comparison of a replay. Printed or in a notebook, it shows the verdict, counts and worst jobs."""
 
     about: dict[str, Any]
     """The `topic`, `old_version`, `new_version`, and `incomplete` if the comparison does not cover the replay."""
     summary: dict[str, Any]
     """The `summary` of `arqon replay diff --json`."""
     _rows: list[dict[str, Any]]
+
+    @property
+    def verdict(self) -> str:
+        """`pass`, `fail` or `inconclusive`. `summary["verdict"]` has its reasons and the noisy paths."""
+        return str(self.summary["verdict"]["decision"])
 
     @property
     def counts(self) -> dict[str, int]:
@@ -210,6 +260,11 @@ class Diff:
     def distributions(self) -> list[dict[str, Any]]:
         """For each `path` and `measure`: `min`, `p50`, `p90`, `p99`, `max` and a `histogram` of the differences."""
         return list(self.summary["distributions"])
+
+    @property
+    def score(self) -> dict[str, Any]:
+        """The `overall` means and interval, the `worst` losses, the `groups` and more. Empty without a score."""
+        return dict(self.summary.get("score", {}))
 
     def rows(self) -> list[dict[str, Any]]:
         """Returns one flat dict per job, worst first: `input`, `kind`, `path`, `measure`, `value` and more."""
@@ -222,12 +277,23 @@ class Diff:
     def _sections(self) -> Iterator[tuple[str, list[list[str]]]]:
         """Yields paragraphs, each with a table that may be empty. A table's first row is its header."""
         about, counts = self.about, self.counts
-        found = ", ".join(f"{counts[kind]} {kind.replace('_', ' ')}" for kind in (*_KINDS, "unchecked") if counts[kind])
+        kinds = (*_KINDS, "unchecked", "skipped", "unreadable")
+        found = ", ".join(f"{counts[kind]} {kind.replace('_', ' ')}" for kind in kinds if counts[kind])
         versions = f"{about['old_version']} → {about['new_version']}"
-        yield f"{about['topic']}, {versions}: {counts['jobs']} jobs" + (f", {found}" if found else ""), []
+        total = counts["jobs"] + counts["skipped"] + counts["unreadable"]
+        yield f"{about['topic']}, {versions}: {total} jobs" + (f", {found}" if found else ""), []
+        verdict = self.summary["verdict"]
+        reasons = [[_text(reason["message"])] for reason in verdict["reasons"]]
+        title = f"Verdict: {self.verdict}. {verdict['could_have_missed'] or ''}".rstrip()
+        yield title, [["reasons"], *reasons] if reasons else []
+        if verdict["paths"]:
+            names = ["path", "status", "baseline_changed", "new_changed", "message"]
+            yield "Noisy paths", [names, *([_text(path[name]) for name in names] for path in verdict["paths"])]
         rules = [f"{rule['key']} {rule['path'] or ''}: {rule['reason']}" for rule in self.summary["rule_warnings"]]
-        for warning in filter(None, dict.fromkeys([about.get("incomplete"), *about.get("warnings", []), *rules])):
+        for warning in [*about.get("warnings", []), *rules]:
             yield f"Warning: {warning}", []
+        if self.score:
+            yield from scores._sections(self.score, _text)
         worst = self._rows or [_row(job) for job in self.summary["worst"]]
         worst = [row for row in worst[:SHOWN_ROW_COUNT] if row["kind"] != "equal" or row["value"] is not None]
         if worst:
@@ -291,8 +357,8 @@ def _point(point: datetime | timedelta | int | None) -> str | None:
 
 
 @contextmanager
-def _comparison(options: CompareOptions) -> Iterator[tuple[str | None, str | None]]:
-    """Yields the rules file, which may be temporary, and the group for `diff` and `promote`."""
+def _comparison(options: CompareOptions) -> Iterator[dict[str, Any]]:
+    """Yields the arguments that `diff` and `promote` share. Their rules file may be temporary."""
     if unknown := options.keys() - CompareOptions.__optional_keys__:
         raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
     rule = _rule(options)
@@ -303,7 +369,8 @@ def _comparison(options: CompareOptions) -> Iterator[tuple[str | None, str | Non
         if rule:
             file = os.path.join(directory, "rules.toml")
             Path(file).write_text(f'[[rule]]\nschema = "*"\n{rule}', encoding="utf-8")
-        yield file, options.get("group")
+        compare = {"rules": file, "group": options.get("group"), "score": scores._settings(options)}
+        yield {"compare": compare, "scorer": scores._scorer(options)}
 
 
 def _rule(options: Mapping[str, Any]) -> str:

@@ -12,7 +12,7 @@ from unittest.mock import Mock
 import pytest
 
 from arqonbus import BusClient, BusError, Invalid, JobMessage, NotFound, TimedOut
-from arqonbus.replays import Replays
+from arqonbus.replays import Canary, Replays
 from arqonbus.testing import LocalBus
 
 TEXT = "<script>\x1b[2J"
@@ -75,6 +75,33 @@ def test_a_promotion_is_checked_and_can_be_undone(bus: BusClient, jobs: str, ope
     assert bus.submit(jobs, {"n": 0}).result(timeout=30).operator_version == "1"
 
 
+def test_a_canary_is_checked_raised_and_completed(bus: BusClient, jobs: str, operator: str) -> None:
+    name = bus.replays.start(jobs, operator, filter="data.n != 2")
+    bus.replays.wait(name)
+    with pytest.raises(BusError, match="verdict fail"):
+        bus.replays.promote(name, canary=0.05)
+    assert bus.replays.canary(name) is None
+    bus.replays.promote(name, canary=Canary(0.05, max_latency_ratio=3, grace=timedelta(minutes=10)), absolute=1)
+    raised = bus.replays.promote(name, canary=0.5)["canary"]
+    assert (raised["phase"], raised["share"]) == ("running", 0.5)
+    assert (raised["limits"]["max_latency_ratio"], raised["limits"]["grace_ms"]) == (3, 600_000)
+    bus.replays.promote(name, canary=1)
+    assert (bus.replays.canary(name) or {})["phase"] == "completed"
+
+
+def test_skipped_jobs_make_the_verdict_inconclusive(bus: BusClient, jobs: str, operator: str) -> None:
+    name = bus.replays.start(jobs, operator, filter="data.n != 2 || data.absent")
+    bus.replays.wait(name)
+    diff = bus.replays.diff(name, absolute=1)
+    assert (diff.verdict, diff.counts["equal"], diff.counts["skipped"]) == ("inconclusive", 5, 1)
+    assert "Verdict: inconclusive. This sample could have missed" in repr(diff)
+    with pytest.raises(BusError, match=r"data\.skipped <= 1"):
+        bus.replays.promote(name, retire="1", absolute=1, condition="data.changed == 0")
+    bus.replays.promote(name, retire="1", absolute=1, condition="data.skipped <= 1")
+    manifest = next(iter(bus.consume(jobs.removesuffix("jobs") + "replays"))).json()
+    assert manifest["verdict"] == diff.summary["verdict"]
+
+
 def test_an_interrupted_wait_leaves_the_replay_running(bus: BusClient, jobs: str) -> None:
     replays, bar = Replays(bus), Mock()
     bus.submit(jobs, {})
@@ -100,6 +127,8 @@ def test_errors_name_what_is_wrong(bus: BusClient, jobs: str) -> None:
         replays.start(jobs, "absent@2", filter="--wait(")
     with pytest.raises(Invalid, match="sample"):
         replays.start(jobs, "absent@2", sample=5)
+    with pytest.raises(Invalid, match="canary"):
+        replays.promote("any", canary=5)
     with pytest.raises(Invalid, match="cosine"):
         replays.diff("any", cosine=99)
     with pytest.raises(Invalid, match="rules"):

@@ -5,10 +5,14 @@ use std::{
     io::{BufWriter, Write},
     num::NonZeroU64,
     path::PathBuf,
+    sync::Arc,
+    time::Duration,
 };
 
 use arqon_admin::circuit::{self, Refire, Source, circuit_document};
-use arqon_admin::replay::{self, DiffOptions, PromoteOptions, Replay, StartOptions};
+use arqon_admin::replay::{
+    self, CanaryOptions, DiffOptions, PromoteOptions, Replay, ScoreSettings, Scorer, Scoring, StartOptions,
+};
 use arqon_admin::{Connector, Error, Progress, ProgressFn, STALE_WARNING, is_stale, parse_point};
 use arqon_proto::wire;
 use serde::Deserialize;
@@ -17,22 +21,99 @@ use serde_json::{Value, json};
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Request {
-    ApplyCircuits { file: Option<PathBuf>, text: String, dry_run: bool, refire: bool },
+    ApplyCircuits {
+        file: Option<PathBuf>,
+        text: String,
+        dry_run: bool,
+        refire: bool,
+    },
     ListCircuits {},
-    DescribeCircuit { name: String },
-    PauseCircuit { name: String, edge: String },
-    ResumeCircuit { name: String, edge: String, start: String, refire: bool },
-    DeleteCircuit { name: String },
+    DescribeCircuit {
+        name: String,
+    },
+    PauseCircuit {
+        name: String,
+        edge: String,
+    },
+    ResumeCircuit {
+        name: String,
+        edge: String,
+        start: String,
+        refire: bool,
+    },
+    DeleteCircuit {
+        name: String,
+    },
     StartReplay(Box<Start>),
-    ReplayStatus { name: String, wait: bool },
-    CancelReplay { name: String },
-    Diff { name: String, compare: Compare, rows_file: Option<PathBuf> },
-    Promote { name: String, compare: Compare, retire: Vec<String>, condition: Option<String>, min_jobs: Option<u64> },
-    Undo { name: String },
+    ReplayStatus {
+        name: String,
+        wait: bool,
+    },
+    CancelReplay {
+        name: String,
+    },
+    Diff {
+        name: String,
+        compare: Compare,
+        rows_file: Option<PathBuf>,
+    },
+    Promote {
+        name: String,
+        compare: Compare,
+        retire: Vec<String>,
+        condition: Option<String>,
+        min_jobs: Option<u64>,
+        canary: Option<Box<Canary>>,
+    },
+    Undo {
+        name: String,
+    },
+    Canary {
+        name: String,
+    },
 }
 
-/// A rules file and a worker group.
-type Compare = (Option<PathBuf>, Option<String>);
+#[derive(Deserialize)]
+pub struct Compare {
+    rules: Option<PathBuf>,
+    group: Option<String>,
+    score: Option<Box<Score>>,
+}
+
+#[derive(Deserialize)]
+struct Score {
+    #[serde(flatten)]
+    settings: ScoreSettings,
+    is_function: bool,
+    expected: Option<PathBuf>,
+}
+
+impl Compare {
+    fn options(self, function: Arc<dyn Scorer>) -> Result<DiffOptions, Error> {
+        let score = self.score.map(|score| {
+            Scoring::new(score.settings, score.is_function.then_some(function), score.expected.as_deref())
+        });
+        Ok(DiffOptions { score: score.transpose()?, ..DiffOptions::read(self.rules.as_deref(), self.group)? })
+    }
+}
+
+#[derive(Deserialize)]
+pub struct Canary {
+    share: f64,
+    max_extra_failures: Option<f64>,
+    max_latency_ratio: Option<f64>,
+    min_jobs: Option<u64>,
+    grace_ms: Option<u64>,
+    retry: bool,
+}
+
+impl Canary {
+    fn options(&self) -> CanaryOptions {
+        let Self { share, max_extra_failures, max_latency_ratio, min_jobs, grace_ms, retry } = *self;
+        let grace = grace_ms.map(Duration::from_millis);
+        CanaryOptions { share, max_extra_failures, max_latency_ratio, min_jobs, grace, retry }
+    }
+}
 
 #[derive(Deserialize)]
 pub struct Start {
@@ -51,7 +132,12 @@ pub struct Start {
 }
 
 impl Request {
-    pub async fn run(self, cluster: &dyn Connector, progress: ProgressFn<'_>) -> Result<Value, Error> {
+    pub async fn run(
+        self,
+        cluster: &dyn Connector,
+        function: Arc<dyn Scorer>,
+        progress: ProgressFn<'_>,
+    ) -> Result<Value, Error> {
         // Connects only when it is awaited, after the arguments are checked.
         let control = cluster.control();
         Ok(match self {
@@ -114,15 +200,21 @@ impl Request {
                     Replay::change(&mut control.await?, &name, wire::ReplayChange::Cancel, progress).await?;
                 changed(replay::document(&replay), is_changed)
             }
-            Self::Diff { name, compare, rows_file } => diff(cluster, &name, compare, rows_file, progress).await?,
-            Self::Promote { name, compare: (rules, group), retire, condition, min_jobs } => {
-                let options =
-                    PromoteOptions { diff: DiffOptions::read(rules.as_deref(), group)?, retire, condition, min_jobs };
+            Self::Diff { name, compare, rows_file } => {
+                diff(cluster, &name, compare.options(function)?, rows_file, progress).await?
+            }
+            Self::Promote { name, compare, retire, condition, min_jobs, canary } => {
+                let canary = canary.as_deref().map(Canary::options);
+                let options = PromoteOptions { diff: compare.options(function)?, retire, condition, min_jobs, canary };
                 let promoted =
                     replay::promote(&cluster.client().await?, &mut control.await?, &name, options, progress).await?;
                 let mut document = replay::promotion_document(&promoted.promotion);
                 document["rule_warnings"] = json!(promoted.rule_warnings);
+                document["canary"] = json!(promoted.canary.as_ref().map(replay::canary_document));
                 changed(document, promoted.is_new)
+            }
+            Self::Canary { name } => {
+                json!(replay::canary_of(&mut control.await?, &name).await?.as_ref().map(replay::canary_document))
             }
             Self::Undo { name } => {
                 replay::promotion_document(&replay::undo_promotion(&mut control.await?, &name).await?)
@@ -154,11 +246,11 @@ impl Start {
 async fn diff(
     cluster: &dyn Connector,
     name: &str,
-    (rules, group): Compare,
+    options: DiffOptions,
     rows_file: Option<PathBuf>,
     progress: ProgressFn<'_>,
 ) -> Result<Value, Error> {
-    let (options, client) = (DiffOptions::read(rules.as_deref(), group)?, cluster.client().await?);
+    let client = cluster.client().await?;
     let mut diff = replay::diff(&client, &mut cluster.control().await?, name, options, progress).await?;
     diff.summary.rule_warnings.iter().for_each(|warning| progress(Progress::Warning(warning.to_string())));
     if let Some(path) = rows_file {
@@ -168,9 +260,7 @@ async fn diff(
         diff.for_each_job(&client, write).await?;
         rows.flush().map_err(Error::failed)?;
     }
-    if diff.summary.counts.differing() == 0 {
-        diff.about.warnings.extend(diff.summary.counts.inconclusive().or_else(|| diff.about.incomplete.clone()));
-    }
+
     Ok(json!({ "about": diff.about, "summary": diff.summary }))
 }
 
