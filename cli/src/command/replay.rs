@@ -6,6 +6,7 @@ mod diff;
 mod list;
 mod promote;
 mod run;
+mod score;
 mod start;
 mod status;
 
@@ -52,15 +53,17 @@ pub enum ReplayCommand {
     #[command(after_help = "Examples:\n  arqon replay diff genesis-2-1 --rules compare.toml\n  \
         arqon replay diff genesis-2-1 --html > diff.html\n  \
         arqon replay diff genesis-2-1 --json-lines > jobs.jsonl\n\n\
-        Exits with 3 if there are differences, and with 1 if nothing could be compared, for example because\n\
-        no job succeeded in both versions. See docs/guides/replay-compare.md for the rules file.")]
+        Exits with 0 if the verdict is pass, with 3 if it is fail (results differ), and with 1 if it is\n\
+        inconclusive. See docs/guides/replay-compare.md for the rules file.")]
     Diff(DiffArgs),
     /// Promote the new version if the comparison passes
     #[command(after_help = "Examples:\n  arqon replay promote genesis-2-1 --retire 1\n  \
         arqon replay promote genesis-2-1 --retire 1 --if 'data.newly_failing == 0 && data.changed_rate < 0.01' --min-jobs 1000\n  \
+        arqon replay promote genesis-2-1 --canary 5%\n  \
         arqon replay promote genesis-2-1 --undo\n\n\
-        Without --if, any difference blocks the promotion. Newly failing and missing jobs block it unless\n\
-        --if sets a limit for them. Retired versions receive no new jobs but may finish those they have\n\
+        Without --if, the verdict must be pass. Failed or inconclusive noise tests, and newly failing, missing,\n\
+        skipped or unreadable jobs block the promotion unless --if sets a limit for them; the error shows\n\
+        such a condition. Retired versions receive no new jobs but may finish those they have\n\
         leased.")]
     Promote(PromoteArgs),
     /// Repeat a replay from its manifest

@@ -9,7 +9,7 @@ use crate::{
     json::Value,
     limits::SCHEMA_COUNT_MAX,
     parsed::Parsed,
-    path::Step,
+    path::{ARTIFACTS_FIELD, Step},
     payload::{decoded, key, vector},
     rules::{Entry, Rule, Setting},
     summary::{RuleProblem, RuleWarning},
@@ -133,6 +133,7 @@ impl<'v> CoverageWalk<'_, 'v> {
         for (entry, usage) in self.rule.entries.iter().zip(self.usages.iter_mut()) {
             usage.is_applied |= entry.setting == Setting::IgnoreArtifacts && !payload.outcome.artifacts.is_empty();
         }
+        self.artifacts(payload);
         if self.is_ignored() {
             return;
         }
@@ -149,10 +150,22 @@ impl<'v> CoverageWalk<'_, 'v> {
             },
         };
         for (index, entry) in self.rule.entries.iter().enumerate() {
-            if entry.setting != Setting::IgnoreArtifacts {
+            if entry.setting != Setting::IgnoreArtifacts && !entry.pattern.is_in_artifacts() {
                 self.failures.entry(index).or_insert_with(|| reason.clone());
             }
         }
+    }
+
+    fn artifacts(&mut self, result: &'v Parsed<'_>) {
+        for (index, content) in result.contents.iter().enumerate() {
+            self.steps = vec![Step::Field(ARTIFACTS_FIELD), Step::Index(index)];
+            match content.array() {
+                _ if self.rule.ignores_artifacts() || self.is_ignored() || content.outcome.failure.is_some() => {}
+                Some(array) => array.iter().for_each(|array| self.array(array.view())),
+                None => content.json().iter().for_each(|value| self.value(value)),
+            }
+        }
+        self.steps.clear();
     }
 
     fn is_ignored(&mut self) -> bool {
@@ -219,7 +232,9 @@ impl<'v> CoverageWalk<'_, 'v> {
 
     fn below(&mut self, step: Step<'v>, value: &'v Value<'v>) {
         self.steps.push(step);
-        self.value(value);
+        if self.rule.entries.iter().any(|entry| entry.pattern.may_match_below(&self.steps)) {
+            self.value(value);
+        }
         self.steps.pop();
     }
 

@@ -23,8 +23,10 @@ impl fmt::Display for Job {
 pub struct Outcome {
     pub schema: String,
     pub payload: Bytes,
-    /// The digests of the result's artifacts, which are compared in place of their contents.
+    /// The digests of the result's artifacts.
     pub artifacts: String,
+    /// Each artifact as an outcome whose `artifacts` is its digest. One with a `failure` is compared by that digest.
+    pub contents: Vec<Outcome>,
     /// Set if the payload is a raw array of numbers.
     pub layout: Option<Layout>,
     /// The error, if the job failed. Schema and payload are then ignored.

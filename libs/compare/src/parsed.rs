@@ -3,13 +3,16 @@
 use std::cell::OnceCell;
 
 use crate::{
-    Outcome,
+    Layout, Outcome,
     array::{self, Array},
+    content::json_lines,
     json::{self, Value},
 };
 
 pub(crate) struct Parsed<'a> {
     pub(crate) outcome: &'a Outcome,
+    pub(crate) contents: Vec<Parsed<'a>>,
+    is_artifact: bool,
     array: Option<Result<Array<'a>, array::Error>>,
     json: OnceCell<Result<Value<'a>, json::Error>>,
 }
@@ -20,9 +23,14 @@ impl<'a> Parsed<'a> {
     pub(crate) fn pair(old: &'a Outcome, new: &'a Outcome) -> [Self; 2] {
         [(old, new), (new, old)].map(|(outcome, other)| {
             let borrowed = other.layout.as_ref().filter(|_| outcome.payload.len() == other.payload.len());
-            let array = outcome.layout.as_ref().or(borrowed).map(|layout| Array::read(layout, &outcome.payload));
-            Self { outcome, array, json: OnceCell::new() }
+            Self::new(outcome, outcome.layout.as_ref().or(borrowed), false)
         })
+    }
+
+    fn new(outcome: &'a Outcome, layout: Option<&Layout>, is_artifact: bool) -> Self {
+        let array = layout.map(|layout| Array::read(layout, &outcome.payload));
+        let contents = outcome.contents.iter().map(|content| Self::new(content, content.layout.as_ref(), true));
+        Self { outcome, contents: contents.collect(), is_artifact, array, json: OnceCell::new() }
     }
 
     /// `None` if the payload has no layout.
@@ -30,7 +38,14 @@ impl<'a> Parsed<'a> {
         self.array.as_ref()
     }
 
+    /// JSON Lines are a list of records, and an artifact of other text is a list of lines.
     pub(crate) fn json(&self) -> &Result<Value<'a>, json::Error> {
-        self.json.get_or_init(|| json::read(&self.outcome.payload))
+        let payload = &self.outcome.payload[..];
+        let lines = || {
+            let text = str::from_utf8(payload).ok().filter(|_| self.is_artifact)?;
+            Some(text.split('\n').map(|line| Value::String(line.into())).collect())
+        };
+        let list = || json_lines(payload, |line| json::read(line).ok()).or_else(lines).map(Value::Array);
+        self.json.get_or_init(|| json::read(payload).or_else(|error| list().ok_or(error)))
     }
 }

@@ -8,12 +8,16 @@
 //! a.*               every field of a
 //! **.b              field b at any depth, also at the top
 //! a.**              a and everything below it
+//! (artifacts)[0].a  field a of the first artifact
 //! "x.y"."[z]"       names with special characters, quoted as in JSON
 //! ```
 
 use std::fmt;
 
-use crate::{json::write_text, limits::PATH_SIZE_MAX};
+use crate::{json::write_text, limits::PATH_SIZE_MAX, rules::ARTIFACTS_PATH};
+
+/// The first step of the paths inside artifacts, which is written as [`ARTIFACTS_PATH`].
+pub(crate) const ARTIFACTS_FIELD: &str = "\0artifacts";
 
 /// One step down from an object or array.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -26,11 +30,12 @@ pub(crate) enum Step<'a> {
 
 /// Formats the path for display. The text is also a pattern that matches the path.
 pub(crate) fn text(steps: &[Step<'_>]) -> String {
-    let mut out = String::new();
+    let mut out = String::with_capacity(24);
     for step in steps {
         let length = out.len();
         match step {
             Step::Element | Step::Index(_) => out.push_str("[*]"),
+            Step::Field(ARTIFACTS_FIELD) if out.is_empty() => out.push_str(ARTIFACTS_PATH),
             Step::Field(name) => {
                 if !out.is_empty() {
                     out.push('.');
@@ -51,9 +56,10 @@ fn is_bare(name: &str) -> bool {
 }
 
 fn is_bare_character(character: char) -> bool {
-    !matches!(character, '.' | '[' | ']' | '(' | ')' | '*' | '"' | '\'')
-        && !character.is_whitespace()
-        && !character.is_control()
+    character.is_ascii_alphanumeric()
+        || !matches!(character, '.' | '[' | ']' | '(' | ')' | '*' | '"' | '\'')
+            && !character.is_whitespace()
+            && !character.is_control()
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -120,6 +126,11 @@ impl Pattern {
         Self(Vec::new())
     }
 
+    /// Whether it names no part of the payload itself.
+    pub(crate) fn is_in_artifacts(&self) -> bool {
+        matches!(self.0.first(), Some(Part::Field(name)) if name == ARTIFACTS_FIELD)
+    }
+
     /// Whether it ends in `*` or `**`, and so matches values of any type.
     pub(crate) fn ends_in_wildcard(&self) -> bool {
         matches!(self.0.last(), Some(Part::Any | Part::AnyField))
@@ -134,6 +145,18 @@ impl Pattern {
     pub(crate) fn names(self) -> Option<Vec<String>> {
         let names = self.0.into_iter().map(|part| if let Part::Field(name) = part { Some(name) } else { None });
         names.collect::<Option<Vec<_>>>().filter(|names| !names.is_empty())
+    }
+
+    /// False if it matches neither this path nor any below it.
+    pub(crate) fn may_match_below(&self, steps: &[Step<'_>]) -> bool {
+        for (part, step) in self.0.iter().zip(steps) {
+            match (part, step) {
+                (Part::Any, _) => return true,
+                (Part::Field(wanted), Step::Field(name)) if wanted != name => return false,
+                _ => {}
+            }
+        }
+        steps.len() <= self.0.len()
     }
 
     pub(crate) fn matches(&self, steps: &[Step<'_>]) -> bool {
@@ -167,6 +190,9 @@ impl Pattern {
 
 /// Parses the first part of `rest`, and returns it with the remainder. `before` is the text already parsed.
 fn part<'a>(rest: &'a str, before: &str) -> Result<(Part, &'a str), PatternError> {
+    if let Some(remainder) = rest.strip_prefix(ARTIFACTS_PATH).filter(|_| before.is_empty()) {
+        return Ok((Part::Field(ARTIFACTS_FIELD.to_owned()), remainder));
+    }
     if let Some(inner) = rest.strip_prefix('[') {
         return match inner.split_once(']').ok_or(PatternError::Index)? {
             ("*", remainder) => Ok((Part::Element, remainder)),

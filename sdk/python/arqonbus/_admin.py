@@ -9,10 +9,13 @@ from pathlib import Path
 from typing import Any
 
 from . import _core
+from ._effects import require_effects
 from .connection import Connection, logger, target_of
 from .errors import Invalid
 
 TICK_SECONDS = 0.25
+READS = {"list_circuits", "describe_circuit", "replay_status", "diff"}
+"""The operations that a replayed job may run."""
 
 
 class Admin:
@@ -21,8 +24,17 @@ class Admin:
     def __init__(self, connection: Connection, control: str | None) -> None:
         self._connection, self._control = connection, control
 
-    def run(self, operation: str, *, tick: Callable[[], None] = lambda: None, **arguments: object) -> Any:
+    def run(
+        self,
+        operation: str,
+        *,
+        tick: Callable[[], None] = lambda: None,
+        scorer: Callable[[str], float | str | None] | None = None,
+        **arguments: object,
+    ) -> Any:
         """Returns the result, and logs warnings. `tick` is called meanwhile, and any exception ends the operation."""
+        if operation not in READS and not arguments.get("dry_run"):
+            require_effects("change circuits or replays")
         if wrong := [value for value in arguments.values() if isinstance(value, str) and "\0" in value]:
             raise Invalid(f"names and options must be text without NUL characters, not {wrong[0]!r}", "INVALID")
         request = json.dumps({operation: arguments}, default=_integer)
@@ -34,6 +46,8 @@ class Admin:
             finally:
                 for warning in call.take_warnings():
                     logger.warning("%s", warning)
+            if scorer is not None:
+                call.score(scorer)
             tick()
 
     def _target(self) -> dict[str, object]:

@@ -1,14 +1,17 @@
 //! Runs an operation of `arqon_admin`. Requests and results cross as JSON.
 
 mod request;
+mod scorer;
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use arqon_admin::replay::ScorerError;
 use arqon_admin::{Connector, Control, Error, Progress, control_addresses};
 use futures_util::future::{BoxFuture, FutureExt, Shared};
 use pyo3::prelude::*;
 
 use self::request::Request;
+use self::scorer::FunctionScorer;
 use crate::{client::Client, error, pending, process::ProcessLocal};
 
 struct Cluster {
@@ -53,6 +56,7 @@ impl Connector for Cluster {
 #[pyclass(frozen, module = "arqonbus._core")]
 pub struct AdminCall {
     work: ProcessLocal<Shared<BoxFuture<'static, Result<String, Error>>>>,
+    scorer: Arc<FunctionScorer>,
     warnings: Arc<Mutex<Vec<String>>>,
 }
 
@@ -65,17 +69,35 @@ impl AdminCall {
         let request = request.map_err(|problem| error::invalid("argument", &format!("is invalid: {problem}")))?;
         let cluster = Cluster { client: client.inner()?.clone(), target, warnings: Arc::default() };
         let warnings = cluster.warnings.clone();
-        let work = async move { Ok(request.run(&cluster, &|progress| cluster.report(progress)).await?.to_string()) };
-        Ok(Self { work: ProcessLocal::new(work.boxed().shared()), warnings })
+        let scorer = Arc::<FunctionScorer>::default();
+        let function = scorer.clone();
+        let work =
+            async move { Ok(request.run(&cluster, function, &|progress| cluster.report(progress)).await?.to_string()) };
+        Ok(Self { work: ProcessLocal::new(work.boxed().shared()), scorer, warnings })
     }
 
-    /// The result, or `None` if there is none after `seconds`.
+    /// The result, or `None` if there is none after `seconds` or a sample waits for [`Self::score`].
     fn wait(&self, py: Python<'_>, seconds: f64) -> PyResult<Option<String>> {
         let work = self.work.get()?.clone();
         // The first poll holds the GIL, which a comparison would keep for long.
         let work = tokio::task::yield_now().then(|()| work);
+        let work = async {
+            tokio::select! {
+                outcome = work => Some(outcome),
+                () = self.scorer.asked.notified() => None,
+            }
+        };
         let outcome = pending::wait(py, work, Some(pending::seconds_of("seconds", seconds)?))?;
-        outcome.transpose().map_err(|failed| error::admin_exception(py, &failed))
+        outcome.flatten().transpose().map_err(|failed| error::admin_exception(py, &failed))
+    }
+
+    /// Passes the waiting sample, if any, to `function`, which returns a score, an error text, or `None` on a timeout.
+    fn score(&self, function: &Bound<'_, PyAny>) -> PyResult<()> {
+        let Some((sample, reply)) = self.scorer.question().take() else { return Ok(()) };
+        let answer = function.call1((sample,))?;
+        let failed = |_| answer.extract::<String>().map_or(ScorerError::TimedOut, ScorerError::Failed);
+        let _may_have_ended = reply.send(answer.extract::<f64>().map_err(failed));
+        Ok(())
     }
 
     fn take_warnings(&self) -> Vec<String> {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 pub(super) use arqon_admin::read_text;
 use arqon_admin::replay::{Diff, DiffOptions};
 
+use super::score::ScoreArgs;
 use crate::Failure;
 use crate::connect::ConnectControl;
 
@@ -21,14 +22,19 @@ pub struct CompareArgs {
     #[arg(long, value_name = "NAME")]
     group: Option<String>,
     #[command(flatten)]
+    score: ScoreArgs,
+    #[command(flatten)]
     pub connect: ConnectControl,
 }
 
 impl CompareArgs {
     /// # Errors
-    /// The rules file is unreadable or invalid.
+    /// The rules or the scoring arguments are invalid, or a file is unreadable.
     pub(super) fn options(&self) -> Result<DiffOptions, Failure> {
-        Ok(DiffOptions::read(self.rules.as_deref(), self.group.clone())?)
+        Ok(DiffOptions {
+            score: self.score.scoring()?,
+            ..DiffOptions::read(self.rules.as_deref(), self.group.clone())?
+        })
     }
 }
 

@@ -1,46 +1,15 @@
 //! Reads the jobs of a replay, for the ids and inputs in its report.
 
-use arqon_compare::{Job, JobDifference, Outcome};
-use arqon_expressions::{Expression, ResultType};
+use arqon_compare::{Job, JobDifference};
 use arqon_proto::JOB_ID_HEADER;
-use arqon_proto::wire::{ErrorCode, ReplaySpec};
+use arqon_proto::wire::ErrorCode;
 use arqon_sdk::{Client, Consumer, ConsumerOptions, Event, From};
 
-use super::results::layout_of;
-use crate::{Error, expression_input};
+use super::results::payload_of;
+use crate::Error;
 
 /// The most events that are read past to reach the next job. Beyond that, a new consumer starts at the job.
 const SKIP_COUNT_MAX: u64 = 200;
-
-/// Says how many jobs in a replay's range are skipped because its filter cannot read their large payloads, if any are.
-///
-/// # Errors
-/// The jobs cannot be read.
-pub async fn skipped_large_jobs(client: &Client, spec: &ReplaySpec) -> Result<Option<String>, Error> {
-    if spec.filter.is_empty() {
-        return Ok(None);
-    }
-    let filter = Expression::compile(&spec.filter, ResultType::Bool).map_err(Error::failed)?;
-    // By event id, because a delayed job is in the log twice.
-    let (mut inputs, mut skipped) = (Inputs::new(client, &spec.source), std::collections::HashSet::new());
-    for range in &spec.ranges {
-        for offset in range.first..range.end {
-            if let Some(job) = inputs.read(Job { partition: range.partition, offset }).await?
-                && job.payload_reference().is_some()
-                && filter.run(&expression_input(job)).is_err_and(|error| error.to_string().contains("large payload"))
-            {
-                skipped.insert(job.id);
-            }
-        }
-    }
-    let count = skipped.len();
-    Ok((count > 0).then(|| {
-        format!(
-            "the replay is incomplete: its filter cannot read the large payloads of {count} jobs, and skips them; \
-             filter by key or header instead"
-        )
-    }))
-}
 
 /// Looks jobs up in ascending order.
 pub(super) struct Inputs<'a> {
@@ -58,25 +27,29 @@ impl<'a> Inputs<'a> {
     /// Sets the job's reference and, unless retention has removed the job, its id and input.
     pub(super) async fn fill(&mut self, job: &mut JobDifference) -> Result<(), Error> {
         job.reference = Some(format!("{}/{}", self.topic, job.job));
-        match self.read(job.job).await {
-            Ok(Some(event)) => {
-                job.id = event.headers.get(JOB_ID_HEADER).cloned();
-                let event = event.clone();
-                match self.client.resolve_payload(event).await {
-                    Ok(event) => job.set_input(&Outcome {
-                        layout: layout_of(&event),
-                        payload: event.payload,
-                        ..Outcome::default()
-                    }),
-                    Err(error) if error.code() == Some(ErrorCode::TargetNotFound) => {}
-                    Err(error) => return Err(error.into()),
-                }
+        if let Some(event) = self.load(job.job).await? {
+            job.id = event.headers.get(JOB_ID_HEADER).cloned();
+            if event.payload_reference().is_none() {
+                job.set_input(&payload_of(&event));
             }
-            Ok(None) => {}
-            Err(error) if error.code() == Some(ErrorCode::OffsetOutOfRange) => self.open = None,
-            Err(error) => return Err(error.into()),
         }
         Ok(())
+    }
+
+    /// The job, unless retention has removed it. A large payload stays a reference only if it has been removed.
+    pub(super) async fn load(&mut self, job: Job) -> Result<Option<Event>, Error> {
+        let event = match self.read(job).await {
+            Err(error) if error.code() == Some(ErrorCode::OffsetOutOfRange) => {
+                self.open = None;
+                None
+            }
+            read => read?.cloned(),
+        };
+        let Some(event) = event else { return Ok(None) };
+        match self.client.resolve_payload(event.clone()).await {
+            Err(error) if error.code() == Some(ErrorCode::TargetNotFound) => Ok(Some(event)),
+            resolved => Ok(Some(resolved?)),
+        }
     }
 
     async fn read(&mut self, Job { partition, offset }: Job) -> Result<Option<&Event>, arqon_sdk::Error> {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use arqon_compare::{Counts, Job, Outcome};
+use arqon_compare::{Counts, Job, Score, Verdict};
 use arqon_proto::wire;
 use arqon_sdk::{Client, ConsumerOptions, Event, From, NewEvent, ProducerOptions};
 use ring::digest::{Context, SHA256};
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Replay;
 use super::diff::Diff;
-use super::results::outcome_of;
+use super::results::with_artifact_names;
 use crate::Error;
 
 const SCHEMA: &str = "arqonbus.replay.manifest.v1";
@@ -45,12 +45,21 @@ pub struct Manifest {
     pub limit_jobs: u64,
     #[serde(default)]
     pub allow_effects: bool,
+    /// Whether only the last run of a retried job was replayed, and jobs with unmet needs were skipped.
+    #[serde(default)]
+    pub may_skip: bool,
     /// The comparison rules, in TOML.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub rules: String,
     /// The condition under which the version was promoted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub condition: Option<String>,
+    /// The scorer, the requirement and the figures. It is only a record: repeating a replay runs no scorer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub score: Option<Score>,
+    /// The verdict of the comparison, including any reasons that `condition` accepted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verdict: Option<Verdict>,
     pub outcome: Counts,
     /// The digest of the jobs, in partition and offset order.
     pub inputs: String,
@@ -90,8 +99,11 @@ impl Manifest {
             sample: spec.sample,
             limit_jobs: spec.job_count_max,
             allow_effects: spec.effects,
+            may_skip: spec.may_skip,
             rules: options.rules.clone(),
             condition: None,
+            score: summary.score.as_ref().map(Score::without_jobs),
+            verdict: Some(summary.verdict.clone()),
             outcome: summary.counts,
             inputs,
             outputs,
@@ -128,6 +140,7 @@ impl Manifest {
             sample: self.sample,
             job_count_max: self.limit_jobs,
             effects: self.allow_effects,
+            may_skip: self.may_skip,
             ..Default::default()
         };
         Ok(wire::StartReplayRequest { spec: Some(spec), ..Default::default() })
@@ -137,7 +150,7 @@ impl Manifest {
 /// The digest of the jobs that have a result, and the digest of those results.
 async fn digests(client: &Client, replay: &Replay) -> Result<(String, String), Error> {
     let digest = |event: &Event| {
-        let Outcome { schema, payload, artifacts, .. } = outcome_of(event);
+        let (schema, (payload, artifacts)) = (&event.schema, with_artifact_names(event, |_, digest| digest.to_owned()));
         let mut hash = Context::new(&SHA256);
         hash.update(&(schema.len() as u64).to_le_bytes());
         hash.update(schema.as_bytes());
@@ -176,8 +189,12 @@ async fn digests(client: &Client, replay: &Replay) -> Result<(String, String), E
             hash.update(&job.offset.to_le_bytes());
             hash.update(digest.as_ref());
         }
-        let hex: String = hash.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-        format!("sha256:{hex}")
+        digest_text(hash.finish())
     };
     Ok((all(inputs), all(outputs)))
+}
+
+pub(super) fn digest_text(digest: ring::digest::Digest) -> String {
+    let hex: String = digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("sha256:{hex}")
 }

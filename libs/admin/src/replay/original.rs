@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use arqon_compare::{Comparison, Job};
+use arqon_compare::{Comparison, Job, Outcome as Loaded};
 use arqon_proto::wire::{self, Cause};
 use arqon_sdk::{Client, Event, From, Outcome};
 
 use super::Replay;
-use super::results::{Replayed, for_each_result, insert_name, outcome_of};
+use super::results::{Replayed, for_each_result, insert_name};
 use crate::{CLOCK_SKEW_MS, Error};
 
 /// The groups and operators whose results count as the original ones. If a job has several results, the first counts.
@@ -70,7 +70,7 @@ impl<'a> OriginalResults<'a> {
         let by_id = spec.matches_id.then(|| spec.operator_type.clone());
         let operators: BTreeSet<_> = same_type.chain(by_id).filter(|_| named.is_none()).collect();
         let mut groups = BTreeSet::new();
-        self.for_each_result(&HashSet::new(), |_, _, cause| {
+        self.for_each_result(&HashSet::new(), |_, _, cause, _| {
             let matches = named == Some(&cause.group) || operators.contains(&cause.operator_id);
             if matches {
                 groups.clear();
@@ -106,7 +106,7 @@ impl<'a> OriginalResults<'a> {
                 && (replayed.operators.contains(id) || producers.operators.contains(id))
         };
         let (mut baseline_mismatch_count, mut own, mut producer_versions) = (0, HashSet::new(), BTreeSet::new());
-        let mut add = |job, event: &Event, cause: &Cause| {
+        let mut add = |job, outcome: Option<&Loaded>, cause: &Cause| {
             if is_own(cause) && skips_own {
                 return Ok(comparison.forget(job) && own.insert(job));
             }
@@ -117,7 +117,11 @@ impl<'a> OriginalResults<'a> {
             // noise.
             baseline_mismatch_count +=
                 usize::from(baseline_version != Some(&cause.operator_version) && comparison.forget_baseline(job));
-            match comparison.put_old(job, &outcome_of(event)) {
+            let Some(outcome) = outcome else {
+                comparison.put_unreadable(job);
+                return Ok(false);
+            };
+            match comparison.put_old(job, outcome) {
                 Err(arqon_compare::Error::Duplicate(_)) => Ok(false),
                 Err(error) => Err(error),
                 Ok(()) => {
@@ -127,18 +131,18 @@ impl<'a> OriginalResults<'a> {
                 }
             }
         };
-        let selects_all_jobs = self.replay.selects_all_jobs();
+        let (selects_all_jobs, is_unrestricted) = (self.replay.selects_all_jobs(), self.replay.is_unrestricted());
         let all_count = self.replay.spec.ranges.iter().map(|range| range.end - range.first).sum();
-        let mut remaining: u64 = if selects_all_jobs { all_count } else { replayed.jobs.len() as u64 };
+        let mut remaining: u64 = if is_unrestricted { all_count } else { replayed.jobs.len() as u64 };
         let (mut skipped, mut missing) = (HashSet::new(), HashSet::new());
-        self.for_each_result(&replayed.jobs, |job, event, cause| {
+        self.for_each_result(&replayed.jobs, |job, event, cause, outcome| {
             // Such a result says nothing about any version.
             let is_cancelled_or_expired = matches!(event.outcome(), Outcome::Cancelled | Outcome::Expired);
             if replayed.jobs.contains(&job) {
                 if counts(cause) && !is_cancelled_or_expired {
-                    remaining -= u64::from(add(job, event, cause)?);
+                    remaining -= u64::from(add(job, outcome, cause)?);
                 }
-            } else if selects_all_jobs && is_cancelled_or_expired {
+            } else if is_unrestricted && is_cancelled_or_expired {
                 skipped.insert(job);
             } else if selects_all_jobs && counts(cause) {
                 missing.insert(job);
@@ -150,9 +154,9 @@ impl<'a> OriginalResults<'a> {
         // now.
         missing.retain(|job| !skipped.contains(job));
         if !missing.is_empty() {
-            self.for_each_result(&replayed.jobs, |job, event, cause| {
+            self.for_each_result(&replayed.jobs, |job, _, cause, outcome| {
                 if counts(cause) && missing.remove(&job) {
-                    add(job, event, cause)?;
+                    add(job, outcome, cause)?;
                 }
                 Ok(!missing.is_empty())
             })
@@ -166,12 +170,12 @@ impl<'a> OriginalResults<'a> {
         })
     }
 
-    /// Calls `visit` for each original result in the replay's range, until it returns `false`. Large payloads are
+    /// Calls `visit` for each original result in the replay's range, until it returns `false`. Outcomes are
     /// loaded for the `compared` jobs.
     async fn for_each_result(
         &self,
         compared: &HashSet<Job>,
-        mut visit: impl FnMut(Job, &Event, &Cause) -> Result<bool, arqon_compare::Error>,
+        mut visit: impl FnMut(Job, &Event, &Cause, Option<&Loaded>) -> Result<bool, arqon_compare::Error>,
     ) -> Result<(), Error> {
         let job_of = |cause: &Cause| Job { partition: cause.partition, offset: cause.offset };
         let matches = |cause: &Cause| {
@@ -183,8 +187,8 @@ impl<'a> OriginalResults<'a> {
                 && self.replay.spec.ranges.iter().any(is_in)
         };
         let is_compared = |cause: &Cause| compared.contains(&job_of(cause)) && matches(cause);
-        for_each_result(self.client, &self.topic.results_topic, self.from, is_compared, |event, cause| {
-            if matches(cause) { visit(job_of(cause), event, cause) } else { Ok(true) }
+        for_each_result(self.client, &self.topic.results_topic, self.from, is_compared, |event, cause, outcome| {
+            if matches(cause) { visit(job_of(cause), event, cause, outcome) } else { Ok(true) }
         })
         .await
     }

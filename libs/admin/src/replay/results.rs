@@ -6,8 +6,10 @@ use arqon_compare::{Comparison, Job, Layout, Outcome};
 use arqon_proto::wire::{self, Cause};
 use arqon_proto::{ARTIFACTS_HEADER, ArtifactName};
 use arqon_sdk::{Client, ConsumerOptions, Event, From};
+use bytes::Bytes;
 
 use super::Replay;
+use super::contents::load;
 use crate::{CLOCK_SKEW_MS, Error};
 
 /// Headers of a result that is a raw array, as the Python SDK sets them.
@@ -45,17 +47,21 @@ pub(super) async fn add_replayed(
         &replay.spec.results,
         from,
         |cause| cause.replay_id == id,
-        |event, cause| {
+        |_, cause, outcome| {
             let job = Job { partition: cause.partition, offset: cause.offset };
             if cause.replay_id != id || !replayed.jobs.insert(job) {
                 return Ok(true);
             }
-            let outcome = outcome_of(event);
-            replayed.success_count += u64::from(outcome.failure.is_none());
+            replayed.success_count += u64::from(outcome.is_some_and(|outcome| outcome.failure.is_none()));
             insert_name(&mut replayed.operators, &cause.operator_id);
-            let put = match side {
-                Side::New => comparison.put_new(job, &outcome),
-                Side::Baseline => comparison.put_baseline(job, &outcome),
+            let put = match (side, outcome) {
+                (Side::New, Some(outcome)) => comparison.put_new(job, outcome),
+                (Side::New, None) => {
+                    comparison.put_unreadable(job);
+                    Ok(())
+                }
+                (Side::Baseline, Some(outcome)) => comparison.put_baseline(job, outcome),
+                (Side::Baseline, None) => Ok(()),
             };
             put.map(|()| true)
         },
@@ -96,31 +102,29 @@ pub async fn publish_times(client: &Client, spec: &wire::ReplaySpec) -> Result<[
 }
 
 /// Calls `visit` for each event of a topic that has a cause, up to the topic's current end or until it returns `false`.
-/// A large payload is loaded only if `is_compared` accepts the cause.
+/// Its outcome is `None` if it is unreadable, and empty unless `is_compared` accepts the cause.
 pub(super) async fn for_each_result(
     client: &Client,
     topic: &str,
     from: From,
     is_compared: impl Fn(&Cause) -> bool,
-    mut visit: impl FnMut(&Event, &Cause) -> Result<bool, arqon_compare::Error>,
+    mut visit: impl FnMut(&Event, &Cause, Option<&Outcome>) -> Result<bool, arqon_compare::Error>,
 ) -> Result<(), Error> {
     let options = ConsumerOptions { from, stop_at_end: true, ..Default::default() };
     let mut consumer = client.consumer(topic, options).await?.with_payload_references();
-    while let Some(mut event) = consumer.next().await? {
-        if event.payload_reference().is_some() && event.cause.as_deref().is_some_and(&is_compared) {
-            event = client.resolve_payload(event).await?;
-        }
+    while let Some(event) = consumer.next().await? {
         let Some(cause) = event.cause.as_deref() else { continue };
-        if !visit(&event, cause).map_err(Error::failed)? {
+        let outcome = if is_compared(cause) { load(client, &event).await? } else { Some(Outcome::default()) };
+        if !visit(&event, cause, outcome.as_ref()).map_err(Error::failed)? {
             return Ok(());
         }
     }
     Ok(())
 }
 
-/// Converts a result for comparison. An artifact's name includes where and when it was uploaded, so it is replaced by
-/// its digest, also inside a text payload.
-pub(super) fn outcome_of(event: &Event) -> Outcome {
+/// The payload, and the digests of the event's artifacts. An artifact's name includes where and when it was uploaded, so
+/// in a text payload it is replaced by what `rename` makes of its index and digest.
+pub(super) fn with_artifact_names(event: &Event, rename: fn(usize, &str) -> String) -> (Bytes, String) {
     let (mut payload, mut digests) = (event.payload.clone(), Vec::new());
     for name in event.headers.get(ARTIFACTS_HEADER).into_iter().flat_map(|names| names.split_whitespace()) {
         let digest =
@@ -128,47 +132,24 @@ pub(super) fn outcome_of(event: &Event) -> Outcome {
         if let Ok(text) = str::from_utf8(&payload)
             && text.contains(name)
         {
-            payload = text.replace(name, &digest).into();
+            payload = text.replace(name, &rename(digests.len(), &digest)).into();
         }
         digests.push(digest);
     }
-    Outcome {
-        schema: event.schema.to_string(),
-        payload,
-        artifacts: digests.join(" "),
-        layout: layout_of(event),
-        failure: event.job_error(),
-    }
+    (payload, digests.join(" "))
 }
 
-/// The dtype and shape of a payload that is a raw array.
-pub(super) fn layout_of(event: &Event) -> Option<Layout> {
+/// The payload, with its dtype and shape if it is an array.
+pub(super) fn payload_of(event: &Event) -> Outcome {
     let header = |name: &str| event.headers.get(name).cloned();
-    header(DTYPE_HEADER).zip(header(SHAPE_HEADER)).map(|(dtype, shape)| Layout { dtype, shape })
+    let layout = header(DTYPE_HEADER).zip(header(SHAPE_HEADER)).map(|(dtype, shape)| Layout { dtype, shape });
+    Outcome::of_payload(event.payload.clone(), layout)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn artifacts_are_compared_by_their_contents() {
-        let changed_count = |rules: &str, produced: [(u64, &str); 2]| {
-            let [old, new] = produced.map(|(time_ms, digit)| {
-                let name = format!("artifact:v1:a.artifacts:0:7:{time_ms}:{}", digit.repeat(64));
-                let payload = if rules.is_empty() { format!("{{\"model\": \"{name}\"}}") } else { "{}".to_owned() };
-                let headers = [(ARTIFACTS_HEADER.to_owned(), name)].into();
-                outcome_of(&Event { payload: payload.into(), headers, ..Default::default() })
-            });
-            let mut comparison = Comparison::new(arqon_compare::Rules::parse(rules, "").unwrap()).unwrap();
-            comparison.put_new(Job { partition: 0, offset: 0 }, &new).unwrap();
-            comparison.put_old(Job { partition: 0, offset: 0 }, &old).unwrap();
-            comparison.finish().unwrap().counts.changed
-        };
-        assert_eq!(changed_count("", [(1, "a"), (2, "a")]), 0, "the same file, uploaded at another time");
-        assert_eq!(changed_count("[[rule]]\nschema = '*'", [(1, "a"), (1, "b")]), 1);
-        assert_eq!(changed_count("[[rule]]\nschema = '*'\nignore = ['(artifacts)']", [(1, "a"), (1, "b")]), 0);
-    }
+    use crate::replay::contents::outcome_of;
 
     #[test]
     fn a_result_with_an_error_field_counts_as_failed() {

@@ -1,0 +1,190 @@
+//! Expected values by job id, from a CSV or JSON Lines file.
+
+use std::collections::HashMap;
+use std::path::Path;
+
+use csv::{ReaderBuilder, StringRecord, Trim};
+use ring::digest::{SHA256, digest};
+use serde_json::{Map, Value};
+
+use super::text_of;
+use crate::Error;
+use crate::replay::manifest::digest_text;
+
+/// The header may follow a title or comments, within this many rows.
+const HEADER_ROW_COUNT_MAX: usize = 20;
+
+#[derive(Debug)]
+pub(super) struct Expected {
+    pub digest: String,
+    rows: Rows,
+}
+
+/// Each row as JSON text, which takes a fraction of the memory of a map.
+type Rows = HashMap<String, Box<str>>;
+
+impl Expected {
+    pub(super) fn read(path: &Path) -> Result<Self, Error> {
+        let invalid = |problem: String| Error::invalid_argument(format!("--expected {}: {problem}", path.display()));
+        let bytes = std::fs::read(path).map_err(|error| invalid(error.to_string()))?;
+        Ok(Self { rows: parse(&bytes).map_err(invalid)?, digest: digest_text(digest(&SHA256, &bytes)) })
+    }
+
+    /// The values of a job, without its id.
+    pub(super) fn row(&self, id: &str) -> Option<Value> {
+        serde_json::from_str(self.rows.get(id)?).ok()
+    }
+}
+
+fn parse(bytes: &[u8]) -> Result<Rows, String> {
+    let text = decode(bytes).ok_or("the file is not Unicode text; save it as CSV UTF-8 or JSON Lines")?;
+    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+    let rows = if text.trim_start().starts_with(['{', '[']) { json_rows(&text) } else { csv_rows(&text) }?;
+    if rows.is_empty() { Err("no row has a value besides its job id".to_owned()) } else { Ok(rows) }
+}
+
+fn decode(bytes: &[u8]) -> Option<String> {
+    let unit = match bytes {
+        [0xff, 0xfe, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] => u16::from_be_bytes,
+        _ => return String::from_utf8(bytes.to_vec()).ok(),
+    };
+    char::decode_utf16(bytes.as_chunks().0.iter().copied().map(unit)).collect::<Result<_, _>>().ok()
+}
+
+/// The position of `job_id` or else `id`, in any spelling such as `Job ID`.
+fn id_column<'a>(names: impl Iterator<Item = &'a str>) -> Option<usize> {
+    let names: Vec<_> = names.map(|name| name.replace(['_', '-', ' '], "").to_lowercase()).collect();
+    ["jobid", "id"].into_iter().find_map(|wanted| names.iter().position(|name| name == wanted))
+}
+
+/// A row without values is a job that has not been labelled.
+fn insert(rows: &mut Rows, id: &str, row: Map<String, Value>) -> Result<(), String> {
+    if row.values().all(Value::is_null) {
+        return Ok(());
+    }
+    if id.is_empty() {
+        return Err("the job_id is missing".to_owned());
+    }
+    let row = Value::Object(row).to_string();
+    match rows.insert(id.to_owned(), row.as_str().into()) {
+        Some(earlier) if *earlier != row => Err(format!("job {id:?} is listed twice, with different values")),
+        _ => Ok(()),
+    }
+}
+
+/// Also reads one array of objects.
+fn json_rows(text: &str) -> Result<Rows, String> {
+    let (mut rows, mut number) = (Rows::new(), 0_u64);
+    for value in serde_json::Deserializer::from_str(text).into_iter::<Value>() {
+        let records = match value.map_err(|error| format!("invalid JSON: {error}"))? {
+            Value::Array(records) => records,
+            record => vec![record],
+        };
+        for record in records {
+            number += 1;
+            let Value::Object(mut row) = record else { return Err(format!("record {number} is not an object")) };
+            let name = id_column(row.keys().map(String::as_str)).and_then(|index| row.keys().nth(index).cloned());
+            let id = name.and_then(|name| text_of(&row.remove(&name)?)).unwrap_or_default();
+            insert(&mut rows, &id, row).map_err(|problem| format!("record {number}: {problem}"))?;
+        }
+    }
+    Ok(rows)
+}
+
+fn csv_rows(text: &str) -> Result<Rows, String> {
+    // Valid UTF-8 in memory, with rows of any length, cannot fail.
+    let records = |delimiter| {
+        let mut builder = ReaderBuilder::new();
+        builder.delimiter(delimiter).has_headers(false).flexible(true).trim(Trim::All);
+        builder.from_reader(text.as_bytes()).into_records().flatten()
+    };
+    let found = b",;\t|".iter().find_map(|delimiter| {
+        let mut first = records(*delimiter).enumerate().take(HEADER_ROW_COUNT_MAX).filter(|(_, row)| row.len() > 1);
+        first.find_map(|(index, row)| Some((*delimiter, index, id_column(row.iter())?, row)))
+    });
+    let (delimiter, start, id, header) =
+        found.ok_or("no header has the column job_id or id and a column of values, and the first line is not JSON")?;
+    let body = || records(delimiter).skip(start + 1).filter(|row| *row != header);
+    // A column has one type, so that the label "7" stays text among other texts.
+    let mut is_typed = vec![true; header.len()];
+    for record in body() {
+        is_typed
+            .iter_mut()
+            .zip(&record)
+            .for_each(|(all, cell)| *all &= is_missing(cell) || typed(cell, delimiter).is_some());
+    }
+    let mut rows = Rows::new();
+    for record in body() {
+        let at = |problem: String| format!("line {}: {problem}", record.position().map_or(0, csv::Position::line));
+        check_cells(&record, header.len(), delimiter).map_err(at)?;
+        let mut row = Map::new();
+        for (column, (name, cell)) in header.iter().zip(&record).enumerate() {
+            if column == id || name.is_empty() || cell.is_empty() || (is_typed[column] && is_missing(cell)) {
+                continue;
+            }
+            let value = typed(cell, delimiter).filter(|_| is_typed[column]).unwrap_or_else(|| cell.into());
+            if row.insert(name.to_owned(), value).is_some() {
+                return Err(format!("the header has the column {name:?} twice"));
+            }
+        }
+        insert(&mut rows, record.get(id).unwrap_or_default(), row).map_err(at)?;
+    }
+    Ok(rows)
+}
+
+fn check_cells(record: &StringRecord, column_count: usize, delimiter: u8) -> Result<(), String> {
+    if record.iter().skip(column_count).any(|cell| !cell.is_empty()) {
+        let (count, delimiter) = (record.len(), char::from(delimiter));
+        return Err(format!(
+            "the row has {count} cells, the header {column_count}; quote values that contain {delimiter:?}"
+        ));
+    }
+    Ok(())
+}
+
+/// How R, pandas, databases and spreadsheets write a missing number.
+fn is_missing(cell: &str) -> bool {
+    ["", "NA", "N/A", "#N/A", "NaN", "NULL"].iter().any(|word| cell.eq_ignore_ascii_case(word))
+}
+
+/// A number or a boolean. Spreadsheets separate cells with semicolons where the comma is the decimal mark.
+fn typed(cell: &str, delimiter: u8) -> Option<Value> {
+    let cell = if delimiter == b';' { cell.replace(',', ".") } else { cell.to_owned() };
+    serde_json::from_str(&cell.to_lowercase()).ok().filter(|value: &Value| value.is_number() || value.is_boolean())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_are_read_as_spreadsheets_and_pandas_save_them() {
+        let utf16: Vec<_> = "\u{feff}id\tlabel\tp\r\n7\té\t0.5".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let texts = [
+            "job_id,label,p\n7,é,0.5\n8,,NA\n",
+            "\u{feff}Labels;;\r\n\r\nJob ID;label;p\r\n7; é ;0,5\r\n;;\r\n",
+            ",id,label,p\n0,7,\"é\",0.5\n1,7,é,0.50\n",
+            "{\"id\": 7, \"label\": \"é\", \"p\": 0.5}\n\n{\"id\": 8, \"label\": null}",
+            "[{\"job_id\": \"7\", \"label\": \"é\", \"p\": 0.5}]",
+        ];
+        for file in texts.map(str::as_bytes).into_iter().chain([&utf16[..]]) {
+            assert_eq!(parse(file), Ok([("7".to_owned(), r#"{"label":"é","p":0.5}"#.into())].into()));
+        }
+        assert_eq!(&*parse(b"id,a,b\n01,7,TRUE\n02,007,False").unwrap()["01"], r#"{"a":"7","b":true}"#);
+    }
+
+    #[test]
+    fn ambiguous_files_are_refused() {
+        for (file, problem) in [
+            (&b"id,label\na,x\na,y"[..], "line 3: job \"a\" is listed twice"),
+            (b"id,p\na,0,5", "line 2: the row has 3 cells"),
+            (b"id,p,p\na,1,2", "\"p\" twice"),
+            (b"name,label\na,x", "no header"),
+            (b"id,label\na,\xe9", "CSV UTF-8"),
+            (b"{\"label\": 1}", "record 1: the job_id is missing"),
+        ] {
+            assert!(parse(file).unwrap_err().contains(problem), "{problem}");
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! The results that wait to be scored.
+
+use std::{collections::BTreeMap, fs::File, io};
+
+use crate::{
+    Job, Outcome,
+    store::{Span, Store},
+};
+
+/// The old and the new result of each job that succeeded in both versions, spooled to a file. Iterates by job.
+#[derive(Debug)]
+pub struct Pairs {
+    store: Store<File>,
+    spans: BTreeMap<Job, [Span; 2]>,
+}
+
+impl Pairs {
+    pub(crate) fn new() -> io::Result<Self> {
+        Ok(Self { store: Store::new(tempfile::tempfile()?), spans: BTreeMap::new() })
+    }
+
+    pub(crate) fn add(&mut self, job: Job, old: &Outcome, new: &Outcome) -> io::Result<()> {
+        let first = self.store.append_outcome(old)?;
+        let second = if old == new { first } else { self.store.append_outcome(new)? };
+        self.spans.insert(job, [first, second]);
+        Ok(())
+    }
+}
+
+impl Iterator for Pairs {
+    type Item = io::Result<(Job, [Outcome; 2])>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let (job, [old, new]) = self.spans.pop_first()?;
+        Some(self.store.outcome(old).and_then(|old| Ok((job, [old, self.store.outcome(new)?]))))
+    }
+}
