@@ -1,8 +1,10 @@
 //! Measures the time and memory of a comparison:
 //!
 //! ```text
-//! cargo run --release -p arqon-compare --example speed -- [jobs] [payload bytes] [fraction changed]
+//! cargo run --release -p arqon-compare --example speed -- [jobs] [payload bytes] [fraction changed] [noisy]
 //! ```
+//!
+//! With `noisy`, there are no rules, every job has a baseline, and its time and prices vary in each run.
 
 use std::{error::Error, fmt::Write, time::Instant};
 
@@ -43,21 +45,27 @@ fn main() -> Result<(), Box<dyn Error>> {
     let jobs: u64 = arguments.next().map_or(Ok(100_000), |text| text.parse())?;
     let size: usize = arguments.next().map_or(Ok(2048), |text| text.parse())?;
     let share: f64 = arguments.next().map_or(Ok(0.1), |text| text.parse())?;
+    let is_noisy = arguments.next().is_some();
     let job = |number: u64| Job { partition: (number % 8) as u32, offset: number / 8 };
-    let change = |number: u64| u64::from((number % 1000) as f64 / 1000.0 < share);
+    // The runs are 0 for the old version, 1 for the new one and 2 for the baseline.
+    let result = |number: u64, run: u64| {
+        let noise = xxhash_rust::xxh3::xxh3_64_with_seed(&number.to_le_bytes(), run) % 100;
+        let change = u64::from(run == 1 && (number % 1000) as f64 / 1000.0 < share);
+        order(number, size, change + if is_noisy { noise } else { 0 })
+    };
 
     let start = Instant::now();
-    let mut comparison = Comparison::new(Rules::parse(RULES, "rules")?)?;
+    let mut comparison = Comparison::new(Rules::parse(if is_noisy { "" } else { RULES }, "rules")?)?;
     for number in 0..jobs {
-        comparison.put_new(job(number), &order(number, size, change(number)))?;
-        if number % 10 == 0 {
-            comparison.put_baseline(job(number), &order(number, size, 0))?;
+        comparison.put_new(job(number), &result(number, 1))?;
+        if is_noisy || number % 10 == 0 {
+            comparison.put_baseline(job(number), &result(number, 2))?;
         }
     }
     let put = start.elapsed();
     // Add the old results in a different order than the new ones.
     for number in (0..jobs).rev() {
-        comparison.put_old(job(number), &order(number, size, 0))?;
+        comparison.put_old(job(number), &result(number, 0))?;
     }
     let summary = comparison.finish()?;
     println!(

@@ -7,12 +7,13 @@ use std::{
 };
 
 use crate::{
-    Class, Distribution, Job, JobDifference, Jobs, Measure, Outcome, Rules,
+    Class, Distribution, Job, JobDifference, Jobs, Measure, Outcome, PathStatus, ReasonKind, Rules, Verdict,
     coverage::Coverage,
     differences::{Difference, Differences, Location},
     distribution::Sketch,
     excerpt::error_excerpt,
     limits::{EXAMPLE_COUNT_MAX, EXAMPLE_PATH_COUNT_MAX, PATH_COUNT_MAX, SUMMARY_PATH_COUNT_MAX},
+    noise::{Baseline, Observations},
     parsed::Parsed,
     payload,
     record::Record,
@@ -32,12 +33,14 @@ pub struct Comparison<F = File> {
     rules: Rules,
     coverage: Coverage,
     store: Store<F>,
+    pairs: Option<crate::Pairs>,
     jobs: HashMap<Job, JobState>,
     counts: Counts,
     examples: BTreeMap<Class, ExampleJobs>,
     differences: Differences,
     noise: Differences,
     noisy_jobs: Noise,
+    baseline: Baseline,
 }
 
 #[derive(Debug)]
@@ -46,6 +49,7 @@ enum JobState {
     Waiting(Outcomes),
     /// The job's [`Record`], unless there is no difference at all.
     Compared(Option<Span>),
+    Unreadable,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -59,14 +63,16 @@ struct Outcomes {
 struct Findings {
     worst: Worst,
     /// By the digest of a path: the number of jobs with a change there that noise does not explain, and the worst.
-    paths: HashMap<u64, (u64, Option<JobDifference>)>,
+    paths: BTreeMap<u64, (u64, Option<JobDifference>)>,
     /// By schema, path and measure; the first [`PATH_COUNT_MAX`] that occur.
     sketches: BTreeMap<(String, String, Measure), Sketch>,
 }
 
 impl Findings {
     fn add(&mut self, job: Job, record: &Record) {
-        self.worst.add(record.largest(job));
+        if record.class() != Class::Equal {
+            self.worst.add(record.largest(job));
+        }
         for found in record.changes() {
             let Some((count, worst)) = self.paths.get_mut(&found.digest) else { continue };
             *count += 1;
@@ -76,7 +82,7 @@ impl Findings {
             }
         }
         for (path, measure, value, is_change) in record.magnitudes() {
-            let key = (record.schema.clone(), path.to_owned(), measure);
+            let key = (record.schema.to_owned(), path.to_owned(), measure);
             if self.sketches.len() < PATH_COUNT_MAX || self.sketches.contains_key(&key) {
                 self.sketches.entry(key).or_default().add(value, is_change);
             }
@@ -115,13 +121,29 @@ impl<F: Read + Write + Seek> Comparison<F> {
             coverage: Coverage::new(&rules),
             rules,
             store: Store::new(file),
+            pairs: None,
             jobs: HashMap::new(),
             counts: Counts::default(),
             examples: BTreeMap::new(),
             differences: Differences::default(),
             noise: Differences::default(),
             noisy_jobs: Noise::default(),
+            baseline: Baseline::default(),
         }
+    }
+
+    /// Keeps both results of the jobs that succeed in both versions, for [`Self::take_pairs`].
+    ///
+    /// # Errors
+    /// Their file cannot be created.
+    pub fn keep_pairs(&mut self) -> io::Result<()> {
+        self.pairs = Some(crate::Pairs::new()?);
+        Ok(())
+    }
+
+    /// The results to score, after all outcomes have been added.
+    pub fn take_pairs(&mut self) -> Option<crate::Pairs> {
+        self.pairs.take()
     }
 
     /// Adds an outcome of the new version.
@@ -129,7 +151,7 @@ impl<F: Read + Write + Seek> Comparison<F> {
     /// # Errors
     /// The job already has one, old outcomes have already been added, or the write failed.
     pub fn put_new(&mut self, job: Job, outcome: &Outcome) -> Result<(), Error> {
-        self.put(job, outcome, |state| &mut state.new)
+        self.put(job, outcome, |state| &mut state.new).map(drop)
     }
 
     /// Adds a baseline outcome, from a second run of the old version. The baseline may be any sample of the jobs.
@@ -137,7 +159,10 @@ impl<F: Read + Write + Seek> Comparison<F> {
     /// # Errors
     /// The job already has one, old outcomes have already been added, or the write failed.
     pub fn put_baseline(&mut self, job: Job, outcome: &Outcome) -> Result<(), Error> {
-        self.put(job, outcome, |state| &mut state.baseline)
+        if let Some(span) = self.put(job, outcome, |state| &mut state.baseline)? {
+            self.baseline.add_to_sample(job, span);
+        }
+        Ok(())
     }
 
     /// Discards the job's baseline outcome, and returns whether it had one. Use it when the old outcome came from
@@ -154,7 +179,7 @@ impl<F: Read + Write + Seek> Comparison<F> {
     fn waiting(&mut self, job: Job) -> Option<&mut Outcomes> {
         match self.jobs.get_mut(&job)? {
             JobState::Waiting(outcomes) => Some(outcomes),
-            JobState::Compared(_) => None,
+            JobState::Compared(_) | JobState::Unreadable => None,
         }
     }
 
@@ -165,17 +190,36 @@ impl<F: Read + Write + Seek> Comparison<F> {
         self.counts.missing += count;
     }
 
-    fn put(&mut self, job: Job, outcome: &Outcome, slot: fn(&mut Outcomes) -> &mut Option<Span>) -> Result<(), Error> {
+    /// Counts jobs that were not replayed because the filter could not be evaluated on them.
+    pub fn add_skipped(&mut self, count: u64) {
+        self.counts.skipped += count;
+    }
+
+    /// Counts a job whose old or new result cannot be read. Call it instead of adding that outcome. The job's other
+    /// outcomes are discarded, unless it was compared already.
+    pub fn put_unreadable(&mut self, job: Job) {
+        if matches!(self.jobs.get(&job), None | Some(JobState::Waiting(_))) {
+            self.jobs.insert(job, JobState::Unreadable);
+            self.counts.unreadable += 1;
+        }
+    }
+
+    fn put(
+        &mut self,
+        job: Job,
+        outcome: &Outcome,
+        slot: fn(&mut Outcomes) -> &mut Option<Span>,
+    ) -> Result<Option<Span>, Error> {
         if self.counts.jobs > 0 {
             return Err(Error::OutOfOrder(job));
         }
-        let mut outcomes = self.waiting(job).copied().unwrap_or_default();
-        if slot(&mut outcomes).is_some() {
+        let state = self.jobs.entry(job).or_insert(JobState::Waiting(Outcomes::default()));
+        let JobState::Waiting(outcomes) = state else { return Ok(None) };
+        if slot(outcomes).is_some() {
             return Err(Error::Duplicate(job));
         }
-        *slot(&mut outcomes) = Some(self.store.append_outcome(outcome)?);
-        self.jobs.insert(job, JobState::Waiting(outcomes));
-        Ok(())
+        *slot(outcomes) = Some(self.store.append_outcome(outcome)?);
+        Ok(*slot(outcomes))
     }
 
     /// Adds an outcome of the old version and compares it.
@@ -185,64 +229,88 @@ impl<F: Read + Write + Seek> Comparison<F> {
     pub fn put_old(&mut self, job: Job, old: &Outcome) -> Result<(), Error> {
         let Outcomes { new, baseline } = match self.jobs.get(&job) {
             Some(JobState::Compared(_)) => return Err(Error::Duplicate(job)),
+            Some(JobState::Unreadable) => return Ok(()),
             Some(JobState::Waiting(outcomes)) => *outcomes,
             None => Outcomes::default(),
         };
         let new = new.map(|span| self.store.outcome(span)).transpose()?;
         let baseline = baseline.map(|span| self.store.outcome(span)).transpose()?;
+        self.baseline.prepare(&mut self.store)?;
+        self.baseline.spool(&mut self.store)?;
         let failure = |outcome: &Outcome| outcome.failure.clone();
-        let record = match (old.failure.is_some(), new) {
+        let mut results = None;
+        let record = match (old.failure.is_some(), &new) {
             (_, None) => self.count(Class::Missing, job, None),
-            (true, Some(new)) if new.failure.is_some() => self.count(Class::BothFailed, job, failure(&new)),
+            (true, Some(new)) if new.failure.is_some() => self.count(Class::BothFailed, job, failure(new)),
             (true, Some(_)) => self.count(Class::NewlyFixed, job, failure(old)),
-            (false, Some(new)) if new.failure.is_some() => self.count(Class::NewlyFailing, job, failure(&new)),
-            (false, Some(new)) => self.compare(job, old, &new),
+            (false, Some(new)) if new.failure.is_some() => self.count(Class::NewlyFailing, job, failure(new)),
+            (false, Some(new)) => {
+                let payloads = Parsed::pair(old, new);
+                let (record, observations) = self.compare(job, &payloads)?;
+                results = Some((payloads, observations));
+                Ok(record)
+            }
         }?;
-        if let Some(baseline) = baseline {
-            self.record_noise(job, old, &baseline);
+        let (payloads, observations) = results.unzip();
+        let rerun = baseline.as_ref().and_then(|baseline| self.record_noise(job, old, baseline, payloads));
+        if let Some(observations) = observations {
+            self.baseline.add_results(&old.schema, observations, rerun);
+        }
+        if let Some(new) = &new {
+            let has_failed = |outcome: &Outcome| outcome.failure.is_some();
+            self.baseline.add_failures(has_failed(old), has_failed(new), baseline.as_ref().map(has_failed));
         }
         self.jobs.insert(job, JobState::Compared(record));
         Ok(())
     }
 
-    fn spool(&mut self, record: &Record) -> io::Result<Span> {
-        self.store.append(&[&serde_json::to_vec(record)?])
-    }
-
     fn count(&mut self, class: Class, job: Job, failure: Option<String>) -> io::Result<Option<Span>> {
         let failure = failure.as_deref().map(error_excerpt);
-        let record = self.spool(&Record::of_class(class, failure.clone()))?;
+        let record = Record::of_class(class, failure.as_deref()).write(&mut self.store)?;
         self.counts.add(class);
         keep_example(self.examples.entry(class).or_default(), JobExample { job, failure, paths: Vec::new() });
         Ok(Some(record))
     }
 
-    fn compare(&mut self, job: Job, old: &Outcome, new: &Outcome) -> io::Result<Option<Span>> {
-        let payloads = Parsed::pair(old, new);
-        let compared = payload::compare(&self.rules, job, &payloads);
+    fn compare(&mut self, job: Job, payloads: &[Parsed<'_>; 2]) -> io::Result<(Option<Span>, Observations)> {
+        let (old, new) = (payloads[0].outcome, payloads[1].outcome);
+        self.pairs.iter_mut().try_for_each(|pairs| pairs.add(job, old, new))?;
+        let compared = payload::compare(&self.rules, job, payloads, self.baseline.observer(&old.schema));
         let mut record = None;
         if compared.differences.is_empty() && compared.tolerated.is_empty() {
             self.counts.add(Class::Equal);
             self.counts.unchecked += u64::from(!compared.is_confirmed);
         } else {
-            record = Some(self.spool(&Record::of_results(&old.schema, &compared))?);
+            record = Some(Record::of_results(&old.schema, &compared).write(&mut self.store)?);
             self.counts.jobs += 1;
             self.differences.merge(compared.differences);
         }
-        self.coverage.add(&self.rules, job, &payloads);
-        Ok(record)
+        self.coverage.add(&self.rules, job, payloads);
+        Ok((record, compared.observations))
     }
 
-    /// Records the differences between two runs of the old version.
-    fn record_noise(&mut self, job: Job, old: &Outcome, baseline: &Outcome) {
+    /// Records the differences between two runs of the old version, and returns them if both succeeded. `parsed` has
+    /// the old and the new result, if they were compared.
+    fn record_noise<'a>(
+        &mut self,
+        job: Job,
+        old: &'a Outcome,
+        baseline: &'a Outcome,
+        parsed: Option<[Parsed<'a>; 2]>,
+    ) -> Option<Observations> {
         self.noisy_jobs.jobs += 1;
-        match (&old.failure, &baseline.failure) {
-            (None, None) => {
-                self.noise.merge(payload::compare(&self.rules, job, &Parsed::pair(old, baseline)).differences)
-            }
-            (Some(_), Some(_)) => {}
-            _ => self.noisy_jobs.failing_once += 1,
+        self.noisy_jobs.failing_once += u64::from(old.failure.is_some() != baseline.failure.is_some());
+        if old.failure.is_some() || baseline.failure.is_some() {
+            return None;
         }
+        let mut payloads = Parsed::pair(old, baseline);
+        if let Some([old, _]) = parsed.filter(|[_, new]| new.outcome.layout.is_none() && baseline.layout.is_none()) {
+            payloads[0] = old;
+        }
+        let compared = payload::compare(&self.rules, job, &payloads, self.baseline.observer(&old.schema));
+        self.baseline.is_truncated |= compared.differences.is_truncated;
+        self.noise.merge(compared.differences);
+        Some(compared.observations)
     }
 
     /// Summarizes all outcomes.
@@ -259,18 +327,15 @@ impl<F: Read + Write + Seek> Comparison<F> {
     /// The file cannot be read or written.
     pub fn finish_with_jobs(mut self) -> Result<(Summary, Jobs<F>), Error> {
         let records = self.sorted_records()?;
-        let Self { rules, coverage, store, mut counts, mut examples, differences, noise, mut noisy_jobs, .. } = self;
-        let mut jobs = Jobs {
-            store,
-            remaining: Vec::new().into_iter(),
-            noise: noise.iter().map(|(location, found)| (location.digest(), found.change)).collect(),
-            baseline_job_count: noisy_jobs.jobs,
-        };
+        let (tested, statuses) = self.baseline.finish(&mut self.store)?;
+        let Self { rules, coverage, mut store, mut counts, mut examples, differences, noise, mut noisy_jobs, .. } =
+            self;
         let paths = differences.iter().map(|(location, _)| (location.digest(), (0, None))).collect();
         let mut findings = Findings { paths, ..Findings::default() };
         // Jobs with differences can only be classified now that the noise is known.
         for (job, span) in records.iter().filter_map(|(job, span)| Some((*job, (*span)?))) {
-            let record = jobs.read(span)?;
+            let bytes = store.read(span)?;
+            let record = Record::read(&bytes, &statuses)?;
             findings.add(job, &record);
             match (record.class, record.class()) {
                 (Some(_), _) => {}
@@ -281,16 +346,27 @@ impl<F: Read + Write + Seek> Comparison<F> {
                 }
                 (None, class) => {
                     counts.changed += 1;
+                    counts.undecided += u64::from(record.status != Some(PathStatus::Fail));
+                    counts.over_limit += u64::from(record.changes().any(|found| found.change.is_over_limit()));
+                    if counts.changed > EXAMPLE_COUNT_MAX as u64 {
+                        continue;
+                    }
                     let counted = record.changes().filter(|found| findings.paths.contains_key(&found.digest));
-                    let paths = counted.take(EXAMPLE_PATH_COUNT_MAX).map(|found| found.path.clone()).collect();
+                    let paths = counted.take(EXAMPLE_PATH_COUNT_MAX).map(|found| found.path.to_owned()).collect();
                     keep_example(examples.entry(class).or_default(), JobExample { job, failure: None, paths });
                 }
             }
         }
-        jobs.remaining = records.into_iter();
+        let mut verdict = Verdict::new(&counts, tested);
+        if statuses.is_truncated && counts.changed > 0 {
+            let message =
+                format!("over {PATH_COUNT_MAX} paths differ, too many to test; add rules for them, or a score");
+            verdict.add(ReasonKind::TooManyPaths, message);
+        }
         let mut examples = |class: Class| examples.remove(&class).unwrap_or_default().into_values().collect();
         let (paths, paths_left_out) = changed_paths(&differences, &noise, findings.paths);
         let summary = Summary {
+            verdict,
             counts,
             paths,
             paths_left_out,
@@ -307,8 +383,9 @@ impl<F: Read + Write + Seek> Comparison<F> {
             rule_warnings: coverage.warnings(&rules),
             worst: findings.worst.into_sorted(),
             distributions: distributions(findings.sketches),
+            score: None,
         };
-        Ok((summary, jobs))
+        Ok((summary, Jobs { store, remaining: records.into_iter(), statuses }))
     }
 
     /// Counts the jobs that have only a new outcome, and returns the records of all jobs.
@@ -322,7 +399,7 @@ impl<F: Read + Write + Seek> Comparison<F> {
                     self.counts.only_new_failing += u64::from(failure.is_some());
                     records.push((job, self.count(Class::OnlyNew, job, failure)?));
                 }
-                JobState::Waiting(_) => {}
+                JobState::Waiting(_) | JobState::Unreadable => {}
             }
         }
         records.sort_unstable_by_key(|(job, _)| *job);
@@ -334,7 +411,7 @@ impl<F: Read + Write + Seek> Comparison<F> {
 fn changed_paths(
     differences: &Differences,
     noise: &Differences,
-    mut changes: HashMap<u64, (u64, Option<JobDifference>)>,
+    mut changes: BTreeMap<u64, (u64, Option<JobDifference>)>,
 ) -> (Vec<PathDifference>, u64) {
     let paths = differences.iter().filter_map(|(location, found)| {
         let (jobs, worst) = changes.remove(&location.digest())?;
@@ -343,7 +420,7 @@ fn changed_paths(
             let note = if found.change.is_over_limit() {
                 "the baseline also varies here, but the limit set by a rule takes precedence over noise"
             } else {
-                "the baseline also varies here, but this difference is larger or of another kind"
+                "the baseline also varies here, but that does not show that these differences are noise"
             };
             path.example.note = Some(note.to_owned());
             worst.note = Some(note.to_owned());

@@ -6,9 +6,11 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::{
     limits::PATH_COUNT_MAX,
+    noise::Key,
     number::Distance,
     path::{self, Step},
     rules::Tolerance,
@@ -36,8 +38,7 @@ impl Location {
 
     /// A hash that identifies the location in the spool file.
     pub(crate) fn digest(&self) -> u64 {
-        // Paths never contain NUL, because names with control characters are quoted.
-        xxhash_rust::xxh3::xxh3_64(format!("{}\0{}", self.schema, self.path).as_bytes())
+        xxh3_64_with_seed(self.path.as_bytes(), xxh3_64(self.schema.as_bytes()))
     }
 }
 
@@ -50,7 +51,7 @@ impl Kinds {
     pub(crate) const VALUE: Self = Self(1);
     /// A value is missing or empty, or has another type or length.
     pub(crate) const STRUCTURE: Self = Self(2);
-    /// The difference exceeds a tolerance, cosine or bit-error limit that a rule sets for the path.
+    /// The difference exceeds a tolerance, cosine or bit-error limit that a rule sets for the path, or breaks `exact`.
     pub(crate) const OVER_LIMIT: Self = Self(4);
 
     pub(crate) fn contains(self, other: Self) -> bool {
@@ -62,7 +63,18 @@ impl Kinds {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Change {
     pub(crate) kinds: Kinds,
+    #[serde(with = "SpooledExtremes")]
     pub(crate) extremes: Extremes,
+}
+
+/// The spool format has no field names, so it cannot omit fields as the JSON does.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Extremes")]
+struct SpooledExtremes {
+    absolute_max: Option<f64>,
+    relative_max: Option<f64>,
+    cosine_min: Option<f64>,
+    bit_error_rate_max: Option<f64>,
 }
 
 impl Change {
@@ -120,6 +132,8 @@ pub(crate) struct Difference {
     pub(crate) example: Example,
     /// Within one job: the element of an array that differs most, unless that is `example`.
     pub(crate) largest: Option<Example>,
+    /// Within one job: the tests that decide whether this is noise. `None` for a difference that cannot be.
+    pub(crate) keys: Vec<Option<Key>>,
 }
 
 /// The lowest [`PATH_COUNT_MAX`] locations. A location that is among the lowest overall is also among the lowest of
@@ -133,7 +147,13 @@ pub(crate) struct Differences {
 
 impl Differences {
     /// Adds a difference of the same job.
-    pub(crate) fn add(&mut self, location: Location, change: Change, example: impl FnOnce() -> Example) {
+    pub(crate) fn add(
+        &mut self,
+        location: Location,
+        change: Change,
+        key: Option<Key>,
+        example: impl FnOnce() -> Example,
+    ) {
         if self.is_over_capacity_with(&location) {
             self.is_truncated = true;
             return;
@@ -145,9 +165,12 @@ impl Differences {
                     state.largest = Some(example());
                 }
                 state.change.join(&change);
+                if !state.keys.contains(&key) {
+                    state.keys.push(key);
+                }
             }
             Entry::Vacant(vacant) => {
-                vacant.insert(Difference { job_count: 1, change, example: example(), largest: None });
+                vacant.insert(Difference { job_count: 1, change, example: example(), largest: None, keys: vec![key] });
             }
         }
         self.truncate();

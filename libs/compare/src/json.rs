@@ -213,7 +213,10 @@ impl<'a> Reader<'a> {
                 self.at = self.text.len();
                 return self.error();
             };
-            // Appending to an empty `Cow` borrows instead of allocating.
+            if text.is_empty() && rest.as_bytes()[length] == b'"' {
+                self.at += length + 1;
+                return Ok(Cow::Borrowed(&rest[..length]));
+            }
             text += &rest[..length];
             self.at += length;
             if self.take(b'"') {
@@ -270,11 +273,16 @@ impl<'a> Reader<'a> {
     }
 }
 
+/// As `str::cmp`, whose call to `memcmp` costs more than comparing a short name.
+pub(crate) fn compare_names(one: &str, other: &str) -> std::cmp::Ordering {
+    one.bytes().cmp(other.bytes())
+}
+
 fn sorted<'a>(mut fields: Vec<(Cow<'a, str>, Value<'a>)>) -> Vec<(Cow<'a, str>, Value<'a>)> {
-    fields.sort_by(|one, other| one.0.cmp(&other.0));
+    fields.sort_by(|one, other| compare_names(&one.0, &other.0));
     // The sort is stable. `dedup_by` keeps the earlier entry, so swap to keep the last duplicate.
     fields.dedup_by(|later, earlier| {
-        let is_same = later.0 == earlier.0;
+        let is_same = compare_names(&later.0, &earlier.0).is_eq();
         if is_same {
             std::mem::swap(later, earlier);
         }

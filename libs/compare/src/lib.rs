@@ -29,21 +29,17 @@
 //! Only a job that succeeded in both versions can be equal:
 //!
 //! - Identical payloads, and payloads that are equal under the rules for their schema.
-//! - With a baseline, a job that differs only by *noise*: in paths that vary between two runs of the old version, in
-//!   the same way, and by at most three times as much (ten times with fewer than 10 baseline jobs). Noise never
-//!   overrides a rule: a difference beyond a `tolerance`, `cosine` or `bits` limit is always a change.
+//! - With a baseline, a job that differs only in timestamps, in UUIDs, and in paths that pass their test: over all
+//!   jobs, the new version differs from the old results as a second run of the old version does. Noise never overrides
+//!   a rule: a difference beyond a `tolerance`, `cosine` or `bits` limit is always a change.
 //!
-//! # What a baseline cannot detect
-//!
-//! - Noise that is absent from the sample. A path that changes once in a thousand runs needs a sample of thousands.
-//! - Real changes in a noisy string or binary payload, which have no magnitude. A job in which nothing else was
-//!   compared is counted as `unchecked`.
-//! - Intermittent failures. They are counted, but a job that fails by chance in the new version is newly failing.
+//! [`Summary::verdict`] says whether the new version passes, and what the sample could have missed.
 
 mod about;
 mod array;
 mod class;
 mod comparison;
+mod content;
 mod coverage;
 mod differences;
 mod display;
@@ -64,15 +60,18 @@ mod path;
 mod payload;
 mod record;
 mod rules;
+mod score;
 mod similarity;
 mod store;
 mod summary;
 mod terminal;
+mod verdict;
 mod worst;
 
 pub use about::About;
 pub use class::Class;
 pub use comparison::{Comparison, Error};
+pub use content::{CONTENT_SIZE_MAX, is_known_format};
 pub use distribution::{Bin, Distribution};
 pub use html::html;
 pub use job::{Job, Layout, Outcome};
@@ -80,9 +79,11 @@ pub use junit::junit;
 pub use markdown::markdown;
 pub use record::Jobs;
 pub use rules::{Rules, RulesError};
+pub use score::{Estimate, Loss, Pairs, Score, ScoreCheck, ScoreGroup, ScoreSettings, ScoredJob, Scores};
 pub use summary::{
     Counts, Example, Examples, Extremes, JobExample, Noise, NoisyPath, PathDifference, RuleProblem, RuleWarning,
     Summary,
 };
 pub use terminal::terminal;
+pub use verdict::{Decision, FAILURE_PATH, PathStatus, PathVerdict, Reason, ReasonKind, Verdict};
 pub use worst::{JobDifference, Measure};

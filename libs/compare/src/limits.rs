@@ -27,10 +27,25 @@ pub(crate) const BIN_COUNT_MAX: i32 = 20;
 pub(crate) const BUFFER_SIZE_MAX: usize = 1 << 20;
 /// Maximum number of axes of an array result, as in NumPy.
 pub(crate) const ARRAY_AXIS_COUNT_MAX: usize = 64;
-/// How many times larger than the baseline's largest deviation a difference may be and still count as noise.
-pub(crate) const NOISE_FACTOR_MAX: f64 = 3.0;
-/// A baseline of fewer jobs underestimates the largest deviation, and allows [`SMALL_BASELINE_NOISE_FACTOR_MAX`].
-pub(crate) const SMALL_BASELINE_JOB_COUNT: u64 = 10;
-pub(crate) const SMALL_BASELINE_NOISE_FACTOR_MAX: f64 = 10.0;
+/// Bytes of one path's deviations that are buffered before they are spooled.
+pub(crate) const CHUNK_SIZE_MAX: usize = 16 << 10;
+/// Baseline results from which the frequencies of paths and labels are estimated.
+pub(crate) const SAMPLE_COUNT_MAX: usize = 4096;
+/// Bytes of baseline results that are searched for objects with dynamic keys.
+pub(crate) const MAP_SAMPLE_SIZE_MAX: usize = 2 << 20;
+/// An object with more optional fields than this has dynamic keys.
+pub(crate) const OPTIONAL_FIELD_COUNT_MAX: usize = 16;
+/// Maximum number of labels counted at one path of the sample.
+pub(crate) const LABEL_COUNT_MAX: usize = 2048;
+/// Indexes of an array that are tested separately. Higher ones wrap around.
+pub(crate) const POSITION_COUNT_MAX: usize = 4096;
+/// The share of baseline jobs from which a path counts as always changing.
+pub(crate) const NEARLY_ALL: f64 = 0.9;
+/// The share of wholly wrong jobs that a pass must rule out.
+pub(crate) const WRONG_RATE: f64 = 0.05;
+/// A change that is too rare for a test prevents a pass if noise is estimated to cause it less often than this.
+pub(crate) const DOUBT_RATE: f64 = 0.001;
+/// How often the tests of all paths together may fail an unchanged version, and how often a clear regression may pass.
+pub(crate) const ERROR_RATE: f64 = 0.01;
 /// Maximum number of schemas listed when a rule matches none of them.
 pub(crate) const SCHEMA_COUNT_MAX: usize = 3;

@@ -1,32 +1,216 @@
-//! Decides whether a difference between the versions can be explained by the noise of the old one.
+//! Tests whether the new version differs from the old results as a second run of the old version does (ADR 44).
+//!
+//! ```text
+//! old, new      -> deviation -+
+//!                             +-> one row per job, by path and aspect -> series -> p-value, power -> status
+//! old, baseline -> deviation -+
+//! ```
 
-use crate::{
-    differences::Change,
-    limits::{NOISE_FACTOR_MAX, SMALL_BASELINE_JOB_COUNT, SMALL_BASELINE_NOISE_FACTOR_MAX},
+mod deviation;
+mod labels;
+mod series;
+mod shape;
+mod statistics;
+mod volatile;
+
+use std::{
+    collections::BTreeMap,
+    io::{self, Read, Seek, Write},
 };
 
-/// Whether `change` is of a kind that the baseline showed at the same path, and not much larger. A change that exceeds
-/// a rule's limit is never noise, even if the baseline exceeds that limit too.
-///
-/// Only absolute differences are compared. Relative ones are always large near zero, and cosines and bit-error rates
-/// are recorded only when they exceed a rule's limit.
-pub(crate) fn explains(noise: &Change, change: &Change, baseline_job_count: u64) -> bool {
-    let factor =
-        if baseline_job_count < SMALL_BASELINE_JOB_COUNT { SMALL_BASELINE_NOISE_FACTOR_MAX } else { NOISE_FACTOR_MAX };
-    let is_within = |size| noise.extremes.absolute_max.is_some_and(|noise| size <= factor * noise);
-    !change.is_over_limit() && noise.kinds.contains(change.kinds) && change.extremes.absolute_max.is_none_or(is_within)
+use deviation::Observed;
+pub(crate) use deviation::{Key, Observations, Observer, Values};
+use series::{Position, Row, Series};
+use shape::{Census, Maps};
+
+use crate::{
+    FAILURE_PATH, Job, PathStatus, PathVerdict,
+    limits::{CHUNK_SIZE_MAX, MAP_SAMPLE_SIZE_MAX, PATH_COUNT_MAX, SAMPLE_COUNT_MAX},
+    store::{Span, Store},
+};
+
+/// Collects the deviations of all jobs.
+#[derive(Debug, Default)]
+pub(crate) struct Baseline {
+    /// The baseline results with the lowest [`sample_rank`].
+    sample: BTreeMap<u64, Span>,
+    /// Set by [`Self::prepare`].
+    maps: Option<Maps>,
+    /// The lowest [`PATH_COUNT_MAX`] keys, so that the order of jobs does not matter.
+    columns: BTreeMap<Key, Column>,
+    /// Some paths were omitted.
+    pub(crate) is_truncated: bool,
+    /// Jobs that succeeded in both versions.
+    results: Totals,
+    /// Jobs that succeeded or failed in both versions.
+    outcomes: Totals,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{number::Distance, rules::Tolerance};
+#[derive(Clone, Copy, Debug, Default)]
+struct Totals {
+    /// Jobs with a baseline.
+    paired: usize,
+    /// Jobs without one.
+    outside: usize,
+}
 
-    #[test]
-    fn noise_never_explains_a_change_that_exceeds_a_tolerance() {
-        for (tolerance, is_noise) in [(None, true), (Some(Tolerance { absolute: 0.1, relative: 0.0 }), false)] {
-            let [noise, change] = [0.5, 0.2].map(|size| Change::of_numbers(Distance::new(size, 1.0), tolerance));
-            assert_eq!(explains(&noise, &change, 1), is_noise, "{tolerance:?}");
+impl Totals {
+    fn add(&mut self, is_paired: bool) {
+        *if is_paired { &mut self.paired } else { &mut self.outside } += 1;
+    }
+}
+
+/// The rows of one key. They are spooled, so that only one column at a time needs memory.
+#[derive(Debug, Default)]
+struct Column {
+    schema: String,
+    path: String,
+    is_noisy: bool,
+    chunks: Vec<Span>,
+    buffer: Vec<u8>,
+    positions: Vec<Position>,
+}
+
+impl Column {
+    fn rows<F: Read + Write + Seek>(&self, store: &mut Store<F>) -> io::Result<Vec<Row>> {
+        let mut rows = Vec::new();
+        for chunk in self.chunks.iter().map(|span| store.read(*span)).chain([Ok(self.buffer.clone())]) {
+            let chunk = chunk?;
+            let mut rest = &chunk[..];
+            while !rest.is_empty() {
+                let (row, after) = postcard::take_from_bytes(rest).map_err(io::Error::other)?;
+                rows.push(row);
+                rest = after;
+            }
         }
+        Ok(rows)
+    }
+}
+
+/// What the tests make of a job's differences.
+#[derive(Debug, Default)]
+pub(crate) struct Statuses {
+    by_key: BTreeMap<Key, PathStatus>,
+    /// There was noise in more paths than were tracked.
+    pub(crate) is_truncated: bool,
+}
+
+impl Statuses {
+    pub(crate) fn of(&self, key: Option<Key>) -> PathStatus {
+        key.map_or(PathStatus::Fail, |key| self.by_key.get(&key).copied().unwrap_or(self.untracked()))
+    }
+
+    pub(crate) fn untracked(&self) -> PathStatus {
+        if self.is_truncated { PathStatus::Inconclusive } else { PathStatus::Fail }
+    }
+}
+
+fn sample_rank(job: Job) -> u64 {
+    xxhash_rust::xxh3::xxh3_64_with_seed(&job.offset.to_le_bytes(), job.partition.into())
+}
+
+impl Baseline {
+    pub(crate) fn add_to_sample(&mut self, job: Job, baseline: Span) {
+        self.sample.insert(sample_rank(job), baseline);
+        if self.sample.len() > SAMPLE_COUNT_MAX {
+            self.sample.pop_last();
+        }
+    }
+
+    /// Finds the objects with dynamic keys. Call it when the sample is complete; further calls do nothing.
+    pub(crate) fn prepare<F: Read + Write + Seek>(&mut self, store: &mut Store<F>) -> io::Result<()> {
+        if self.maps.is_some() || self.sample.is_empty() {
+            return Ok(());
+        }
+        let (mut outcomes, mut size) = (Vec::new(), 0);
+        for span in self.sample.values() {
+            size += span.size();
+            if size > MAP_SAMPLE_SIZE_MAX {
+                break;
+            }
+            outcomes.push(store.without_contents(*span)?.0);
+        }
+        self.maps = Some(Maps::find(&outcomes));
+        Ok(())
+    }
+
+    /// `None` if there is no baseline.
+    pub(crate) fn observer(&self, schema: &str) -> Option<Observer<'_>> {
+        Some(Observer::new(self.maps.as_ref()?, &self.columns, schema))
+    }
+
+    /// Adds whether a job failed in each run.
+    pub(crate) fn add_failures(&mut self, old: bool, new: bool, baseline: Option<bool>) {
+        if self.maps.is_some() {
+            self.outcomes.add(baseline.is_some());
+            let observe = |run| Observations::of_failure(old, run);
+            self.add("", observe(new), baseline.map(observe));
+        }
+    }
+
+    /// Adds a job that succeeded in both versions.
+    pub(crate) fn add_results(&mut self, schema: &str, new: Observations, baseline: Option<Observations>) {
+        self.results.add(baseline.is_some());
+        self.add(schema, new, baseline);
+    }
+
+    fn add(&mut self, schema: &str, new: Observations, baseline: Option<Observations>) {
+        let is_paired = baseline.is_some();
+        let baseline = baseline.unwrap_or_default();
+        self.is_truncated |= new.is_truncated || baseline.is_truncated;
+        let unchanged = Observed::default();
+        let pairs = crate::payload::merge_join(new.all.iter(), baseline.all.iter(), |one, other| one.0.cmp(&other.0));
+        for (new, baseline) in pairs {
+            let Some((key, Observed { path, .. })) = new.or(baseline) else { continue };
+            let create = || Column { schema: schema.to_owned(), path: path.clone(), ..Column::default() };
+            let column = self.columns.entry(*key).or_insert_with(create);
+            column.is_noisy |= baseline.is_some();
+            let [new, baseline] = [new, baseline].map(|run| run.map_or(&unchanged, |(_, observed)| observed));
+            if is_paired {
+                Position::add(&mut column.positions, &new.positions, &baseline.positions);
+            }
+            let row = Row { is_paired, new: new.deviation, baseline: baseline.deviation };
+            postcard::to_io(&row, &mut column.buffer).expect("writing numbers to a Vec cannot fail");
+            if self.columns.len() > PATH_COUNT_MAX {
+                self.columns.pop_last();
+                self.is_truncated = true;
+            }
+        }
+    }
+
+    /// Moves full buffers to the file.
+    pub(crate) fn spool<F: Read + Write + Seek>(&mut self, store: &mut Store<F>) -> io::Result<()> {
+        for column in self.columns.values_mut().filter(|column| column.buffer.len() >= CHUNK_SIZE_MAX) {
+            column.chunks.push(store.append(&[&column.buffer])?);
+            column.buffer.clear();
+        }
+        Ok(())
+    }
+
+    /// Tests each column that varies in the baseline.
+    pub(crate) fn finish<F: Read + Write + Seek>(
+        self,
+        store: &mut Store<F>,
+    ) -> io::Result<(Vec<PathVerdict>, Statuses)> {
+        let noisy: Vec<_> = self.columns.iter().filter(|(_, column)| column.is_noisy).collect();
+        let Some(maps) = self.maps.as_ref().filter(|_| !noisy.is_empty()) else { return Ok(Default::default()) };
+        let mut census = Census::new(maps, noisy.iter().map(|(key, _)| key.path));
+        for span in self.sample.values() {
+            census.add(&store.outcome(*span)?);
+        }
+        let mut findings = Vec::new();
+        for (key, column) in &noisy {
+            let totals = if column.path == FAILURE_PATH { self.outcomes } else { self.results };
+            let mut rows = column.rows(store)?;
+            findings.push(Series::new(**key, &mut rows, &column.positions, totals, &census).evaluate());
+        }
+        let tested_count = findings.iter().filter(|finding| finding.is_tested()).count();
+        let mut by_key: BTreeMap<_, _> = self.columns.keys().map(|key| (*key, PathStatus::Fail)).collect();
+        let paths = noisy.into_iter().zip(findings).map(|((key, column), finding)| {
+            let verdict = finding.into_verdict(&column.schema, &column.path, tested_count);
+            by_key.insert(*key, verdict.status);
+            verdict
+        });
+        Ok((paths.collect(), Statuses { by_key, is_truncated: self.is_truncated }))
     }
 }

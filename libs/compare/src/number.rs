@@ -62,8 +62,33 @@ impl<'a> Number<'a> {
         Decimal { is_negative, digits: significant.to_owned(), point }
     }
 
+    /// The digits as an integer and the number of decimals, for a short number without an exponent. Most numbers are
+    /// such, and need no allocation.
+    fn fixed_point(self) -> Option<(i64, u32)> {
+        let (mut digits, mut decimals) = (0i64, 0);
+        for (index, byte) in self.0.bytes().enumerate() {
+            match byte {
+                b'0'..=b'9' => digits = digits.checked_mul(10)?.checked_add((byte - b'0').into())?,
+                b'.' => decimals = self.0.len() - index - 1,
+                b'-' => {}
+                _ => return None,
+            }
+        }
+        (decimals <= 18).then_some((if self.0.starts_with('-') { -digits } else { digits }, decimals as u32))
+    }
+
+    /// As [`exact_difference`], if one division of exact doubles gives it.
+    fn short_difference(self, other: Number<'_>) -> Option<f64> {
+        let (one, two) = (self.fixed_point()?, other.fixed_point()?);
+        let decimals = one.1.max(two.1);
+        let [one, two] = [one, two].map(|(digits, own)| i128::from(digits) * i128::from(10i64.pow(decimals - own)));
+        let difference = one.abs_diff(two);
+        (difference < 1 << 53).then(|| difference as i64 as f64 / 10i64.pow(decimals) as f64)
+    }
+
     pub(crate) fn is_equal(self, other: Number<'_>) -> bool {
-        self.0 == other.0 || self.decimal() == other.decimal()
+        self.0 == other.0
+            || self.short_difference(other).map_or_else(|| self.decimal() == other.decimal(), |size| size == 0.0)
     }
 
     /// Writes a form that is identical for equal numbers.
@@ -78,8 +103,8 @@ impl<'a> Number<'a> {
         let (one, two) = (self.to_double()?, other.to_double()?);
         let largest = one.abs().max(two.abs());
         // As doubles, 1.10 and 1.11 are further apart than 0.01.
-        let absolute =
-            exact_difference(&self.decimal(), &other.decimal()).unwrap_or_else(|| (one - two).abs()).min(f64::MAX);
+        let exact = self.short_difference(other).or_else(|| exact_difference(&self.decimal(), &other.decimal()));
+        let absolute = exact.unwrap_or_else(|| (one - two).abs()).min(f64::MAX);
         Some(Distance::new(absolute, largest))
     }
 }
@@ -124,6 +149,15 @@ mod tests {
                 out
             };
             assert_eq!(canonical(one) == canonical(two), is_equal, "{one} and {two}");
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn the_short_path_gives_the_exact_difference(texts in ["-?[0-9]{1,3}(\\.[0-9]{1,19})?"; 2]) {
+            let (one, two) = (Number(&texts[0]), Number(&texts[1]));
+            let short = one.short_difference(two);
+            assert!(short.is_none() || short == exact_difference(&one.decimal(), &two.decimal()));
         }
     }
 

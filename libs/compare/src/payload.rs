@@ -1,6 +1,7 @@
 //! Compares two successful results of a job.
 
 mod arrays;
+mod artifacts;
 
 use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
 
@@ -15,11 +16,12 @@ use crate::{
     differences::{Change, Differences, Kinds, Location},
     excerpt::{excerpt, excerpts},
     json::{self, Value},
-    limits::{PATH_COUNT_MAX, TRIAL_DEPTH_MAX},
+    limits::{EXCERPT_LENGTH_MAX, PATH_COUNT_MAX, TRIAL_DEPTH_MAX},
+    noise::{Observations, Observer, Values},
     number::{Distance, Number},
     parsed::Parsed,
     path::{self, Step},
-    rules::{ARTIFACTS_PATH, DTYPE_PATH, NO_RULE, Rule, SCHEMA_PATH, SHAPE_PATH, Setting, Tolerance},
+    rules::{DTYPE_PATH, NO_RULE, Rule, SCHEMA_PATH, SHAPE_PATH, Setting, Tolerance},
     similarity::{bit_error_rate, cosine},
     summary::{Example, Extremes},
 };
@@ -31,17 +33,19 @@ pub(crate) struct Compared {
     pub(crate) tolerated: BTreeMap<String, (Measure, f64)>,
     /// Some value or artifact was compared and found equal, exactly or within a limit.
     pub(crate) is_confirmed: bool,
+    /// Empty without an observer.
+    pub(crate) observations: Observations,
 }
 
 /// Applies the rule for the old result's schema.
-pub(crate) fn compare(rules: &Rules, job: Job, payloads: &[Parsed<'_>; 2]) -> Compared {
+pub(crate) fn compare(rules: &Rules, job: Job, payloads: &[Parsed<'_>; 2], observer: Option<Observer<'_>>) -> Compared {
     let (old, new) = (payloads[0].outcome, payloads[1].outcome);
     let given = rules.of(&old.schema);
     let rule = given.unwrap_or(&NO_RULE);
     let is_confirmed = old.payload == new.payload || (!old.artifacts.is_empty() && old.artifacts == new.artifacts);
-    let mut walk = Walk { is_confirmed, ..Walk::new(rule, job, old.schema.as_str().into()) };
+    let mut walk = Walk { is_confirmed, observer, ..Walk::new(rule, job, old.schema.as_str().into()) };
     walk.metadata(SCHEMA_PATH, rule.ignores_schema, &old.schema, &new.schema);
-    walk.metadata(ARTIFACTS_PATH, rule.ignores_artifacts(), &old.artifacts, &new.artifacts);
+    walk.artifacts(payloads);
     let layouts = old.layout.as_ref().zip(new.layout.as_ref());
     if let Some((old, new)) = layouts {
         walk.metadata(DTYPE_PATH, rule.ignores_dtype, &old.dtype, &new.dtype);
@@ -55,7 +59,8 @@ pub(crate) fn compare(rules: &Rules, job: Job, payloads: &[Parsed<'_>; 2]) -> Co
     for (location, _) in walk.found.iter() {
         walk.tolerated.remove(&location.path);
     }
-    Compared { differences: walk.found, tolerated: walk.tolerated, is_confirmed: walk.is_confirmed }
+    let observations = walk.observer.map(|observer| observer.observations).unwrap_or_default();
+    Compared { observations, differences: walk.found, tolerated: walk.tolerated, is_confirmed: walk.is_confirmed }
 }
 
 /// An empty value in place of another one is a change of structure: noise in its content does not explain it.
@@ -77,6 +82,7 @@ struct Walk<'r, 'v> {
     /// Nesting depth of trial comparisons, which match the elements of unordered arrays.
     trial_depth: usize,
     found: Differences,
+    observer: Option<Observer<'r>>,
     tolerated: BTreeMap<String, (Measure, f64)>,
     /// The steps and the value that were last added to `tolerated`.
     last_tolerated: (Vec<Step<'v>>, f64),
@@ -92,6 +98,7 @@ impl<'r, 'v> Walk<'r, 'v> {
             steps: Vec::new(),
             trial_depth: 0,
             found: Differences::default(),
+            observer: None,
             tolerated: BTreeMap::new(),
             last_tolerated: (Vec::new(), 0.0),
             is_confirmed: true,
@@ -117,8 +124,14 @@ impl<'r, 'v> Walk<'r, 'v> {
         }
     }
 
-    fn add(&mut self, change: Change, example: impl FnOnce() -> Example) {
-        self.found.add(Location::new(&self.steps, &self.schema), change, example);
+    /// Records a difference at the current path. One that breaks a rule is never noise.
+    fn add(&mut self, mut change: Change, values: Values<'_>, example: impl FnOnce() -> Example) {
+        if self.rule.is_exact {
+            change.kinds.0 |= Kinds::OVER_LIMIT.0;
+        }
+        let observer = self.observer.as_mut().filter(|_| !change.is_over_limit());
+        let key = observer.map(|observer| observer.add(&self.steps, values, change.extremes.absolute_max));
+        self.found.add(Location::new(&self.steps, &self.schema), change, key, example);
     }
 
     /// Records that the values at the current path are equal.
@@ -130,7 +143,10 @@ impl<'r, 'v> Walk<'r, 'v> {
     fn metadata(&mut self, path: &str, is_ignored: bool, old: &str, new: &str) {
         if old != new && !is_ignored {
             let (job, kinds) = (self.job, kind_of_change(old.as_bytes(), new.as_bytes()));
-            self.found.add(Location::metadata(path, &self.schema), kinds.into(), || example(job, old, new, None));
+            let kinds = if self.rule.is_exact { Kinds(kinds.0 | Kinds::OVER_LIMIT.0) } else { kinds };
+            let observer = self.observer.as_mut().filter(|_| !self.rule.is_exact);
+            let key = observer.map(|observer| observer.add_metadata(path, old, new));
+            self.found.add(Location::metadata(path, &self.schema), kinds.into(), key, || example(job, old, new, None));
         }
     }
 
@@ -148,7 +164,9 @@ impl<'r, 'v> Walk<'r, 'v> {
                     return self.arrays(old, new);
                 }
                 let note = format!("arrays of {} and {} elements", old.element_count(), new.element_count());
-                return self.add(Kinds::STRUCTURE.into(), || example(job, &old.excerpt(), &new.excerpt(), Some(note)));
+                let values = Values::Bytes(old_bytes, new_bytes);
+                return self
+                    .add(Kinds::STRUCTURE.into(), values, || example(job, &old.excerpt(), &new.excerpt(), Some(note)));
             }
             (Some(Err(error)), _) => (value, Some(format!("the old payload {error}"))),
             (_, Some(Err(error))) => (value, Some(format!("the new payload {error}"))),
@@ -183,7 +201,8 @@ impl<'r, 'v> Walk<'r, 'v> {
     /// Records a difference between two payloads that are compared as bytes.
     fn bytes(&mut self, old: &[u8], new: &[u8], kinds: Kinds, note: Option<String>) {
         let job = self.job;
-        self.add(kinds.into(), || match (std::str::from_utf8(old), std::str::from_utf8(new)) {
+        let values = if kinds == kind_of_change(old, new) { Values::Bytes(old, new) } else { Values::Formats };
+        self.add(kinds.into(), values, || match (std::str::from_utf8(old), std::str::from_utf8(new)) {
             (Ok(old), Ok(new)) => example(job, old, new, note),
             _ => {
                 let start = old.iter().zip(new).take_while(|(old, new)| old == new).count();
@@ -202,7 +221,12 @@ impl<'r, 'v> Walk<'r, 'v> {
             let size = |bytes: &[u8]| Some(format!("{} bytes", bytes.len()));
             let note = Some(format!("bit-error rate {rate:.6}, the maximum is {max}"));
             let job = self.job;
-            self.add(Change::over_limit(extremes), || Example { job, old: size(old), new: size(new), note });
+            self.add(Change::over_limit(extremes), Values::Bytes(old, new), || Example {
+                job,
+                old: size(old),
+                new: size(new),
+                note,
+            });
         } else {
             self.tolerate_bits(rate, max);
         }
@@ -227,13 +251,16 @@ impl<'r, 'v> Walk<'r, 'v> {
             return;
         }
         let job = self.job;
-        self.add(change, || {
+        self.add(change, Values::Json(old, new), || {
             let [old, new] = [old, new].map(|value| {
                 let mut text = String::new();
                 value.map(|value| value.write(&mut text)).map(|()| text)
             });
             match (old, new) {
-                (Some(old), Some(new)) => example(job, &old, &new, note),
+                (Some(old), Some(new)) if old.len().max(new.len()) > EXCERPT_LENGTH_MAX => {
+                    example(job, &old, &new, note)
+                }
+                (old @ Some(_), new @ Some(_)) => Example { job, old, new, note },
                 (old, new) => Example { job, old: old.as_deref().map(excerpt), new: new.as_deref().map(excerpt), note },
             }
         });
@@ -295,6 +322,9 @@ impl<'r, 'v> Walk<'r, 'v> {
         if one.is_equal(other) {
             return self.confirm();
         }
+        if self.rule.ignores(&self.steps) {
+            return;
+        }
         let (distance, tolerance) = (one.distance(other), self.rule.tolerance(&self.steps));
         if !self.is_tolerated(distance, tolerance) {
             let change = distance.map_or(Kinds::VALUE.into(), |distance| Change::of_numbers(distance, tolerance));
@@ -327,7 +357,8 @@ impl<'r, 'v> Walk<'r, 'v> {
         let found = if one.len() == other.len() {
             self.check_cosine(cosine(one.iter().copied(), other.iter().copied()), min)
         } else {
-            Some((Kinds::STRUCTURE.into(), format!("vectors of {} and {} numbers", one.len(), other.len())))
+            let kinds = Kinds(Kinds::STRUCTURE.0 | Kinds::OVER_LIMIT.0);
+            Some((kinds.into(), format!("vectors of {} and {} numbers", one.len(), other.len())))
         };
         if let Some((change, note)) = found {
             self.add_difference(Some(old), Some(new), change, Some(note));
@@ -351,7 +382,7 @@ impl<'r, 'v> Walk<'r, 'v> {
     }
 
     fn objects(&mut self, old: &'v [Field<'v>], new: &'v [Field<'v>]) {
-        let order = |old: &&Field<'_>, new: &&Field<'_>| old.0.cmp(&new.0);
+        let order = |old: &&Field<'_>, new: &&Field<'_>| json::compare_names(&old.0, &new.0);
         for (old, new) in merge_join(old.iter(), new.iter(), order) {
             let Some((name, _)) = old.or(new) else { continue };
             self.steps.push(Step::Field(name));
@@ -467,7 +498,7 @@ fn compare_sort_keys(one: &SortKey, other: &SortKey) -> Ordering {
 }
 
 /// Merge-joins two sorted lists. An item without a match is paired with `None`.
-fn merge_join<T>(
+pub(crate) fn merge_join<T>(
     old: impl Iterator<Item = T>,
     new: impl Iterator<Item = T>,
     order: impl Fn(&T, &T) -> Ordering,

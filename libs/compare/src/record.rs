@@ -1,7 +1,7 @@
 //! What was found for one job. It stays in the spool file until the whole baseline is known.
 
 use std::{
-    collections::HashMap,
+    borrow::Cow,
     fs::File,
     io::{self, Read, Seek, Write},
 };
@@ -9,55 +9,78 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Class, Job, JobDifference, Measure,
-    differences::{Change, Kinds},
-    noise,
+    Class, Job, JobDifference, Measure, PathStatus,
+    differences::Change,
+    noise::{Key, Statuses},
     payload::Compared,
     store::{Span, Store},
 };
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Record {
+pub(crate) struct Record<'a> {
     /// `None` if the results differ, in which case the class depends on the noise.
     pub(crate) class: Option<Class>,
-    pub(crate) failure: Option<String>,
-    pub(crate) schema: String,
-    pub(crate) differences: Vec<AtPath>,
+    pub(crate) failure: Option<&'a str>,
+    pub(crate) schema: &'a str,
+    pub(crate) differences: Vec<AtPath<'a>>,
     /// Differences within the limit of a rule: path, measure and value.
-    pub(crate) tolerated: Vec<(String, Measure, f64)>,
+    pub(crate) tolerated: Vec<(&'a str, Measure, f64)>,
     /// The job differs in more paths than were recorded.
     is_truncated: bool,
     /// Some other value was compared and found equal.
     is_confirmed: bool,
+    /// The worst status of its differences. Set by [`Record::read`].
+    #[serde(skip)]
+    pub(crate) status: Option<PathStatus>,
 }
 
 /// A job's largest difference at one path.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct AtPath {
+pub(crate) struct AtPath<'a> {
     pub(crate) digest: u64,
-    pub(crate) path: String,
+    pub(crate) path: &'a str,
     pub(crate) change: Change,
     /// The old value, the new value and a note.
-    texts: [Option<String>; 3],
-    /// Set by [`Jobs::read`].
+    texts: [Option<&'a str>; 3],
+    keys: Cow<'a, [Option<Key>]>,
+    /// The worst status of the keys. Set by [`Record::read`].
     #[serde(skip)]
-    pub(crate) is_noise: bool,
+    status: Option<PathStatus>,
 }
 
-impl Record {
-    pub(crate) fn of_class(class: Class, failure: Option<String>) -> Self {
+fn is_change(status: Option<PathStatus>) -> bool {
+    status > Some(PathStatus::Ignored)
+}
+
+impl<'a> Record<'a> {
+    pub(crate) fn write<F: Read + Write + Seek>(&self, store: &mut Store<F>) -> io::Result<Span> {
+        store.append(&[&postcard::to_io(self, Vec::with_capacity(512)).map_err(io::Error::other)?])
+    }
+
+    pub(crate) fn read(bytes: &'a [u8], statuses: &Statuses) -> io::Result<Self> {
+        let mut record: Self = postcard::from_bytes(bytes).map_err(io::Error::other)?;
+        record.status = record.is_truncated.then(|| statuses.untracked());
+        for found in &mut record.differences {
+            found.status = found.keys.iter().map(|key| statuses.of(*key)).max();
+            record.status = record.status.max(found.status);
+        }
+        Ok(record)
+    }
+
+    pub(crate) fn of_class(class: Class, failure: Option<&'a str>) -> Self {
         Self { class: Some(class), failure, ..Self::default() }
     }
 
-    pub(crate) fn of_results(schema: &str, compared: &Compared) -> Self {
+    pub(crate) fn of_results(schema: &'a str, compared: &'a Compared) -> Self {
         let differences = compared.differences.iter().map(|(location, found)| {
-            let example = found.largest.as_ref().unwrap_or(&found.example).clone();
-            let (path, texts) = (location.path.clone(), [example.old, example.new, example.note]);
-            AtPath { digest: location.digest(), path, change: found.change, texts, is_noise: false }
+            let example = found.largest.as_ref().unwrap_or(&found.example);
+            let texts = [&example.old, &example.new, &example.note].map(Option::as_deref);
+            let (path, keys) = (&*location.path, Cow::from(&found.keys));
+            AtPath { digest: location.digest(), path, change: found.change, texts, keys, status: None }
         });
-        let tolerated = compared.tolerated.iter().map(|(path, (measure, value))| (path.clone(), *measure, *value));
+        let tolerated = compared.tolerated.iter().map(|(path, (measure, value))| (&**path, *measure, *value));
         Self {
-            schema: schema.to_owned(),
+            schema,
             differences: differences.collect(),
             tolerated: tolerated.collect(),
             is_truncated: compared.differences.is_truncated,
@@ -67,33 +90,33 @@ impl Record {
     }
 
     /// The differences that noise does not explain.
-    pub(crate) fn changes(&self) -> impl DoubleEndedIterator<Item = &AtPath> {
-        self.differences.iter().filter(|found| !found.is_noise)
+    pub(crate) fn changes(&self) -> impl DoubleEndedIterator<Item = &AtPath<'a>> {
+        self.differences.iter().filter(|found| is_change(found.status))
     }
 
     pub(crate) fn class(&self) -> Class {
-        let is_changed = self.is_truncated || self.changes().next().is_some();
-        self.class.unwrap_or(if is_changed { Class::Changed } else { Class::Equal })
+        self.class.unwrap_or(if is_change(self.status) { Class::Changed } else { Class::Equal })
     }
 
-    /// Whether rules and noise left a value to compare. A numeric difference within the noise counts as one.
+    /// Whether rules and noise left a value to compare. A path that passed its test counts as one.
     pub(crate) fn is_confirmed(&self) -> bool {
-        self.is_confirmed || self.differences.iter().any(|found| found.change.kinds == Kinds::default())
+        self.is_confirmed || self.differences.iter().any(|found| found.status == Some(PathStatus::Pass))
     }
 
     /// The path, measure and value of each difference that has a magnitude, and whether it counts as a change.
     pub(crate) fn magnitudes(&self) -> impl Iterator<Item = (&str, Measure, f64, bool)> {
         let found = self.differences.iter().filter_map(|found| {
             let (measure, value) = found.change.magnitude()?;
-            Some((&*found.path, measure, value, !found.is_noise))
+            Some((found.path, measure, value, is_change(found.status)))
         });
-        found.chain(self.tolerated.iter().map(|(path, measure, value)| (&**path, *measure, *value, false)))
+        found.chain(self.tolerated.iter().map(|(path, measure, value)| (*path, *measure, *value, false)))
     }
 
     /// The job with its difference at one path.
     pub(crate) fn at(&self, job: Job, found: &AtPath) -> JobDifference {
-        let ((measure, value), [old, new, note]) = (found.change.size(), found.texts.clone());
-        let (schema, path, measure) = (Some(self.schema.clone()), Some(found.path.clone()), Some(measure));
+        let ((measure, value), [old, new, note]) =
+            (found.change.size(), found.texts.map(|text| text.map(str::to_owned)));
+        let (schema, path, measure) = (Some(self.schema.to_owned()), Some(found.path.to_owned()), Some(measure));
         let changed_paths = self.changes().count() as u64;
         let row = JobDifference::new(job, Class::Changed);
         JobDifference { schema, path, measure, value, old, new, note, changed_paths, ..row }
@@ -104,13 +127,17 @@ impl Record {
         let by_size = |one: &&AtPath, other: &&AtPath| {
             one.change.size().partial_cmp(&other.change.size()).unwrap_or(std::cmp::Ordering::Equal)
         };
-        if let Some(found) = self.changes().rev().max_by(by_size) {
+        // A difference at a failed path says more than an undecided one.
+        let has_failed = self.changes().any(|found| found.status == Some(PathStatus::Fail));
+        let is_relevant = |found: &&AtPath| !has_failed || found.status == Some(PathStatus::Fail);
+        if let Some(found) = self.changes().filter(is_relevant).rev().max_by(by_size) {
             return self.at(job, found);
         }
-        let mut row = JobDifference { failure: self.failure.clone(), ..JobDifference::new(job, self.class()) };
+        let mut row =
+            JobDifference { failure: self.failure.map(str::to_owned), ..JobDifference::new(job, self.class()) };
         let allowed = self.magnitudes().max_by(|one, other| one.1.cmp(&other.1).then(one.2.total_cmp(&other.2)));
         if let Some((path, measure, value, _)) = allowed {
-            (row.schema, row.path) = (Some(self.schema.clone()), Some(path.to_owned()));
+            (row.schema, row.path) = (Some(self.schema.to_owned()), Some(path.to_owned()));
             (row.measure, row.value) = (Some(measure), Some(value));
         }
         row
@@ -123,20 +150,7 @@ pub struct Jobs<F = File> {
     pub(crate) store: Store<F>,
     /// A job without a record has no difference.
     pub(crate) remaining: std::vec::IntoIter<(Job, Option<Span>)>,
-    /// The noise by the digest of its path.
-    pub(crate) noise: HashMap<u64, Change>,
-    pub(crate) baseline_job_count: u64,
-}
-
-impl<F: Read + Write + Seek> Jobs<F> {
-    pub(crate) fn read(&mut self, span: Span) -> io::Result<Record> {
-        let mut record: Record = serde_json::from_slice(&self.store.read(span)?)?;
-        for found in &mut record.differences {
-            let explains = |noise| noise::explains(noise, &found.change, self.baseline_job_count);
-            found.is_noise = self.noise.get(&found.digest).is_some_and(explains);
-        }
-        Ok(record)
-    }
+    pub(crate) statuses: Statuses,
 }
 
 impl<F: Read + Write + Seek> Iterator for Jobs<F> {
@@ -144,7 +158,9 @@ impl<F: Read + Write + Seek> Iterator for Jobs<F> {
 
     fn next(&mut self) -> Option<Self::Item> {
         Some(match self.remaining.next()? {
-            (job, Some(span)) => self.read(span).map(|record| record.largest(job)),
+            (job, Some(span)) => {
+                self.store.read(span).and_then(|bytes| Ok(Record::read(&bytes, &self.statuses)?.largest(job)))
+            }
             (job, None) => Ok(JobDifference::new(job, Class::Equal)),
         })
     }

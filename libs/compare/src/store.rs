@@ -13,11 +13,18 @@ pub(crate) struct Span {
     size: u32,
 }
 
+impl Span {
+    pub(crate) fn size(self) -> usize {
+        self.size as usize
+    }
+}
+
 /// An append-only file that no other process writes.
 ///
 /// ```text
 /// 0        4           8         12      16      20
-/// │ schema │ artifacts │ failure │ dtype │ shape │ the five texts… │ payload…     sizes first; 2^32 - 1 is none
+/// │ schema │ artifacts │ failure │ dtype │ shape │ the five texts… │ contents │ payload…
+/// The sizes come first; 2^32 - 1 is none. The contents are a count and the spans of other outcomes.
 /// ```
 #[derive(Debug)]
 pub(crate) struct Store<F> {
@@ -26,7 +33,12 @@ pub(crate) struct Store<F> {
     written: u64,
     /// Appended bytes that have not been written yet.
     buffer: Vec<u8>,
+    /// Recently read pages with their positions. Jobs are read in nearly the order in which they were written.
+    pages: Vec<(u64, Vec<u8>)>,
 }
+
+const PAGE_SIZE: u64 = 8 << 10;
+const PAGE_COUNT: usize = 509;
 
 const NO_TEXT: u32 = u32::MAX;
 
@@ -36,7 +48,7 @@ fn invalid(problem: &str) -> io::Error {
 
 impl<F: Read + Write + Seek> Store<F> {
     pub(crate) fn new(file: F) -> Self {
-        Self { file, written: 0, buffer: Vec::new() }
+        Self { file, written: 0, buffer: Vec::new(), pages: vec![(0, Vec::new()); PAGE_COUNT] }
     }
 
     /// # Errors
@@ -66,41 +78,70 @@ impl<F: Read + Write + Seek> Store<F> {
         if span.position + u64::from(span.size) > self.written {
             self.flush()?;
         }
-        let mut bytes = vec![0; span.size as usize];
-        self.file.seek(SeekFrom::Start(span.position))?;
-        self.file.read_exact(&mut bytes)?;
-        Ok(bytes)
+        let mut read = |position, bytes: &mut [u8]| {
+            self.file.seek(SeekFrom::Start(position))?;
+            self.file.read_exact(bytes)
+        };
+        let offset = span.position % PAGE_SIZE;
+        let (start, range) = (span.position - offset, offset as usize..offset as usize + span.size());
+        if range.end > PAGE_SIZE as usize {
+            let mut bytes = vec![0; span.size()];
+            return read(span.position, &mut bytes).map(|()| bytes);
+        }
+        let page = &mut self.pages[(start / PAGE_SIZE) as usize % PAGE_COUNT];
+        if page.0 != start || page.1.len() < range.end {
+            let mut bytes = std::mem::take(&mut page.1);
+            bytes.resize(PAGE_SIZE.min(self.written - start) as usize, 0);
+            read(start, &mut bytes)?;
+            *page = (start, bytes);
+        }
+        Ok(page.1[range].to_vec())
     }
 
     pub(crate) fn append_outcome(&mut self, outcome: &Outcome) -> io::Result<Span> {
         let size = |text: &str| u32::try_from(text.len()).map_err(|_| invalid("a string must be smaller than 4 GiB"));
-        let Outcome { schema, payload, artifacts, layout, failure } = outcome;
+        let Outcome { schema, payload, artifacts, contents, layout, failure } = outcome;
         let (dtype, shape) = layout.as_ref().map(|layout| (&layout.dtype, &layout.shape)).unzip();
         let texts = [Some(schema), Some(artifacts), failure.as_ref(), dtype, shape];
-        let mut header = Vec::new();
+        let mut header = Vec::with_capacity(64);
         for text in texts {
             header.extend(text.map_or(Ok(NO_TEXT), |text| size(text))?.to_le_bytes());
         }
         header.extend(texts.into_iter().flatten().flat_map(|text| text.bytes()));
+        header.extend((contents.len() as u32).to_le_bytes());
+        for content in contents {
+            let Span { position, size } = self.append_outcome(content)?;
+            header.extend(position.to_le_bytes().into_iter().chain(size.to_le_bytes()));
+        }
         self.append(&[&header, payload])
     }
 
+    /// An outcome, and the spans of its contents.
+    pub(crate) fn without_contents(&mut self, span: Span) -> io::Result<(Outcome, Vec<Span>)> {
+        parsed(self.read(span)?.into()).ok_or_else(|| invalid("the temporary file is corrupt"))
+    }
+
     pub(crate) fn outcome(&mut self, span: Span) -> io::Result<Outcome> {
-        let bytes = Bytes::from(self.read(span)?);
-        parsed(&bytes).ok_or_else(|| invalid("the temporary file is corrupt"))
+        let (outcome, contents) = self.without_contents(span)?;
+        let contents = contents.into_iter().map(|span| self.outcome(span)).collect::<io::Result<_>>()?;
+        Ok(Outcome { contents, ..outcome })
     }
 }
 
-fn parsed(bytes: &Bytes) -> Option<Outcome> {
-    let mut rest = bytes.clone();
+fn parsed(mut rest: Bytes) -> Option<(Outcome, Vec<Span>)> {
     let sizes = [(); 5].map(|()| rest.try_get_u32_le().ok());
     let [schema, artifacts, failure, dtype, shape] = sizes.map(|size| match size? {
         NO_TEXT => Some(None),
         size => {
-            let bytes = (size as usize <= rest.len()).then(|| rest.split_to(size as usize))?;
-            String::from_utf8(bytes.to_vec()).ok().map(Some)
+            let text = str::from_utf8(rest.get(..size as usize)?).ok()?.to_owned();
+            rest.advance(text.len());
+            Some(Some(text))
         }
     });
     let layout = dtype?.zip(shape?).map(|(dtype, shape)| Layout { dtype, shape });
-    Some(Outcome { schema: schema??, payload: rest, artifacts: artifacts??, layout, failure: failure? })
+    let count = rest.try_get_u32_le().ok()?;
+    let span = |_| Some(Span { position: rest.try_get_u64_le().ok()?, size: rest.try_get_u32_le().ok()? });
+    let spans = (0..count).map(span).collect::<Option<_>>()?;
+    let (schema, artifacts, failure) = (schema??, artifacts??, failure?);
+    Some((Outcome { schema, payload: rest, artifacts, contents: Vec::new(), layout, failure }, spans))
 }

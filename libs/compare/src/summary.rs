@@ -4,10 +4,12 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Class, Distribution, Job, JobDifference, display::counted};
+use crate::{Class, Distribution, Job, JobDifference, Verdict, display::counted};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Summary {
+    #[serde(default)]
+    pub verdict: Verdict,
     pub counts: Counts,
     /// The paths that differ, excluding noise. At most 100, sorted by job count, highest first.
     pub paths: Vec<PathDifference>,
@@ -27,6 +29,9 @@ pub struct Summary {
     /// At most 100, sorted by the number of changed jobs, highest first.
     #[serde(default)]
     pub distributions: Vec<Distribution>,
+    /// Set by the caller, if it scored the results.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub score: Option<crate::Score>,
 }
 
 /// A rule, or an entry of one, that matched nothing, could not be applied, or accepts everything.
@@ -75,6 +80,12 @@ pub struct Counts {
     pub unchecked: u64,
     pub both_failed: u64,
     pub changed: u64,
+    /// Changed jobs that differ only in paths whose test is inconclusive, or that cannot be judged.
+    #[serde(default)]
+    pub undecided: u64,
+    /// Changed jobs that break an explicit rule: `tolerance`, `cosine`, `bits` or `exact`.
+    #[serde(default)]
+    pub over_limit: u64,
     pub newly_failing: u64,
     pub newly_fixed: u64,
     pub missing: u64,
@@ -82,6 +93,12 @@ pub struct Counts {
     /// Jobs without an old result that failed in the new version.
     #[serde(default)]
     pub only_new_failing: u64,
+    /// Jobs that were not replayed because the filter could not be evaluated on them. They have no class.
+    #[serde(default)]
+    pub skipped: u64,
+    /// Jobs whose old or new result could not be read. They have no class.
+    #[serde(default)]
+    pub unreadable: u64,
 }
 
 impl Counts {
@@ -108,6 +125,11 @@ impl Counts {
             Class::Missing => &mut self.missing,
             Class::OnlyNew => &mut self.only_new,
         } += 1;
+    }
+
+    /// All jobs, including the skipped and unreadable ones.
+    pub fn selected(&self) -> u64 {
+        self.jobs + self.skipped + self.unreadable
     }
 
     /// Jobs that succeeded in both versions.
@@ -223,7 +245,7 @@ pub struct Noise {
     /// The paths that vary in the baseline. At most 100, sorted by job count, highest first.
     pub paths: Vec<NoisyPath>,
     pub paths_left_out: u64,
-    /// There were over 1,000 paths. Noise in the deepest ones counts as a difference.
+    /// There were over 1,000 paths. The deepest were not counted.
     pub paths_are_cut: bool,
 }
 
@@ -298,8 +320,8 @@ impl Summary {
         let (all, compared) = (counts.jobs, counts.jobs - counts.missing - counts.only_new);
         let succeeded = counts.both_succeeded();
         let with_rate = [
-            ("both_succeeded", "both_succeeded_rate", succeeded, all),
-            ("equal", "equal_rate", counts.equal, all),
+            ("both_succeeded", "both_succeeded_rate", succeeded, counts.selected()),
+            ("equal", "equal_rate", counts.equal, counts.selected()),
             ("unchecked", "unchecked_rate", counts.unchecked, succeeded),
             ("both_failed", "both_failed_rate", counts.both_failed, compared),
             ("changed", "changed_rate", counts.changed, succeeded),
@@ -308,6 +330,9 @@ impl Summary {
             ("missing", "missing_rate", counts.missing, all - counts.only_new),
             ("only_new", "only_new_rate", counts.only_new, all),
             ("only_new_failing", "only_new_failing_rate", counts.only_new_failing, counts.only_new),
+            ("undecided", "undecided_rate", counts.undecided, succeeded),
+            ("skipped", "skipped_rate", counts.skipped, counts.selected()),
+            ("unreadable", "unreadable_rate", counts.unreadable, counts.selected()),
         ];
         let mut figures = vec![("jobs", counts.jobs as f64)];
         for (name, rate_name, count, of) in with_rate {

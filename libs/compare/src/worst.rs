@@ -62,6 +62,11 @@ pub struct JobDifference {
     pub failure: Option<String>,
     /// Number of paths that changed.
     pub changed_paths: u64,
+    /// Set if the job was scored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub old_score: Option<f64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub new_score: Option<f64>,
 }
 
 impl JobDifference {
@@ -81,6 +86,8 @@ impl JobDifference {
             note: None,
             failure: None,
             changed_paths: 0,
+            old_score: None,
+            new_score: None,
         }
     }
 

@@ -4,6 +4,7 @@ use super::{Walk, example};
 use crate::{
     array::{Element, View},
     differences::{Change, Kinds},
+    noise::Values,
     number::Distance,
     path::Step,
     similarity::cosine,
@@ -25,7 +26,9 @@ impl Walk<'_, '_> {
             let similarity = cosine(old.elements().flat_map(Element::parts), new.elements().flat_map(Element::parts));
             if let Some((change, note)) = self.check_cosine(similarity, min) {
                 let job = self.job;
-                self.add(change, || example(job, &old.excerpt(), &new.excerpt(), Some(note)));
+                self.add(change, Values::Bytes(old.bytes, new.bytes), || {
+                    example(job, &old.excerpt(), &new.excerpt(), Some(note))
+                });
             }
             return;
         }
@@ -51,6 +54,7 @@ impl Walk<'_, '_> {
         // A number that becomes NaN or infinite is not a small deviation.
         let change = distance.map_or(Kinds::STRUCTURE.into(), |distance| Change::of_numbers(distance, tolerance));
         let job = self.job;
-        self.add(change, || example(job, &old.to_string(), &new.to_string(), None));
+        let [one, other] = [old, new].map(|element| element.parts().iter().sum());
+        self.add(change, Values::Numbers(one, other), || example(job, &old.to_string(), &new.to_string(), None));
     }
 }

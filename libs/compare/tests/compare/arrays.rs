@@ -86,7 +86,7 @@ fn noise_does_not_widen_the_limits_of_array_rules() {
         [("", 0), ("tolerance=[{path='$',absolute=0.1}]", 1), ("cosine=[{path='$',at_least=0.99}]", 1)]
     {
         let summary = compared(&format!("[[rule]]\nschema='*'\n{rule}"), std::slice::from_ref(&job));
-        assert_eq!(summary.counts.changed, changed, "{rule}");
+        assert_eq!(summary.counts.changed - summary.counts.undecided, changed, "{rule}");
     }
 }
 

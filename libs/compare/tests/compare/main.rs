@@ -2,12 +2,14 @@
 #![expect(clippy::unwrap_used, reason = "tests may panic")]
 
 mod arrays;
+mod calibration;
 mod cases;
 mod coverage;
 mod guide;
 mod noise;
 mod order;
 mod reports;
+mod scores;
 mod store;
 mod worst;
 

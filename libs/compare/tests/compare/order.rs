@@ -58,6 +58,18 @@ proptest! {
 }
 
 #[test]
+fn p_values_and_bounds_do_not_depend_on_job_order() {
+    let outcome = |number: u64, run: u64| {
+        let noise = xxhash_rust::xxh3::xxh3_64_with_seed(&number.to_le_bytes(), run);
+        Some(succeeded(&format!(r#"{{"k{number}":0.{},"list":[{},1.{}]}}"#, noise % 997, noise % 50 < run, noise % 7)))
+    };
+    let outcomes = |number| (outcome(number, 0), outcome(number, 1), outcome(number, 2).filter(|_| number < 400));
+    let jobs: Vec<_> = (0..500).map(|number| (job(number), outcomes(number))).collect();
+    let [sorted, mixed] = [1, 137].map(|step| (0..500).map(|index| index * step % 500).collect::<Vec<_>>());
+    assert_eq!(summary(&jobs, [&mixed; 3]), summary(&jobs, [&sorted; 3]));
+}
+
+#[test]
 fn path_truncation_does_not_depend_on_job_order() {
     // 2,400 paths, 3 in each job, and each in two jobs.
     let outcome = |job: u64, value: u64| {

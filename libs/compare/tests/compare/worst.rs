@@ -46,8 +46,15 @@ fn many_failures_do_not_hide_the_largest_change() {
 }
 
 #[test]
+fn a_failed_path_is_worse_than_an_undecided_one() {
+    let [old, new, baseline] = [r#"{"a":0,"b":"x"}"#, r#"{"a":9,"b":"y"}"#, r#"{"a":8,"b":"x"}"#].map(succeeded);
+    assert_eq!(compared("", &[(Some(old), Some(new), Some(baseline))]).worst[0].path.as_deref(), Some("b"));
+}
+
+#[test]
 fn noise_is_never_the_worst_change() {
-    let [old, new, baseline] = [r#"{"t":0,"n":1}"#, r#"{"t":900,"n":2}"#, r#"{"t":800,"n":1}"#].map(succeeded);
+    let [old, new, baseline] =
+        [r#"{"t":1750000000,"n":1}"#, r#"{"t":1750000900,"n":2}"#, r#"{"t":1750000800,"n":1}"#].map(succeeded);
     let summary = compared("", &[(Some(old), Some(new), Some(baseline))]);
     assert_eq!(summary.worst[0].path.as_deref(), Some("n"));
     assert!(summary.distributions.iter().map(|one| (&*one.path, one.changed)).eq([("n", 1), ("t", 0)]));

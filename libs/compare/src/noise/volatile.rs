@@ -1,0 +1,161 @@
+//! Recognises timestamps and UUIDs by their format and by how they change in the baseline.
+
+use super::{
+    deviation::{Aspect, Deviation},
+    series::{Row, Series},
+};
+use crate::{PathStatus, display::counted, limits::NEARLY_ALL};
+
+const DAY_SECONDS: f64 = 86_400.0;
+/// How far the clock of one worker may be behind that of another.
+const SKEW_SECONDS_MAX: f64 = 60.0;
+/// Fewer values than this can be distinct or ordered by chance.
+const EVIDENCE_COUNT_MIN: usize = 8;
+
+/// The units per second in which `number` is a Unix time between 2001 and 2100.
+pub(super) fn epoch_unit(number: f64) -> Option<f64> {
+    [1.0, 1e3, 1e6, 1e9].into_iter().find(|unit| (1e9 * unit..4.1e9 * unit).contains(&number))
+}
+
+pub(super) fn is_later_time(old: f64, new: f64) -> bool {
+    epoch_unit(old).is_some_and(|unit| epoch_unit(new) == Some(unit) && new > old - SKEW_SECONDS_MAX * unit)
+}
+
+/// The Unix time of an ISO 8601 date with an optional time and offset, or of an HTTP date.
+pub(super) fn parse_time(text: &str) -> Option<f64> {
+    let number = |text: &str| text.parse::<u16>().ok().map(i32::from);
+    let (year, month, day, rest) = match text.as_bytes() {
+        [_, _, _, _, b'-' | b'/', _, _, b'-' | b'/', ..] => {
+            (number(text.get(..4)?)?, number(text.get(5..7)?)?, number(text.get(8..10)?)?, text.get(10..)?)
+        }
+        [_, _, _, b',', b' ', ..] => {
+            let month = "JanFebMarAprMayJunJulAugSepOctNovDec".find(text.get(8..11)?)? as i32 / 3 + 1;
+            (number(text.get(12..16)?)?, month, number(text.get(5..7)?)?, text.get(16..)?)
+        }
+        _ => return None,
+    };
+    let seconds = if rest.is_empty() { 0.0 } else { parse_time_of_day(rest.strip_prefix(['T', ' '])?)? };
+    let is_valid = (1..=12).contains(&month) && (1..=31).contains(&day);
+    // A year that starts in March ends with its leap day.
+    let (year, month) = (year - i32::from(month < 3), (month + 9) % 12);
+    let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 719_469;
+    is_valid.then_some(f64::from(days) * DAY_SECONDS + seconds)
+}
+
+fn parse_time_of_day(text: &str) -> Option<f64> {
+    let (time, zone) = text.split_at(text.find(['Z', '+', '-', ' ']).unwrap_or(text.len()));
+    let offset = match zone.trim_start() {
+        "" | "Z" | "UTC" | "GMT" => 0,
+        zone => zone.replace(':', "").parse::<i16>().ok()?,
+    };
+    let part = |(part, unit): (&str, f64)| Some(unit * part.parse().ok().filter(|part: &f64| *part < 61.0)?);
+    let seconds: Option<f64> = time.splitn(3, ':').zip([3600.0, 60.0, 1.0]).map(part).sum();
+    Some(seconds? - 60.0 * f64::from(offset / 100 * 60 + offset % 100))
+}
+
+/// Whether both are UUIDs after the same prefix, such as `req-`.
+pub(super) fn are_uuids(old: &str, new: &str) -> bool {
+    fn prefix(text: &str) -> Option<&[u8]> {
+        let fits = |(index, byte): (usize, &u8)| match index {
+            8 | 13 | 18 | 23 => *byte == b'-',
+            _ => byte.is_ascii_hexdigit(),
+        };
+        let hyphenated = text.as_bytes().split_last_chunk::<36>().filter(|(_, id)| id.iter().enumerate().all(fits));
+        hyphenated.map(|(prefix, _)| prefix).or_else(|| {
+            // Only the version and the variant tell a UUID without hyphens from a digest.
+            let (prefix, id) = text.as_bytes().split_last_chunk::<32>()?;
+            let is_random = b"47".contains(&id[12]) && b"89abAB".contains(&id[16]);
+            (is_random && id.iter().all(u8::is_ascii_hexdigit)).then_some(prefix)
+        })
+    }
+    prefix(old).is_some_and(|old| prefix(new) == Some(old))
+}
+
+fn distinct(values: impl Iterator<Item = u64>) -> Vec<u64> {
+    let mut values: Vec<_> = values.collect();
+    values.sort_unstable();
+    values.dedup();
+    values
+}
+
+impl Series<'_> {
+    /// The status of a path whose values are timestamps or generated UUIDs, or `None` for any other.
+    pub(super) fn as_volatile(&self) -> Option<(PathStatus, String)> {
+        let (name, problem) = match self.aspect {
+            Aspect::Number if self.is_clock() => ("a timestamp", self.clock_problem()),
+            Aspect::Uuid if self.is_generated() => ("a UUID", self.uuid_problem()),
+            _ => return None,
+        };
+        // Other elements of the same array may be part of the answer.
+        let is_wider = |row: &&Row| row.baseline.is_changed() && row.new.count > row.baseline.count;
+        let is_wider = 2 * self.paired.iter().filter(is_wider).count() > self.paired.len();
+        Some(match problem.or_else(|| is_wider.then(|| "changes more of its elements".to_owned())) {
+            Some(problem) => (PathStatus::Fail, format!("is {name} in the baseline, but the new version {problem}")),
+            None => (PathStatus::Ignored, format!("is {name}")),
+        })
+    }
+
+    /// A clock moves forward, whereas noise in a date that is an answer goes both ways.
+    fn is_clock(&self) -> bool {
+        let changed = self.baseline_changes().count();
+        let later = self.baseline_changes().filter(|run| run.shift > 0.0).count();
+        if !self.baseline_changes().all(|run| run.is_time) || (later as f64) < NEARLY_ALL * changed as f64 {
+            return false;
+        }
+        // A coarse clock has not advanced since the last jobs, but no old time is after any time of the rerun.
+        let start = self.baseline_changes().map(|run| f64::from_bits(run.value)).fold(f64::MAX, f64::min);
+        let is_after_all = self.paired.iter().all(|row| f64::from_bits(row.old()) <= start);
+        self.baseline_rate() >= NEARLY_ALL || (changed >= EVIDENCE_COUNT_MIN && is_after_all)
+    }
+
+    fn clock_problem(&self) -> Option<String> {
+        if let wrong @ 1.. = self.new_changes().filter(|run| !run.is_time).count() {
+            return Some(format!("has an earlier time or another number in {}", counted(wrong as u64, "job")));
+        }
+        let first = self.new_changes().next()?.value;
+        if self.new_changes().count() < EVIDENCE_COUNT_MIN || self.new_changes().any(|run| run.value != first) {
+            return None;
+        }
+        // A short run can fit into one tick of a coarse clock.
+        let times = distinct(self.baseline_changes().map(|run| run.value));
+        let (time, last) = (f64::from_bits(first), f64::from_bits(*times.last()?));
+        let is_far = (time - last).abs() > 30.0 * DAY_SECONDS * epoch_unit(time)?;
+        (is_far || times.len() >= EVIDENCE_COUNT_MIN).then(|| "has the same time in every job".to_owned())
+    }
+
+    /// UUIDs that recur in another run name existing things, and so are labels.
+    fn is_generated(&self) -> bool {
+        let old = distinct(self.baseline_changes().map(|run| run.old));
+        let is_fresh = |run: &Deviation| old.binary_search(&run.value).is_err();
+        self.baseline_rate() >= NEARLY_ALL && self.baseline_changes().all(is_fresh)
+    }
+
+    fn uuid_problem(&self) -> Option<String> {
+        let count = self.baseline_changes().count();
+        let is_unique = distinct(self.baseline_changes().map(|run| run.value)).len() == count;
+        let repeated = self.new_changes().count() - distinct(self.new_changes().map(|run| run.value)).len();
+        (count >= EVIDENCE_COUNT_MIN && is_unique && repeated > 0)
+            .then(|| format!("repeats a value in {}", counted(repeated as u64, "job")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_whole_times_are_parsed() {
+        for (text, expected) in [
+            ("1970-01-01", Some(0.0)),
+            ("2024-02-29T12:00:00.5Z", Some(1_709_208_000.5)),
+            ("2024-02-29 08:30:00-03:30", Some(1_709_208_000.0)),
+            ("Thu, 29 Feb 2024 12:00:00 GMT", Some(1_709_208_000.0)),
+            ("2024-02-29 12:00:00 disk full", None),
+            ("2024-02-29Tnan", None),
+            ("2024-13-01", None),
+            ("2024-02-2é", None),
+        ] {
+            assert_eq!(parse_time(text), expected, "{text}");
+        }
+    }
+}

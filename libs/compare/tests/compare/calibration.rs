@@ -1,0 +1,88 @@
+//! The error rates of the verdict on simulated operators. The full run also checks the tables in the guide:
+//!
+//! ```text
+//! cargo test --release -p arqon-compare --test compare calibration -- --ignored --nocapture
+//! ```
+
+mod families;
+
+use std::io::Cursor;
+
+use arqon_compare::Decision;
+use families::{FAMILIES, Family, OTHERS, Run, Version};
+
+use super::*;
+
+const CLEAR: [Version; 4] = [Version::Shift, Version::Spread, Version::Labels, Version::Wrong];
+
+fn decide(family: &Family, version: Version, seed: u64) -> Decision {
+    let mut comparison = Comparison::with_file(Rules::default(), Cursor::new(Vec::new()));
+    let result = |offset, run, version| (family.result)(&mut Run::new(family.name, seed, offset, run, version));
+    for offset in 0..family.job_count {
+        comparison.put_new(job(offset), &result(offset, 1, version)).unwrap();
+        if offset < family.baseline_count {
+            comparison.put_baseline(job(offset), &result(offset, 2, Version::Same)).unwrap();
+        }
+    }
+    for offset in 0..family.job_count {
+        comparison.put_old(job(offset), &result(offset, 0, Version::Same)).unwrap();
+    }
+    let Summary { verdict, counts, .. } = comparison.finish().unwrap();
+    match verdict.decision {
+        Decision::Pass => assert_eq!(counts.changed, 0, "{}: {verdict:?}", family.name),
+        _ => assert!(counts.differing() > 0, "{}: {verdict:?}", family.name),
+    }
+    verdict.decision
+}
+
+fn share(decisions: &[Decision], wanted: Decision) -> f64 {
+    decisions.iter().filter(|decision| **decision == wanted).count() as f64 / decisions.len() as f64
+}
+
+fn cell(decisions: &[Decision], wanted: Decision) -> String {
+    if decisions.is_empty() { String::new() } else { format!("{:.1}%", 100.0 * share(decisions, wanted)) }
+}
+
+#[test]
+fn one_seed_passes_unchanged_versions_and_no_regression() {
+    let refused = FAMILIES.iter().filter(|family| decide(family, Version::Same, 0) != Decision::Pass);
+    let refused: Vec<_> = refused.map(|family| family.name).collect();
+    assert!(refused.len() <= 2, "{refused:?}");
+    for family in FAMILIES.iter().chain(OTHERS) {
+        // The last regression is the hardest to detect.
+        if let Some(version) = family.regressions.last() {
+            assert_ne!(decide(family, *version, 0), Decision::Pass, "{}: {version:?}", family.name);
+        }
+    }
+}
+
+#[test]
+#[ignore = "takes minutes in a release build"]
+fn two_hundred_seeds_give_the_error_rates_in_the_guide() {
+    let run = |family: &Family, version| -> Vec<_> {
+        let applies = version == Version::Same || family.regressions.contains(&version);
+        (0..200).filter(|_| applies).map(|seed| decide(family, version, seed)).collect()
+    };
+    let row = |name: &str, jobs: &str, same: &[Decision], clear: &[Vec<Decision>; 4]| {
+        let clear = clear.each_ref().map(|decisions| cell(decisions, Decision::Pass)).join(" | ");
+        format!("| {name} | {jobs} | {} | {} | {clear} |", cell(same, Decision::Pass), cell(same, Decision::Fail))
+    };
+    let (mut rows, mut all_same, mut all_clear) = (Vec::new(), Vec::new(), CLEAR.map(|_| Vec::new()));
+    for family in FAMILIES {
+        let (same, clear) = (run(family, Version::Same), CLEAR.map(|version| run(family, version)));
+        rows.push(row(family.name, &family.job_count.to_string(), &same, &clear));
+        all_same.extend(same);
+        all_clear.iter_mut().zip(clear).for_each(|(all, decisions)| all.extend(decisions));
+    }
+    rows.push(row("**Pooled**", "", &all_same, &all_clear));
+    for family in OTHERS {
+        let [same, other] = [Version::Same, Version::Other].map(|version| cell(&run(family, version), Decision::Pass));
+        rows.push(format!("| {} | {same} | {other} |", family.name));
+    }
+    println!("{}", rows.join("\n"));
+    assert!(share(&all_same, Decision::Pass) >= 0.95 && share(&all_same, Decision::Fail) <= 0.01);
+    assert!(all_clear.iter().all(|decisions| share(decisions, Decision::Pass) <= 0.01));
+    let guide = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guides/replay-compare.md");
+    let guide = std::fs::read_to_string(guide).unwrap();
+    rows.iter().for_each(|row| assert!(guide.contains(row), "the guide lacks {row}"));
+}
