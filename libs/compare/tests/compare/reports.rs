@@ -217,7 +217,7 @@ fn an_empty_summary_gives_valid_reports() {
     let (summary, about) = (Summary::default(), About::default());
     check_markup(&junit(&summary, &about), &[]);
     check_markup(&html(&summary, &about), &["meta"]);
-    check_terminal(&terminal(&summary, &about, true));
+    check_terminal(&terminal(&summary, &about, false));
     check_markdown(&markdown(&summary, &about));
 }
 
