@@ -22,7 +22,8 @@ const CONTROL_NEXT_DELAY: Duration = Duration::from_secs(2);
 /// During a call the node is pinged, so that the call fails early when the node freezes.
 const CONTROL_PING_INTERVAL: Duration = Duration::from_secs(3);
 const CONTROL_PING_TIMEOUT: Duration = Duration::from_secs(9);
-const CONTROL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The slowest call compiles a policy, which takes many times as long in a development build.
+const CONTROL_TIMEOUT: Duration = Duration::from_secs(if cfg!(debug_assertions) { 120 } else { 30 });
 
 /// Opens connections to one cluster, for operations that outlast a node or a token.
 pub trait Connector: Sync {

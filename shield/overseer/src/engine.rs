@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use arqon_proto::PolicyError;
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
-use wasmtime::{Config, Engine, OutOfMemory, ResourceLimiter, Store, Strategy, Trap, UpdateDeadline};
+use wasmtime::{Config, Engine, OptLevel, OutOfMemory, ResourceLimiter, Store, Strategy, Trap, UpdateDeadline};
 
 /// Resolution of the time limit.
 const TICK: Duration = Duration::from_millis(10);
@@ -27,6 +27,10 @@ const STARVED_MAX: Duration = Duration::from_secs(2);
 static ENGINE: LazyLock<Result<Engine, String>> = LazyLock::new(|| {
     let mut config = Config::new();
     config.strategy(Strategy::Cranelift).consume_fuel(true).epoch_interruption(true);
+    // An unoptimised Cranelift spends seconds on optimising a policy. Fuel is counted before that, so limits are the same.
+    if cfg!(debug_assertions) {
+        config.cranelift_opt_level(OptLevel::None);
+    }
     // Disable features that no policy compiler needs. They have often been the source of sandbox escapes.
     config.wasm_relaxed_simd(false).wasm_simd(false);
     config.wasm_tail_call(false).wasm_memory64(false).wasm_multi_memory(false);

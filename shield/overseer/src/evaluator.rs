@@ -57,7 +57,18 @@ struct CachedPolicy {
 }
 
 impl CachedPolicy {
-    async fn policy(&self, state: &Arc<PolicyState>) -> Result<Policy, PolicyError> {
+    async fn policy(self: &Arc<Self>, state: &Arc<PolicyState>) -> Result<Policy, PolicyError> {
+        if let Some(policy) = self.policy.get() {
+            return Ok(policy.clone());
+        }
+        // The task outlives a caller that times out. Otherwise each retry would start to compile again, and a module that
+        // takes longer than one attempt would never be ready.
+        let (cached, state) = (self.clone(), state.clone());
+        let loaded = tokio::spawn(async move { cached.load(&state).await }).await;
+        loaded.unwrap_or_else(|error| Err(PolicyError::Engine(error.to_string())))
+    }
+
+    async fn load(&self, state: &Arc<PolicyState>) -> Result<Policy, PolicyError> {
         let failure = || self.load_failure.lock().unwrap_or_else(PoisonError::into_inner);
         let loaded = self.policy.get_or_try_init(|| async {
             let recent = failure().clone().filter(|(at, _)| at.elapsed() < RELOAD_DELAY);

@@ -77,6 +77,19 @@ async fn largest_payload_gets_enough_fuel() {
     assert_eq!(outcome.refusal("prompts"), None);
 }
 
+#[tokio::test]
+async fn compilation_finishes_although_every_caller_gives_up_first() {
+    let (evaluator, policy) = (Evaluator::default(), policy("acme", PULSES, "", PolicyInput::Payload));
+    let retries = async {
+        loop {
+            if let Ok(checked) = timeout(Duration::from_millis(20), evaluator.check(policy.clone())).await {
+                return checked;
+            }
+        }
+    };
+    assert_eq!(timeout(Duration::from_secs(120), retries).await, Ok(Ok(())));
+}
+
 /// While many batches wait for a policy that loops forever, other policies still return verdicts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn looping_policy_blocks_its_events_without_starving_other_policies() {
