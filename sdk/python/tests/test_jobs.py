@@ -44,6 +44,8 @@ def test_job_of_a_recreated_queue_gets_its_own_result(local_bus: LocalBus, bus: 
         assert handle.result(timeout=60).json() == {"life": round_number}
         arqon("topic", "delete", jobs, "--yes", *how)
         arqon("topic", "create", jobs)
+        if how:
+            bus.describe_topic(jobs)  # refreshes the cached queue, but not its results topic
 
 
 def test_job_options_are_applied(bus: BusClient, jobs: str) -> None:

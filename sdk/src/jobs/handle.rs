@@ -22,6 +22,7 @@ use super::{
 use crate::{
     error::Error,
     event::Event,
+    job_scope::JobScope,
     limits,
     transport::{
         fetch::fetch_raw,
@@ -183,6 +184,7 @@ impl JobHandle {
     /// # Errors
     /// Same as [`JobHandle::describe`], and `UPGRADE_UNFINISHED` if not all nodes support cancellation yet.
     pub async fn cancel(&self, reason: impl Into<String>) -> Result<bool, Error> {
+        JobScope::require_effects("cancel a job")?;
         let (topic_id, recoveries) = self.topic_identity().await?;
         let (topic, partition, offset, reason) = (self.topic.to_string(), self.partition, self.offset, reason.into());
         let request = wire::CancelJob { topic, partition, offset, reason, topic_id, recoveries };
@@ -305,7 +307,7 @@ impl JobHandle {
     }
 
     /// The job's append time; 0 if its record is deleted or the token may not read it.
-    async fn written_ms(&self, offset: u64) -> u64 {
+    pub(super) async fn written_ms(&self, offset: u64) -> u64 {
         let fetch = wire::Fetch {
             topic: self.topic.to_string(),
             partition: self.partition,
@@ -329,14 +331,12 @@ impl JobHandle {
 
     /// Where the result will be stored; `None` if the topic has no results topic.
     pub(super) async fn results_partition(&self) -> Result<Option<ResultsPartition>, Error> {
-        let name = &self.described().await?.results_topic;
+        let jobs = self.described().await?;
+        let name = &jobs.results_topic;
         if name.is_empty() {
             return Ok(None);
         }
-        let topic = match self.router.cached_topic(name) {
-            Some(topic) => topic,
-            None => Box::pin(self.router.describe_with_retries(name)).await?,
-        };
+        let topic = self.router.describe_results(jobs).await?;
         Ok(Some(ResultsPartition {
             topic: name.as_str().into(),
             partition: self.partition,

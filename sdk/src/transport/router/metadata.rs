@@ -29,6 +29,8 @@ pub(super) struct TopicSlot {
     description: OnceCell<Arc<wire::TopicDescription>>,
     /// Leaders named by `NOT_LEADER` answers; newer than the description.
     pub(super) leaders: Mutex<HashMap<u32, String>>,
+    /// For a results topic: the id of the jobs topic on whose behalf it was described.
+    jobs_topic_id: bytes::Bytes,
 }
 
 impl Router {
@@ -158,12 +160,27 @@ impl Router {
         lock(&self.topics).get(topic)?.description.get().cloned()
     }
 
-    /// Records that a batch was written to `topic_id`. Evicts an older topic of the same name, and its results topic.
+    /// Describes the results topic of `jobs`. What was cached for an earlier queue of that name is not used, because
+    /// the results topic may have been re-created with it.
+    pub(crate) async fn describe_results(
+        &self,
+        jobs: &wire::TopicDescription,
+    ) -> Result<Arc<wire::TopicDescription>, Error> {
+        let name = &jobs.results_topic;
+        if self.topic_slot(name).jobs_topic_id != jobs.topic_id {
+            let slot = TopicSlot { jobs_topic_id: jobs.topic_id.clone(), ..Default::default() };
+            lock(&self.topics).insert(name.clone(), Arc::new(slot));
+        }
+        match self.cached_topic(name) {
+            Some(topic) => Ok(topic),
+            None => Box::pin(self.describe_with_retries(name)).await,
+        }
+    }
+
+    /// Records that a batch was written to `topic_id`. Evicts an older topic of the same name.
     pub(crate) fn record_write(&self, topic: &str, topic_id: &[u8]) {
-        if let Some(other) = self.cached_topic(topic).filter(|known| !topic_id.is_empty() && known.topic_id != topic_id)
-        {
+        if self.cached_topic(topic).is_some_and(|known| !topic_id.is_empty() && known.topic_id != topic_id) {
             self.forget_topic(topic);
-            self.forget_topic(&other.results_topic);
         }
     }
 
