@@ -104,6 +104,7 @@ def test_hook_runs_again_if_the_block_can_have_overtaken_it(bench: Bench, owner:
     job.ack()
     assert bench.is_silent() and is_off.is_set()
     assert bench.bus.budget(bench.jobs).joules.spent == 48
+    assert not pulse.holds_rig
 
 
 @pytest.mark.full

@@ -47,6 +47,8 @@ pub(super) struct LeaseState {
     pub(super) activity: Option<Activity>,
     pub(super) pulse_count: u32,
     pub(super) is_firing: bool,
+    /// The latest pulse has ended and its hook has run, so the end of the job releases the rig.
+    pub(super) is_pulse_over: bool,
     /// A pulse has ended without confirmation, so the job may not fire again.
     pub(super) has_left_open: bool,
     /// The report of the latest pulse, which must reach the leader before the next request about the job.

@@ -325,7 +325,10 @@ impl Poller {
     /// Turns leases into jobs, each taking one permit from `permits`.
     fn deliver(&self, partition: u32, mut permits: OwnedSemaphorePermit, response: (wire::Leased, Bytes)) {
         let (wire::Leased { leases: mut granted, queue_id, replay, other_groups, .. }, payload) = response;
-        self.shared.second_group.report(&other_groups);
+        // The groups of an exclusive queue share its jobs.
+        if self.shared.gateway.is_none() {
+            self.shared.second_group.report(&other_groups);
+        }
         if granted.is_empty() {
             return;
         }

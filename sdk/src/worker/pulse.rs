@@ -121,7 +121,8 @@ impl PulseSignal {
     /// another gateway may be using it: call [`Pulse::leave_open`] instead of switching it off.
     #[must_use]
     pub fn holds_rig(&self) -> bool {
-        self.lease.holds_rig()
+        let is_released = self.grant.has_ended(0) && self.lease.state().is_pulse_over;
+        !is_released && self.lease.holds_rig()
     }
 
     /// When the lease is lost unless it is renewed, for a watchdog outside this process.

@@ -52,6 +52,7 @@ pub(super) struct Ending {
 
 impl Ending {
     pub(super) fn new(shared: Arc<Shared>, signal: PulseSignal, number: u32, activity: Activity) -> Self {
+        signal.lease.state().is_pulse_over = false;
         let silencer = shared.silencer();
         let unreported = silencer.begin(signal.grant.replay.as_ref().is_none_or(|replay| replay.effects));
         Self {
@@ -115,6 +116,7 @@ impl Ending {
         };
         tracing::error!(topic = self.shared.queue.topic, reason, "a pulse is left open; the hardware may still be on");
         self.signal.lease.state().has_left_open = true;
+        self.signal.lease.state().is_pulse_over = true;
         let worker = self.shared.options.worker.clone();
         let left_open = Some(wire::LeftOpen { number: self.number, worker, reason, hook_failed, used });
         let report = Mutex::new(Some(wire::ReportPulse { left_open, ..self.request() }));
@@ -134,6 +136,7 @@ impl Ending {
 
     /// Reports that the hardware is off. The pulse stays open in the log until the report arrives.
     async fn confirm(self, used: Option<wire::Cost>, unfired: bool) {
+        self.signal.lease.state().is_pulse_over = true;
         let report = Some(wire::RigReport { number: self.number, used, unfired });
         let request = Body::ReportPulse(wire::ReportPulse { report, ..self.request() }.into());
         drop(self.activity);
