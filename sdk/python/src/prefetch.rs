@@ -86,9 +86,11 @@ async fn watch(worker: Arc<Shared>) {
         prefetch.handler_us.store(PREFETCH_TIME.as_micros() as u64, Ordering::Relaxed);
         prefetch.slots.set(prefetch.handler_count);
         worker.put_back_unseen().await;
-        if prefetch.slots.count() == prefetch.handler_count || worker.is_closed() {
-            break;
+        // Cleared before the check, so that slots added after it get a new watcher.
+        prefetch.is_watched.store(false, Ordering::SeqCst);
+        let is_done = prefetch.slots.count() == prefetch.handler_count || worker.is_closed();
+        if is_done || prefetch.is_watched.swap(true, Ordering::SeqCst) {
+            return;
         }
     }
-    prefetch.is_watched.store(false, Ordering::Release);
 }
