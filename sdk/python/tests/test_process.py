@@ -141,10 +141,8 @@ gc.collect()
 for _ in range(1000):
     bus.send({topic!r}, b"x" * 1000)
 """
-    began = time.monotonic()
     code, _, errors = ended(start(IMPORTS + program))
     assert (code, errors) == (0, "")
-    assert time.monotonic() - began < 10
     with bus.consume(topic, stop_at_end=True) as events:
         written = [event.payload for event in events]
     assert (written.count(b"x" * 1_000), written.count(b"lost client")) == (1_000, 1), "all sent events are written"

@@ -423,13 +423,16 @@ async fn a_quarantined_replica_is_replaced_automatically() {
 async fn replicas_lost_during_a_drain_do_not_vote_again() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, TOPIC, 1).await.unwrap();
-    let fourth = add(&mut cluster).await;
+    // The drain waits for the fourth node. That must not have started, or it would count towards the metadata quorum.
+    let (fourth, (info, _)) = (3, cluster.configure_another());
+    let request = authorized(wire::AddNodeRequest { info: Some(info) }, &operator(&cluster));
+    cluster.control(0).await.add_node(request).await.unwrap();
     let writer = Writer::start(&cluster);
     writer.wait_for_progress().await;
-    cluster.stop(fourth).await;
+    until("node 3 has its replica", async || topic_log(&cluster, 2).is_some()).await;
+    let old = topic_log(&cluster, 2).unwrap();
     let request = authorized(wire::DrainNodeRequest { node: 3, cancel: false }, &operator(&cluster));
     cluster.control(0).await.drain_node(request).await.unwrap();
-    let old = topic_log(&cluster, 2).expect("the topic's replica on node 3");
     cluster.stop(2).await;
     std::fs::remove_dir_all(cluster.data(2)).unwrap();
     cluster.restart(2).await;

@@ -89,6 +89,8 @@ fn unflushed_entries_are_never_evicted() {
     let mut fixture = Fixture::memory();
     fixture.options.recent_total_max = 128 << 10;
     fixture.options.recent_size_max = 1 << 20;
+    // Otherwise the background write of the durable mark could get the injected failure.
+    fixture.options.mark_delay_ms = 60_000;
     let disk = Arc::new(FaultyDisk::new(fixture.disk()));
     let store = Store::open_on(disk.clone(), identity(), fixture.options.clone()).unwrap();
     let logs = open_logs(&store, 4);

@@ -253,7 +253,7 @@ fn interrupted_roll_into_a_recycled_file_leaves_the_log_unchanged() {
             let acknowledged = next_index(&log);
             let kept = read_entries(&log, first_index(&log), 10_000);
             disk.fail(operation, skip, ErrorKind::Other);
-            let result = append(&log, vec![data(1, acknowledged, 1, 900, 5_000)]).recv().unwrap();
+            let result = try_append(&log, vec![data(1, acknowledged, 1, 900, 5_000)]);
             drop((log, store));
             let (_store, log) = open_on(&memory.cut(seed));
             let found = read_entries(&log, first_index(&log), 10_000);

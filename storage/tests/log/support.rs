@@ -183,6 +183,13 @@ pub fn append(log: &Log, batches: Vec<Batch>) -> Receiver<io::Result<()>> {
     receiver
 }
 
+/// Appends and waits for the outcome. After a fault is injected, the log may be poisoned by a background write first.
+pub fn try_append(log: &Log, batches: Vec<Batch>) -> io::Result<()> {
+    let (sender, receiver) = channel();
+    log.append(batches, Box::new(move |result| drop(sender.send(result)))).map_err(io::Error::other)?;
+    receiver.recv().unwrap()
+}
+
 /// Appends and waits until it is durable.
 pub fn append_flushed(log: &Log, batches: Vec<Batch>) {
     append(log, batches).recv().unwrap().unwrap();

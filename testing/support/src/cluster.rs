@@ -212,6 +212,13 @@ impl Cluster {
 
     /// Starts a node with the next id. The returned task finishes once the node has been added to the cluster.
     pub fn start_another(&mut self) -> (wire::NodeInfo, JoinHandle<Node>) {
+        let (info, bound) = self.configure_another();
+        let config = self.configs[info.node as usize - 1].clone();
+        (info, tokio::spawn(started(Node::start_on(config, bound))))
+    }
+
+    /// Configures a node with the next id, and binds its ports.
+    pub fn configure_another(&mut self) -> (wire::NodeInfo, Listeners) {
         let host = self.addresses[0].client.ip();
         let any = SocketAddr::new(host, 0);
         let bound = Listeners::bind(&ListenAddresses { client: any, peer: any, control: any, admin: any }).unwrap();
@@ -240,10 +247,10 @@ impl Cluster {
         };
         config.peers.push(peer);
         config.bootstrap = false;
-        self.configs.push(config.clone());
+        self.configs.push(config);
         self.addresses.push(addresses);
         self.nodes.push(None);
-        (info, tokio::spawn(async move { Node::start_on(config, bound).await.unwrap() }))
+        (info, bound)
     }
 
     /// Adds a node, waits until it runs, and returns its index.
@@ -273,7 +280,7 @@ impl Cluster {
     }
 
     pub async fn restart(&mut self, index: usize) {
-        self.nodes[index] = Some(Node::start(self.configs[index].clone()).await.unwrap());
+        self.nodes[index] = Some(started(Node::start(self.configs[index].clone())).await);
     }
 
     pub async fn shutdown(mut self) {
@@ -373,6 +380,11 @@ impl Cluster {
         let found = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok());
         found.unwrap_or_else(|| panic!("no {name} in\n{text}"))
     }
+}
+
+/// A node without data waits for a quorum for as long as it takes, which must not hang a test.
+async fn started(starting: impl Future<Output = Result<Node, arqon_spine::StartError>>) -> Node {
+    timeout(2 * TIMEOUT, starting).await.expect("the node starts before the timeout").unwrap()
 }
 
 pub fn now_seconds() -> u64 {

@@ -250,18 +250,20 @@ def test_handlers_run_concurrently_up_to_the_limit(bus: BusClient, jobs: str, lo
 def test_prefetched_jobs_behind_a_slow_one_are_requeued(bus: BusClient, jobs: str, local_bus: LocalBus) -> None:
     """A fast handler makes the operator prefetch many jobs, and then one job is slow."""
     begun, go = threading.Event(), threading.Event()
+    # Counted in the handler, because jobs that were put back may run out of order.
+    numbers = iter(range(400))
 
     def handle(_: BusClient, job: JobMessage) -> dict[str, bool]:
-        if job.payload["slow"]:
+        if next(numbers) == 300:
             begun.set()
-            go.wait(60)
+            go.wait(120)
         return {}
 
     with local_bus.connect() as own:
         own.register_operator("test-1", "nvm", resource_limits={"max_parallel_jobs": 1})
         own.subscribe(jobs, handle)
         own.start()
-        bus.publish_many(jobs, [{"slow": number == 300} for number in range(400)])
+        bus.publish_many(jobs, [{}] * 400)
         assert begun.wait(60)
         with bus.worker(jobs, group="nvm", parallelism=1) as other:
             for _ in range(99):

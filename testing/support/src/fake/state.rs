@@ -73,6 +73,8 @@ pub struct Queue {
     pub renewals: u32,
     /// Leased jobs that their workers reported as unstarted.
     pub waiting: BTreeSet<u64>,
+    /// The offset and attempt of leases that were reported as started.
+    started: BTreeSet<(u64, u32)>,
     /// How often each job was leased without being started.
     unstarted: HashMap<u64, u32>,
     /// Delay and reason of each failed attempt.
@@ -86,13 +88,16 @@ impl Queue {
         ended.into_iter().for_each(|offset| self.end_lease(offset));
     }
 
-    /// Marks `unstarted` as unstarted, and the rest of `leases` as started.
+    /// Marks `unstarted` as unstarted, and the rest of `leases` as started. As in the Spine, a start is final.
     fn report_starts(&mut self, leases: &[LeaseRef], unstarted: &[LeaseRef]) {
-        let held = |lease: &&LeaseRef| self.leased.get(&lease.offset) == Some(&lease.attempt);
-        let begun: Vec<u64> = leases.iter().filter(held).map(|lease| lease.offset).collect();
-        let waiting: Vec<u64> = unstarted.iter().filter(held).map(|lease| lease.offset).collect();
-        self.waiting.retain(|offset| !begun.contains(offset));
-        self.waiting.extend(waiting);
+        for lease in leases.iter().filter(|lease| self.leased.get(&lease.offset) == Some(&lease.attempt)) {
+            if !unstarted.contains(lease) {
+                self.started.insert((lease.offset, lease.attempt));
+                self.waiting.remove(&lease.offset);
+            } else if !self.started.contains(&(lease.offset, lease.attempt)) {
+                self.waiting.insert(lease.offset);
+            }
+        }
     }
 
     fn end_lease(&mut self, offset: u64) {
@@ -234,6 +239,8 @@ impl State {
             Body::Nack(nack) => {
                 let partition = self.led(node, &nack.topic, nack.partition)?;
                 let queue = partition.queues.entry(nack.group.clone()).or_default();
+                // A nack has the last word on whether its jobs were started.
+                nack.leases.iter().for_each(|lease| _ = queue.started.remove(&(lease.offset, lease.attempt)));
                 queue.report_starts(&nack.leases, if nack.unstarted { &nack.leases } else { &[] });
                 if !nack.unstarted {
                     queue.failures.push((nack.delay_ms, nack.reason.clone()));
