@@ -126,6 +126,7 @@ needs! {
     ChangeReplayRequest(_request) => Need::Token,
     // The handler requires `admin` on the promotion's topic.
     PromoteOperatorRequest(_request) => Need::Token,
+    ChangeCanaryRequest(_request) => Need::Token,
     // The handler lists only promotions of topics on which the token has `AnyOfTopic`.
     ListPromotionsRequest(_request) => Need::Token,
     // The handlers of these two filter the response by the token's permissions.
@@ -393,7 +394,7 @@ mod tests {
     fn every_call_of_the_control_plane_is_in_the_table() {
         let calls = CONTROL.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split(['(', ')']).nth(1));
         let calls: BTreeSet<_> = calls.map(|call| call.trim_start_matches(".arqonbus.v1.")).collect();
-        assert_eq!(calls.len(), 50);
+        assert_eq!(calls.len(), 51);
         for call in calls {
             assert!(MESSAGES.contains(&call), "{call}");
         }

@@ -1,6 +1,6 @@
 //! Rules derived from replay and promotion settings.
 
-use crate::wire::{OperatorRegistration, Promotion, ReplaySpec};
+use crate::wire::{Canary, CanaryPhase, OperatorRegistration, Promotion, ReplaySkips, ReplaySpec};
 
 impl OperatorRegistration {
     /// Whether `name` is its type or its id.
@@ -15,6 +15,12 @@ impl Promotion {
     #[must_use]
     pub fn names(&self, operator_type: &str, operator_id: &str) -> bool {
         self.operator_type == operator_type || (self.matches_id && self.operator_type == operator_id)
+    }
+
+    /// The promoted version, as `TYPE@VERSION`.
+    #[must_use]
+    pub fn operator(&self) -> String {
+        format!("{}@{}", self.operator_type, self.version)
     }
 
     /// Whether both promote and retire the same versions.
@@ -39,7 +45,76 @@ impl Promotion {
     }
 }
 
+impl Canary {
+    /// The share that stands for all jobs.
+    pub const SHARE_ALL: u32 = 1_000_000;
+
+    /// The promotion that is on trial.
+    #[must_use]
+    pub fn promotion(&self) -> &Promotion {
+        static NONE: std::sync::LazyLock<Promotion> = std::sync::LazyLock::new(Promotion::default);
+        self.promotion.as_ref().unwrap_or(&NONE)
+    }
+
+    /// Whether it has the topic, operator and version of `promotion`.
+    #[must_use]
+    pub fn is_for(&self, promotion: &Promotion) -> bool {
+        let own = self.promotion();
+        own.topic == promotion.topic && own.operator_type == promotion.operator_type && own.version == promotion.version
+    }
+
+    /// Whether its version gets its share of the jobs.
+    #[must_use]
+    pub fn is_running(&self) -> bool {
+        self.phase() == CanaryPhase::Running
+    }
+
+    /// Whether it was rolled back or undone, so that its version gets no live jobs.
+    #[must_use]
+    pub fn is_aborted(&self) -> bool {
+        matches!(self.phase(), CanaryPhase::RolledBack | CanaryPhase::Undone)
+    }
+
+    /// Why the version of an aborted canary gets no live jobs and cannot be promoted, with the remedy.
+    #[must_use]
+    pub fn refusal(&self) -> String {
+        let (operator, topic, reason) = (self.promotion().operator(), &self.promotion().topic, &self.reason);
+        format!(
+            "the canary of {operator} on {topic} was rolled back: {reason}; to try this version again, run \
+             `arqon replay promote REPLAY --canary SHARE --retry`"
+        )
+    }
+}
+
+impl ReplaySkips {
+    /// Adds the counts of `other`.
+    pub fn include(&mut self, other: &Self) {
+        self.filter_errors = self.filter_errors.saturating_add(other.filter_errors);
+        self.unmet_needs = self.unmet_needs.saturating_add(other.unmet_needs);
+        self.retried = self.retried.saturating_add(other.retried);
+        if self.needs.is_empty() {
+            self.needs.clone_from(&other.needs);
+        }
+    }
+}
+
+impl crate::wire::WorkerLabels {
+    /// Whether they include all of `needs`, as in a job's stamp.
+    #[must_use]
+    pub fn meet(&self, needs: &str) -> bool {
+        crate::labels_in(needs).all(|need| self.labels.iter().any(|label| label == need))
+    }
+}
+
 impl ReplaySpec {
+    /// Whether the job is in the replay's sample. Deterministic.
+    #[must_use]
+    pub fn is_sampled(&self, partition: u32, offset: u64) -> bool {
+        // Hash the position, so that adjacent offsets are sampled independently.
+        let mixed = (offset ^ (u64::from(partition) << 40)).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32);
+        self.sample == 0 || mixed.wrapping_mul(0x9e37_79b9_7f4a_7c15) % 1_000_000 < u64::from(self.sample)
+    }
+
     /// Whether its jobs go to the operator with this type, id and version.
     #[must_use]
     pub fn is_for(&self, operator_type: &str, operator_id: &str, version: &str) -> bool {

@@ -10,7 +10,7 @@ pub const CLIENT_VERSIONS: VersionRange = VersionRange::new(1, 1);
 pub const PEER_VERSIONS: VersionRange = VersionRange::new(1, 2);
 
 /// The newest cluster format. `arqon cluster finish-upgrade` raises a cluster's format once every node supports it.
-pub const FORMAT_NEWEST: u32 = 13;
+pub const FORMAT_NEWEST: u32 = 14;
 /// From this format on, anything that outlives a topic refers to it by id, and queues have their own ids.
 pub const FORMAT_IDENTITY: u32 = 2;
 /// Since this format there are circuits and consumer groups.
@@ -35,6 +35,8 @@ pub const FORMAT_ARCHIVE: u32 = 11;
 pub const FORMAT_RETRIES: u32 = 12;
 /// Since this format a pulse stays open until there is evidence that it has ended.
 pub const FORMAT_OPEN_PULSES: u32 = 13;
+/// Adds canaries.
+pub const FORMAT_CANARIES: u32 = 14;
 
 /// The inclusive range of versions that one side supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,6 +8,7 @@ mod access;
 mod approvals;
 mod archive;
 mod audit;
+mod canaries;
 mod circuits;
 mod cluster;
 mod groups;

@@ -20,7 +20,10 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{Session, wire::frame::Body};
+use arqon_proto::{
+    Session,
+    wire::{Canary, frame::Body},
+};
 use futures_util::future::{BoxFuture, join, join_all};
 use prometheus_client::registry::Registry;
 use prost::Message;
@@ -176,6 +179,11 @@ impl AuditLog {
             tracing::warn!(%record, "an audit record is not stored yet; this is its only copy if the node stops first");
         }
         is_stored
+    }
+
+    /// Records that the cluster itself has rolled back a canary.
+    pub(crate) async fn record_rollback(&self, canary: &Canary, reason: &str) {
+        self.store(AuditRecord::of_rollback(canary, reason), STORE_TIMEOUT).await;
     }
 
     async fn store_summaries(&self) {

@@ -9,6 +9,7 @@
 //!   dry_run     tries metadata commands on a copy of the state, for `arqon apply`
 //!   api         every client operation, implemented and authorized once
 //!   backup      continuous backups, and the upkeep of the archive
+//!   canaries    watches running canaries, and rolls back bad ones
 //!   audit       records who changed what
 //!   identity    token authentication, keys of identity providers
 //!   policies    policy evaluation and the verdict log
@@ -35,6 +36,7 @@ mod api;
 mod archive;
 mod audit;
 mod backup;
+mod canaries;
 mod capacity;
 mod clock;
 mod cluster;

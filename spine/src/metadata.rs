@@ -4,6 +4,7 @@
 //!   state.rs      MetadataState: a pure state machine, command -> outcome
 //!   admission.rs  checks that the leader runs before it proposes a command
 //!   artifacts.rs  topics that store the artifacts of other topics
+//!   canaries.rs   commands that start, change and end canaries
 //!   circuits.rs   commands that change circuits
 //!   identity.rs   identity provider keys and revoked tokens
 //!   lifecycle.rs  stages, SLOs and load-test records of operator versions
@@ -16,6 +17,7 @@
 
 mod admission;
 mod artifacts;
+mod canaries;
 mod circuits;
 #[cfg(test)]
 mod fixtures;
@@ -28,6 +30,8 @@ pub(crate) mod quotas;
 mod replays;
 mod state;
 
+#[cfg(test)]
+pub(crate) use canaries::CANARY_LIMITS_DEFAULT;
 pub(crate) use circuits::{current, failed_topic, is_broker_edge};
 pub(crate) use group::{LocalReplica, MetadataGroup, MetadataReader, Published};
 pub use members::{metadata_replica, replica_on, wanted_replicas};

@@ -30,7 +30,7 @@ pub(crate) const EXPIRY: Duration = Duration::from_millis(limits::OPERATOR_EXPIR
 const OPERATOR_COUNT_MAX: usize = 10_000;
 /// Maximum total size of the strings in one registration, in bytes.
 const REGISTRATION_SIZE_MAX: usize = 16 << 10;
-/// Topics remembered for each process, as sources of replays and as rigs.
+/// Topics remembered for each process, as sources of jobs and as rigs.
 const TOPIC_COUNT_MAX: usize = 256;
 
 /// How long the registration of a new process may take to reach this node.
@@ -76,10 +76,18 @@ struct Entry {
     last_heartbeat_ms: u64,
     /// As of the last heartbeat.
     running_jobs: u32,
-    // Topics for which it has asked this node for replay jobs.
-    replay_topics: BTreeSet<String>,
+    /// The different ways in which it has asked this node for jobs, oldest first.
+    polls: Vec<Poll>,
     /// When each worker that is named like an instance, but matches none, first asked to act for this operator.
     unmatched: BTreeMap<String, Instant>,
+}
+
+/// How a worker asks for jobs.
+#[derive(Debug)]
+struct Poll {
+    topic: String,
+    labels: Vec<String>,
+    replays: wire::WorkReplays,
 }
 
 /// Whether `worker` has the form of the instance names that the SDKs generate: the operator id and 12 random digits.
@@ -178,6 +186,8 @@ impl Operators {
         let confirmation =
             entries.get_mut(&key).map(|known| (known.confirmed_stop, std::mem::take(&mut known.rig_topics)));
         let (confirmed_stop, rig_topics) = confirmation.unwrap_or_default();
+        let same = entries.get_mut(&key).filter(|known| known.live && known.registration == registration);
+        let polls = same.map(|known| std::mem::take(&mut known.polls)).unwrap_or_default();
         let entry = Entry {
             registration,
             live: seen.is_fresh,
@@ -188,7 +198,7 @@ impl Operators {
             last_heartbeat_ms: seen.time_ms,
             // Operators periodically send a registration in place of a heartbeat.
             running_jobs: entries.get(&key).filter(|known| known.live).map_or(0, |known| known.running_jobs),
-            replay_topics: BTreeSet::new(),
+            polls,
             unmatched: entries.get_mut(&key).map(|known| std::mem::take(&mut known.unmatched)).unwrap_or_default(),
         };
         entries.insert(key, entry);
@@ -316,25 +326,59 @@ impl Operators {
         status
     }
 
-    /// Records that an admitted operator asks for replay jobs of `topic`.
-    pub(crate) fn note_replay_worker(&self, tenant: &str, operator: &wire::OperatorRegistration, topic: &str) {
+    /// Records that an admitted operator asks for jobs.
+    pub(crate) fn note_worker(&self, tenant: &str, operator: &wire::OperatorRegistration, request: &wire::Work) {
         let (operator_id, instance) = (operator.operator_id.clone(), operator.instance.clone());
         let key = OperatorKey { tenant: tenant.to_owned(), operator_id, instance };
         let mut entries = self.lock();
-        let Some(topics) = entries.get_mut(&key).map(|entry| &mut entry.replay_topics) else { return };
-        if !topics.contains(topic) {
-            if topics.len() == TOPIC_COUNT_MAX {
-                topics.pop_first();
+        let Some(polls) = entries.get_mut(&key).map(|entry| &mut entry.polls) else { return };
+        let (topic, labels, replays) = (&request.topic, &request.labels, request.replays());
+        if !polls.iter().any(|poll| poll.topic == *topic && poll.labels == *labels && poll.replays == replays) {
+            if polls.len() == TOPIC_COUNT_MAX {
+                polls.remove(0);
             }
-            topics.insert(topic.to_owned());
+            polls.push(Poll { topic: topic.clone(), labels: labels.clone(), replays });
         }
+    }
+
+    /// The offers of the operators that work on a replay's source.
+    pub(crate) fn worker_labels(&self, spec: &wire::ReplaySpec) -> Vec<wire::WorkerLabels> {
+        let mut out = Vec::new();
+        for (_, entry) in self.lock().iter().filter(|(key, _)| key.tenant == spec.tenant) {
+            let known = &entry.registration;
+            // A process that has been busy since before this node led has not asked it yet.
+            let is_unheard = entry.polls.is_empty() && known.is_named(&spec.operator_type);
+            let assumed = if entry.running_jobs > 0 { wire::WorkReplays::Also } else { wire::WorkReplays::None };
+            let polls = entry.polls.iter().filter(|poll| poll.topic == spec.source);
+            let polls = polls.map(|poll| (&poll.labels[..], poll.replays));
+            for (labels, replays) in polls.chain(is_unheard.then_some((&[][..], assumed))) {
+                let offer = wire::WorkerLabels {
+                    operator_type: known.operator_type.clone(),
+                    operator_id: known.operator_id.clone(),
+                    version: known.version.clone(),
+                    labels: labels
+                        .iter()
+                        .chain(&known.capabilities)
+                        .chain([&known.hardware_profile])
+                        .cloned()
+                        .collect(),
+                    live: entry.live,
+                    replays: replays.into(),
+                };
+                if out.last() != Some(&offer) {
+                    out.push(offer);
+                }
+            }
+        }
+        out
     }
 
     /// The live processes that a replay is for and that have asked this node for replay jobs of its topic.
     pub(crate) fn replay_workers(&self, spec: &wire::ReplaySpec) -> Vec<wire::ReplayWorker> {
         let is_eligible = |(key, entry): &(&OperatorKey, &Entry)| {
             let wire::OperatorRegistration { operator_type, operator_id, version, .. } = &entry.registration;
-            let asks = key.tenant == spec.tenant && entry.live && entry.replay_topics.contains(&spec.source);
+            let is_for_replays = |poll: &Poll| poll.topic == spec.source && poll.replays != wire::WorkReplays::None;
+            let asks = key.tenant == spec.tenant && entry.live && entry.polls.iter().any(is_for_replays);
             asks && spec.is_for(operator_type, operator_id, version)
         };
         let worker = |(key, _): (&OperatorKey, _)| wire::ReplayWorker {

@@ -13,7 +13,7 @@
 //!   circuits/   edges that read or write this partition  metadata_sync.rs  records metadata changes in the log
 //!   term.rs     leader-only tasks                        replay.rs         a replay's share of this partition
 //!   metrics.rs  counters and histograms                  backlog.rs        unfinished work (depths.rs: of queues)
-//!   spans.rs    trace spans of stored events
+//!   spans.rs    trace spans of stored events             canary.rs         splits and counts the jobs of a canary
 //! ```
 //!
 //! [`Partition`] only creates the parts and forwards calls to them. Each part documents its own errors.
@@ -21,6 +21,7 @@
 //! All waiting and clock reads happen in this module. The state machine in `state/` defines what each command does.
 
 mod backlog;
+mod canary;
 mod circuits;
 mod consumers;
 mod depths;
@@ -54,8 +55,11 @@ use arqon_raft::{Group, GroupSpec, Host, OpenError};
 use futures_util::{FutureExt, future::join4, future::join5};
 use tokio::{sync::watch, task::JoinHandle};
 
+#[cfg(test)]
+pub(crate) use self::canary::add_run_time;
 pub(crate) use self::{
     backlog::{Backlog, ConsumerOffsets, EdgeCondition},
+    canary::run_time_ms,
     circuits::{JobOptions, LANGUAGE},
     depths::QueueDepth,
     metrics::{RUN_TIME_BOUNDS_MS, VersionCounters, VersionLabels},
@@ -498,6 +502,20 @@ impl Partition {
         self.parts.queue.expire_operator(dead).await;
     }
 
+    /// Reports a canary's workers and jobs. Each finished job is reported at most once.
+    pub(crate) async fn observe_canary(
+        &self,
+        request: &wire::ObserveCanaryRequest,
+    ) -> Result<wire::CanaryObservation, Error> {
+        let replica = self.replica();
+        replica.require_leader()?;
+        let observed = match replica.class {
+            TopicClass::Jobs => self.parts.queue.observe_canary(request.promotion.clone().unwrap_or_default()).await?,
+            _ => wire::CanaryObservation::default(),
+        };
+        Ok(wire::CanaryObservation { finished: replica.canary_counters.take(request.id), ..observed })
+    }
+
     /// Requeues the jobs that were prefetched over a connection that has closed.
     pub(crate) fn disconnected(&self, connection: u64) {
         self.parts.queue.disconnected(connection);
@@ -522,9 +540,9 @@ impl Partition {
         self.parts.dead_letters.retry_or_drop(offsets, jobs_topic).await
     }
 
-    /// The number of jobs in a replay's range of this partition.
-    pub(crate) fn replay_job_count(&self, spec: &wire::ReplaySpec) -> u64 {
-        replay_progress::job_count(self.replica(), spec)
+    /// What this partition knows about a replay, without its workers.
+    pub(crate) fn replay_outlook(&self, spec: &wire::ReplaySpec) -> wire::ReplayOutlook {
+        replay_progress::outlook(self.replica(), spec)
     }
 }
 

@@ -10,6 +10,7 @@ import workers
 from arqonbus import BusError
 from arqonbus.testing import LocalBus
 from kinds import set_schedule
+from run import TIMEOUT
 
 POLICY = Path(__file__).parents[2] / "shield/overseer/tests/policies/mask.wasm"
 
@@ -123,6 +124,34 @@ def replay(run):
     run.results, run.is_replay = f"{run.name}.replays.results", True
 
 
+def canary(run):
+    """The canary gets nearly all jobs, because priorities and fairness apply within each version."""
+
+    def has_started():
+        try:
+            return run.arqon("replay", "promote", run.name, "--canary", "99.9999%", "--canary-grace", "1h")
+        except BusError as error:
+            # A stalled worker is between two requests.
+            if "jobs from" not in str(error):
+                raise
+
+    run.create_queue()
+    workers.operator(run)
+    workers.operator(run, version="2", replays="only")
+    run.bus.submit(run.jobs, {}).result(TIMEOUT)
+    operator = f"{run.name}@2"
+    run.arqon(
+        "replay", "start", "--source", run.jobs, "--operator", operator, "--name", run.name, "--wait", "--allow-effects"
+    )
+    run.wait_until(has_started)
+    run.admin.pause_queue(run.jobs)
+    run.first_offset = 1
+    run.submit_all()
+    run.admin.resume_queue(run.jobs)
+    run.wait_until(lambda: run.admin.offset_at(run.results, 0, "latest") > run.job_count)
+    assert {result.cause.operator_version for result in run.read(run.results)[1:]} == {"2"}
+
+
 def policy(run):
     run.arqon("overseer", "add", POLICY)
     for topic in run.jobs, run.results:
@@ -216,6 +245,7 @@ PATHS = {
     "dead-letter retry": partial(retry, dead=True),
     "second group": second_group,
     "replay": replay,
+    "canary": canary,
     "quota": quota,
     "only in the archive": archive,
     "cluster restore": cluster_restore,

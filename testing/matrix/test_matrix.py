@@ -49,6 +49,7 @@ retry                + + + + + + + + + + + + + + + + + +
 dead-letter retry    + + + + + + + + + + + + + + + + + +
 second group         + + + + + + + + + + + + + + + + + +
 replay               + + + + + + + + + + + + + + + + + +
+canary               + + + + + + + + + + + + + + + + + C
 quota                + + + + + + + + + + + + + + + + + +
 only in the archive  + + + + + + + + + + + + + + + + + +
 cluster restore      + + + + + + + + + + + + + + + + + +
@@ -61,6 +62,10 @@ REASONS = {
     "P": (
         "cannot read",
         "A policy cannot read an artifact, so the write is refused. Attach the content as an artifact, and let the policy check the event that references it.",
+    ),
+    "C": (
+        "is an exclusive queue",
+        "A rollback cannot undo a pulse, so the canary does not start. Promote without `--canary`.",
     ),
     "B": (
         "batch_size",

@@ -175,6 +175,27 @@ fn only_workers_whose_token_names_an_approved_version_get_live_jobs() {
 }
 
 #[test]
+fn a_canary_needs_approval_and_is_rolled_back_without_it() {
+    let bus = Production::start("");
+    bus.set_quota_and_policy();
+    let _workers = [("t@1", "also"), ("t@2", "only")].map(|(name, replays)| {
+        let options = format!("--operator {name} --replays {replays} --replay-safe");
+        let worker = bus.work(name, &bus.worker_token(&format!("execute:{name}")), &options, "cat");
+        bus.json(&format!("operator load-test {name} --jobs samples"));
+        worker
+    });
+    bus.json(PRODUCTION);
+    text(&bus.cluster, "publish t.jobs --wait", &job(1));
+    text(&bus.cluster, "replay start --source t.jobs --operator t@2 --name r --wait", "");
+    let start = "replay promote r --canary 5% --canary-grace 1h";
+    assert!(bus.refusal(start).contains("t@2 is not approved"));
+    bus.json(&PRODUCTION.replace("t@1", "t@2"));
+    eventually("the canary starts", TIMEOUT, || bus.arqon(start).output().unwrap().status.success());
+    text(&bus.cluster, "operator withdraw t@2", "");
+    eventually("it is rolled back", TIMEOUT, || text(&bus.cluster, "replay status r", "").contains("was withdrawn"));
+}
+
+#[test]
 fn a_withdrawal_does_not_stall_a_queue_silently() {
     let bus = Production::start("");
     let _worker =

@@ -3,12 +3,15 @@
 //! ```text
 //!   diff      results.rs reads the replay's results, original.rs the original ones; arqon-compare compares them;
 //!             inputs.rs reads the jobs that a report shows
-//!   promote   diff, then gate.rs checks the figures and retire.rs the old versions; manifest.rs records the outcome
+//!   promote   diff, then gate.rs checks the verdict and retire.rs the old versions; manifest.rs records the outcome;
+//!             canary.rs gives the version a share of the live jobs first
 //! ```
 //!
-//! A *baseline* is a second replay of the same jobs on the old version. Fields that differ between the two runs of the
-//! old version are *noise*, and do not count as changes.
+//! A *baseline* is a second replay of the same jobs on the old version. The differences between the two runs of the
+//! old version are *noise*, which the new version's differences are tested against.
 
+mod canary;
+mod contents;
 mod description;
 mod diff;
 mod gate;
@@ -19,18 +22,24 @@ mod original;
 mod promote;
 mod results;
 mod retire;
+mod score;
+mod skipped;
 mod start;
 mod status;
 mod wait;
 
+pub use arqon_compare::ScoreSettings;
+pub use canary::{CanaryOptions, canary_document, canary_of, canary_text};
 pub use description::Replay;
 pub use diff::{Diff, DiffOptions, diff};
-pub use inputs::skipped_large_jobs;
+pub use gate::{Blocked, preview_promotion, promotion_blocker};
 pub use manifest::{Manifest, Range};
 pub(crate) use operator::listed as listed_operators;
 pub use operator::{list_operators, live_versions, resolve_operator, split_operator, waiting_reason};
-pub use promote::{PromoteOptions, Promoted, promote, promotion_blocker, undo_promotion};
+pub use promote::{PromoteOptions, Promoted, promote, undo_promotion};
 pub use results::publish_times;
+pub use score::{Scorer, ScorerError, Scoring};
+pub use skipped::{Skipped, skipped_jobs};
 pub use start::{Rate, StartOptions, parse_filter, parse_rate, start};
 pub use status::{Throughput, document, promotion_document, retired_operators, status, status_document};
 pub use wait::until_done;

@@ -862,7 +862,7 @@ pub mod queue_command {
         Pass(super::QueuePass),
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueuePass {
     #[prost(uint64, tag = "1")]
     pub end: u64,
@@ -870,6 +870,8 @@ pub struct QueuePass {
     pub start: u64,
     #[prost(uint64, tag = "3")]
     pub queue_id: u64,
+    #[prost(message, optional, tag = "4")]
+    pub skips: ::core::option::Option<ReplaySkips>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OrderedJob {
@@ -1278,6 +1280,8 @@ pub struct QueueState {
     pub any_order_end: u64,
     #[prost(message, repeated, tag = "12")]
     pub reports: ::prost::alloc::vec::Vec<JobReport>,
+    #[prost(message, optional, tag = "13")]
+    pub skips: ::core::option::Option<ReplaySkips>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PriorityNext {
@@ -1336,7 +1340,7 @@ pub struct PendingState {
 pub struct MetadataCommand {
     #[prost(
         oneof = "metadata_command::Command",
-        tags = "1, 2, 3, 4, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 40, 41, 42, 43, 50, 51, 52, 53, 60, 61, 62, 63, 70, 71, 72, 80, 90, 91, 100, 110"
+        tags = "1, 2, 3, 4, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 40, 41, 42, 43, 50, 51, 52, 53, 54, 55, 60, 61, 62, 63, 70, 71, 72, 80, 90, 91, 100, 110"
     )]
     pub command: ::core::option::Option<metadata_command::Command>,
 }
@@ -1396,6 +1400,10 @@ pub mod metadata_command {
         FinishReplayPart(super::FinishReplayPartCommand),
         #[prost(message, tag = "53")]
         Promote(super::PromoteCommand),
+        #[prost(message, tag = "54")]
+        SetCanary(super::SetCanaryCommand),
+        #[prost(message, tag = "55")]
+        UpdateCanary(super::UpdateCanaryCommand),
         #[prost(message, tag = "60")]
         AddPolicy(super::AddPolicyCommand),
         #[prost(message, tag = "61")]
@@ -1525,6 +1533,97 @@ pub struct RetiredOperator {
     pub version: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Canary {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub id: u64,
+    #[prost(message, optional, tag = "3")]
+    pub promotion: ::core::option::Option<Promotion>,
+    #[prost(uint32, tag = "4")]
+    pub share: u32,
+    #[prost(message, optional, tag = "5")]
+    pub limits: ::core::option::Option<CanaryLimits>,
+    #[prost(enumeration = "CanaryPhase", tag = "6")]
+    pub phase: i32,
+    #[prost(string, tag = "7")]
+    pub reason: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "8")]
+    pub ended_ms: u64,
+    #[prost(message, repeated, tag = "9")]
+    pub pools: ::prost::alloc::vec::Vec<WorkerPool>,
+    #[prost(message, optional, tag = "10")]
+    pub counts: ::core::option::Option<CanaryCounts>,
+    #[prost(bool, tag = "11")]
+    pub hung: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CanaryLimits {
+    #[prost(uint32, optional, tag = "1")]
+    pub extra_failures: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "2")]
+    pub latency_percent: ::core::option::Option<u32>,
+    #[prost(uint64, optional, tag = "3")]
+    pub min_jobs: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "4")]
+    pub grace_ms: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WorkerPool {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub canary: bool,
+    #[prost(string, repeated, tag = "3")]
+    pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "4")]
+    pub labels_unknown: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CanaryCounts {
+    #[prost(message, optional, tag = "1")]
+    pub old: ::core::option::Option<AttemptCounts>,
+    #[prost(message, optional, tag = "2")]
+    pub canary: ::core::option::Option<AttemptCounts>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AttemptCounts {
+    #[prost(uint64, tag = "1")]
+    pub jobs: u64,
+    #[prost(uint64, tag = "2")]
+    pub failures: u64,
+    #[prost(uint64, repeated, tag = "3")]
+    pub run_times: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, optional, tag = "4")]
+    pub p90_ms: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetCanaryCommand {
+    #[prost(message, optional, tag = "1")]
+    pub canary: ::core::option::Option<Canary>,
+    #[prost(uint64, tag = "2")]
+    pub retry_of: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UpdateCanaryCommand {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub id: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub pools: ::prost::alloc::vec::Vec<WorkerPool>,
+    #[prost(message, optional, tag = "4")]
+    pub counts: ::core::option::Option<CanaryCounts>,
+    #[prost(enumeration = "CanaryPhase", tag = "5")]
+    pub phase: i32,
+    #[prost(string, tag = "6")]
+    pub reason: ::prost::alloc::string::String,
+    #[prost(bool, tag = "7")]
+    pub hung: bool,
+    #[prost(uint64, tag = "8")]
+    pub time_ms: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplaySpec {
     #[prost(string, tag = "1")]
     pub tenant: ::prost::alloc::string::String,
@@ -1560,6 +1659,8 @@ pub struct ReplaySpec {
     pub samples: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     #[prost(string, tag = "17")]
     pub sample_schema: ::prost::alloc::string::String,
+    #[prost(bool, tag = "18")]
+    pub may_skip: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplayRange {
@@ -1570,7 +1671,7 @@ pub struct ReplayRange {
     #[prost(uint64, tag = "3")]
     pub end: u64,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplayPart {
     #[prost(uint32, tag = "1")]
     pub partition: u32,
@@ -1580,6 +1681,19 @@ pub struct ReplayPart {
     pub jobs: u64,
     #[prost(bool, tag = "4")]
     pub cut_short: bool,
+    #[prost(message, optional, tag = "5")]
+    pub skips: ::core::option::Option<ReplaySkips>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplaySkips {
+    #[prost(uint64, tag = "1")]
+    pub filter_errors: u64,
+    #[prost(uint64, tag = "2")]
+    pub unmet_needs: u64,
+    #[prost(string, tag = "3")]
+    pub needs: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub retried: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplayState {
@@ -1963,6 +2077,8 @@ pub struct MetadataState {
     pub identified_from: u64,
     #[prost(message, optional, tag = "23")]
     pub archive: ::core::option::Option<ClusterArchive>,
+    #[prost(message, repeated, tag = "24")]
+    pub canaries: ::prost::alloc::vec::Vec<Canary>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TopicState {
@@ -2107,6 +2223,38 @@ impl ReplayChange {
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
+pub enum CanaryPhase {
+    Running = 0,
+    Completed = 1,
+    RolledBack = 2,
+    Undone = 3,
+}
+impl CanaryPhase {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Running => "CANARY_PHASE_RUNNING",
+            Self::Completed => "CANARY_PHASE_COMPLETED",
+            Self::RolledBack => "CANARY_PHASE_ROLLED_BACK",
+            Self::Undone => "CANARY_PHASE_UNDONE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CANARY_PHASE_RUNNING" => Some(Self::Running),
+            "CANARY_PHASE_COMPLETED" => Some(Self::Completed),
+            "CANARY_PHASE_ROLLED_BACK" => Some(Self::RolledBack),
+            "CANARY_PHASE_UNDONE" => Some(Self::Undone),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
 pub enum ReplayPhase {
     Running = 0,
     Paused = 1,
@@ -2218,6 +2366,8 @@ pub struct ListReplaysResponse {
 pub struct DescribeReplayRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub with_labels: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Replay {
@@ -2231,8 +2381,27 @@ pub struct Replay {
     pub worker_count: ::core::option::Option<u32>,
     #[prost(uint32, repeated, tag = "5")]
     pub trimmed: ::prost::alloc::vec::Vec<u32>,
+    #[prost(string, repeated, tag = "6")]
+    pub needs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "7")]
+    pub labels: ::prost::alloc::vec::Vec<WorkerLabels>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WorkerLabels {
+    #[prost(string, tag = "1")]
+    pub operator_type: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub operator_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub version: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "4")]
+    pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "5")]
+    pub live: bool,
+    #[prost(enumeration = "WorkReplays", tag = "6")]
+    pub replays: i32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplayProgress {
     #[prost(uint32, tag = "1")]
     pub partition: u32,
@@ -2248,6 +2417,10 @@ pub struct ReplayProgress {
     pub pending: u64,
     #[prost(uint64, optional, tag = "7")]
     pub job_count: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "8")]
+    pub skips: ::core::option::Option<ReplaySkips>,
+    #[prost(string, tag = "9")]
+    pub waits_for: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplayOutlook {
@@ -2255,6 +2428,14 @@ pub struct ReplayOutlook {
     pub job_count: u64,
     #[prost(message, repeated, tag = "2")]
     pub workers: ::prost::alloc::vec::Vec<ReplayWorker>,
+    #[prost(message, optional, tag = "3")]
+    pub skips: ::core::option::Option<ReplaySkips>,
+    #[prost(string, tag = "4")]
+    pub waits_for: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "5")]
+    pub needs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "6")]
+    pub labels: ::prost::alloc::vec::Vec<WorkerLabels>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplayWorker {
@@ -2291,6 +2472,21 @@ pub struct ListPromotionsRequest {
 pub struct ListPromotionsResponse {
     #[prost(message, repeated, tag = "1")]
     pub promotions: ::prost::alloc::vec::Vec<Promotion>,
+    #[prost(message, repeated, tag = "2")]
+    pub canaries: ::prost::alloc::vec::Vec<Canary>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeCanaryRequest {
+    #[prost(message, optional, tag = "1")]
+    pub promotion: ::core::option::Option<Promotion>,
+    #[prost(uint32, tag = "2")]
+    pub share: u32,
+    #[prost(message, optional, tag = "3")]
+    pub limits: ::core::option::Option<CanaryLimits>,
+    #[prost(uint64, tag = "4")]
+    pub retry_of: u64,
+    #[prost(bool, tag = "5")]
+    pub undo: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListConsumerGroupsRequest {
@@ -3708,6 +3904,27 @@ pub mod control_client {
                 .insert(GrpcMethod::new("arqonbus.v1.Control", "ListPromotions"));
             self.inner.unary(req, path, codec).await
         }
+        pub async fn change_canary(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangeCanaryRequest>,
+        ) -> std::result::Result<tonic::Response<super::Canary>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/arqonbus.v1.Control/ChangeCanary",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("arqonbus.v1.Control", "ChangeCanary"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn add_policy(
             &mut self,
             request: impl tonic::IntoRequest<super::AddPolicyRequest>,
@@ -4352,6 +4569,10 @@ pub mod control_server {
             tonic::Response<super::ListPromotionsResponse>,
             tonic::Status,
         >;
+        async fn change_canary(
+            &self,
+            request: tonic::Request<super::ChangeCanaryRequest>,
+        ) -> std::result::Result<tonic::Response<super::Canary>, tonic::Status>;
         async fn add_policy(
             &self,
             request: tonic::Request<super::AddPolicyRequest>,
@@ -5972,6 +6193,51 @@ pub mod control_server {
                     };
                     Box::pin(fut)
                 }
+                "/arqonbus.v1.Control/ChangeCanary" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangeCanarySvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::ChangeCanaryRequest>
+                    for ChangeCanarySvc<T> {
+                        type Response = super::Canary;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChangeCanaryRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::change_canary(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangeCanarySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/arqonbus.v1.Control/AddPolicy" => {
                     #[allow(non_camel_case_types)]
                     struct AddPolicySvc<T: Control>(pub Arc<T>);
@@ -7504,4 +7770,37 @@ pub mod read_rig_answer {
         #[prost(message, tag = "2")]
         Error(super::Error),
     }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ObserveCanaryRequest {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(uint64, tag = "2")]
+    pub id: u64,
+    #[prost(message, optional, tag = "3")]
+    pub promotion: ::core::option::Option<Promotion>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ObserveCanaryAnswer {
+    #[prost(oneof = "observe_canary_answer::Answer", tags = "1, 2")]
+    pub answer: ::core::option::Option<observe_canary_answer::Answer>,
+}
+/// Nested message and enum types in `ObserveCanaryAnswer`.
+pub mod observe_canary_answer {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Answer {
+        #[prost(message, tag = "1")]
+        Observation(super::CanaryObservation),
+        #[prost(message, tag = "2")]
+        Error(super::Error),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CanaryObservation {
+    #[prost(message, optional, tag = "1")]
+    pub finished: ::core::option::Option<CanaryCounts>,
+    #[prost(message, optional, tag = "2")]
+    pub running: ::core::option::Option<CanaryCounts>,
+    #[prost(message, repeated, tag = "3")]
+    pub pools: ::prost::alloc::vec::Vec<WorkerPool>,
 }

@@ -98,9 +98,7 @@ impl JobApi {
             return Ok((partition, named_operator(session)));
         }
         let registration = self.operators.admit(session, &request.operator_id, &request.worker)?;
-        if request.replays() != wire::WorkReplays::None {
-            self.operators.note_replay_worker(&session.tenant, &registration, &request.topic);
-        }
+        self.operators.note_worker(&session.tenant, &registration, request);
         let wire::OperatorRegistration {
             operator_id: id, version, operator_type, hardware_profile, capabilities, ..
         } = registration;

@@ -59,22 +59,7 @@ impl OperatorApi {
             published.state.promotions().filter(|(tenant, _)| *tenant == session.tenant).map(|(_, known)| known);
         let last = of_tenant.filter(|known| has_same_topic_and_operator(known, &promotion)).last().cloned();
         if !undo {
-            let (name, version) = (&promotion.operator_type, &promotion.version);
-            let is_promoted = |known: &wire::OperatorRegistration| known.is_named(name) && known.version == *version;
-            let workers = live_operators(&self.operators, &session.tenant, is_promoted);
-            if workers.is_empty() {
-                let message = format!(
-                    "no worker of {name}@{version} is running; start one before promoting it, or the jobs \
-                     will not be processed"
-                );
-                return Err(error(ErrorKind::Invalid, message));
-            }
-            promotion.matches_id = matches_id(&self.router, &self.operators, &session.tenant, name, version)?;
-            let workers = workers.into_iter().filter_map(|worker| worker.registration);
-            for worker in workers.filter(|worker| promotion.names(&worker.operator_type, &worker.operator_id)) {
-                let approved = self.approvals.check_version(&session.tenant, &worker.operator_type, version);
-                approved.map_err(|refusal| invalid("promotion", refusal.message))?;
-            }
+            self.check_workers(session, &mut promotion)?;
         }
         if let Some(undone) = last.as_ref().filter(|last| undo && !last.matches_id) {
             // The versions that take over again need approval as well. One is enough to serve the queue.
@@ -105,6 +90,27 @@ impl OperatorApi {
         Ok(wire::PromoteOperatorResponse { promotion: Some(promotion) })
     }
 
+    /// Checks that the promoted version has live and approved workers, and sets `matches_id`.
+    pub(super) fn check_workers(&self, session: &Session, promotion: &mut wire::Promotion) -> Result<(), Error> {
+        let (name, version) = (&promotion.operator_type, &promotion.version);
+        let is_promoted = |known: &wire::OperatorRegistration| known.is_named(name) && known.version == *version;
+        let workers = live_operators(&self.operators, &session.tenant, is_promoted);
+        if workers.is_empty() {
+            let message = format!(
+                "no worker of {name}@{version} is running; start one before promoting it, or the jobs \
+                     will not be processed"
+            );
+            return Err(error(ErrorKind::Invalid, message));
+        }
+        promotion.matches_id = matches_id(&self.router, &self.operators, &session.tenant, name, version)?;
+        let workers = workers.into_iter().filter_map(|worker| worker.registration);
+        for worker in workers.filter(|worker| promotion.names(&worker.operator_type, &worker.operator_id)) {
+            let approved = self.approvals.check_version(&session.tenant, &worker.operator_type, version);
+            approved.map_err(|refusal| invalid("promotion", refusal.message))?;
+        }
+        Ok(())
+    }
+
     pub(crate) fn list_promotions(
         &self,
         session: &Session,
@@ -114,10 +120,17 @@ impl OperatorApi {
         self.router.require_started()?;
         let topic = request.topic;
         let published = self.router.metadata.published();
-        let of_tenant = published.state.promotions().filter(|(tenant, _)| *tenant == session.tenant);
-        let matching = of_tenant.filter(|(_, promotion)| topic.is_empty() || promotion.topic == topic);
-        let visible = matching.filter(|(_, promotion)| Need::AnyOfTopic(&promotion.topic).is_met_by(session));
-        Ok(wire::ListPromotionsResponse { promotions: visible.map(|(_, promotion)| promotion.clone()).collect() })
+        let is_listed = |tenant: &str, promotion: &wire::Promotion| {
+            tenant == session.tenant
+                && (topic.is_empty() || promotion.topic == topic)
+                && Need::AnyOfTopic(&promotion.topic).is_met_by(session)
+        };
+        let promotions = published.state.promotions().filter(|(tenant, promotion)| is_listed(tenant, promotion));
+        let canaries = published.state.canaries().iter().filter(|it| is_listed(&it.tenant, it.promotion()));
+        Ok(wire::ListPromotionsResponse {
+            promotions: promotions.map(|(_, promotion)| promotion.clone()).collect(),
+            canaries: canaries.map(|canary| (**canary).clone()).collect(),
+        })
     }
 
     /// Whether heartbeats can be written. Otherwise live operators look expired.

@@ -4,7 +4,8 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use arqon_expressions::{Expression, ResultType};
 use arqon_proto::{
-    FORMAT_JOBS, FORMAT_QUOTAS, Need, Session, TopicClass, Verb, lifecycle::SAMPLE_OFFSET_FIRST, limits, wire,
+    FORMAT_CANARIES, FORMAT_JOBS, FORMAT_QUOTAS, Need, Session, TopicClass, Verb, lifecycle::SAMPLE_OFFSET_FIRST,
+    limits, wire,
 };
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -93,6 +94,7 @@ impl ReplayApi {
         }
         self.delete_outdated_replays(&session.tenant).await?;
         spec.tenant.clone_from(&session.tenant);
+        spec.may_skip &= self.router.metadata.published().state.require_format(FORMAT_CANARIES).is_ok();
         spec.matches_id =
             matches_id(&self.router, &self.operators, &session.tenant, &spec.operator_type, &spec.version)?;
         let mut trimmed = Vec::new();
@@ -143,7 +145,24 @@ impl ReplayApi {
         request: wire::DescribeReplayRequest,
     ) -> Result<wire::Replay, Error> {
         authorize(session, &request)?;
-        self.describe_replay(session, &request.name).await
+        let mut replay = self.describe_replay(session, &request.name).await?;
+        if let Some(spec) = replay.state.as_ref().filter(|_| request.with_labels).map(replay_spec) {
+            let topic = self.router.current_topic(&session.tenant, &spec.source)?;
+            let leaders = self.statuses.leader_statuses_for(&topic, Some(spec.clone())).await;
+            if leaders.len() < topic.partitions.len() {
+                let message =
+                    format!("cannot check the workers of {}: a partition has no leader; try again", spec.source);
+                return Err(error(ErrorKind::Overloaded, message));
+            }
+            let mut needs = BTreeSet::new();
+            for mut outlook in leaders.into_iter().filter_map(|leader| leader.replay) {
+                needs.extend(outlook.needs);
+                outlook.labels.retain(|offer| !replay.labels.contains(offer));
+                replay.labels.append(&mut outlook.labels);
+            }
+            replay.needs = needs.into_iter().collect();
+        }
+        Ok(replay)
     }
 
     /// Pauses, resumes, cancels or deletes a replay.
@@ -193,8 +212,8 @@ impl ReplayApi {
             let group = format!("{REPLAY_GROUP}{}", replay_id(&state));
             for leader in self.statuses.leader_statuses_for(&topic, Some(spec.clone())).await {
                 let job_count = leader.replay.as_ref().map(|outlook| outlook.job_count);
-                let named = leader.replay.into_iter().flat_map(|outlook| outlook.workers);
-                workers.extend(named.map(|worker| (worker.operator_id, worker.instance)));
+                let outlook = leader.replay.unwrap_or_default();
+                workers.extend(outlook.workers.into_iter().map(|worker| (worker.operator_id, worker.instance)));
                 let queue = leader.queues.into_iter().find(|queue| queue.group == group);
                 let first =
                     spec.ranges.iter().find(|range| range.partition == leader.partition).map_or(0, |at| at.first);
@@ -207,6 +226,8 @@ impl ReplayApi {
                     leased: queue.leased,
                     pending: queue.pending,
                     job_count,
+                    skips: outlook.skips,
+                    waits_for: outlook.waits_for,
                 });
             }
             // A new leader has not heard from a worker that is busy, and an older node does not report workers.
@@ -217,7 +238,7 @@ impl ReplayApi {
         let operators = live_operators(&self.operators, &session.tenant, |known| {
             spec.is_for(&known.operator_type, &known.operator_id, &known.version)
         });
-        Ok(wire::Replay { progress, operators, worker_count, state: Some(state), trimmed: Vec::new() })
+        Ok(wire::Replay { progress, operators, worker_count, state: Some(state), ..Default::default() })
     }
 
     /// The partitions that may have had jobs after `from` which retention has removed.

@@ -52,6 +52,7 @@ const CHANGES: &[(&str, Class, &[&str])] = &[
     ("StartReplay", Ordinary, &["/spec/source", "/spec/name"]),
     ("ChangeReplay", Ordinary, &["/name"]),
     ("PromoteOperator", Ordinary, &["/promotion/operator_type", "/promotion/version"]),
+    ("ChangeCanary", Ordinary, &["/promotion/operator_type", "/promotion/version"]),
     ("ChangeOperatorVersion", Ordinary, &["/operator_type", "/version"]),
     ("AddPolicy", Ordinary, &["/policy/name"]),
     ("RemovePolicy", Ordinary, &["/name"]),

@@ -81,6 +81,18 @@ impl AuditRecord {
         Self { tenant: session.tenant.clone(), document }
     }
 
+    pub(super) fn of_rollback(canary: &wire::Canary, reason: &str) -> Self {
+        let wire::Promotion { topic, operator_type, version, .. } = canary.promotion();
+        let document = json!({
+            "subject": "(cluster)",
+            "operation": "RollBackCanary",
+            "object": short_name(&format!("{operator_type}/{version}")),
+            "parameters": { "topic": topic, "share": canary.share, "reason": reason },
+            "outcome": Outcome::Succeeded,
+        });
+        Self { tenant: canary.tenant.clone(), document }
+    }
+
     pub(super) fn of_summary(Summary { tenant, subject, outcome, count }: Summary) -> Self {
         let document = json!({
             "subject": subject,

@@ -56,7 +56,7 @@ fn hint(state: &MetadataState, random: &mut Random, message: &str, field: &str) 
         (_, "format") => Value::Number(random.below(u64::from(FORMAT_NEWEST) + 1)),
         // The initial nodes get their ids from TOML, whose integers are signed.
         ("NodeInfo", "node") if random.one_in(25) => Value::Number(random.pick(&[0, 1_001, i64::MAX as u64])),
-        ("NodeInfo", "node") => return None,
+        ("NodeInfo", "node") | ("WorkerPool", "group") => return None,
         (_, "group") => Value::Number(random.below(state.next_group() + 1)),
         (_, "replica" | "target") => Value::Number(random.below(state.next_replica() + 1)),
         (_, "node" | "from" | "to" | "lost" | "partitions" | "replication" | "retention_ms" | "time_ms" | "until")

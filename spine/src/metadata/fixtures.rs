@@ -243,7 +243,7 @@ fn format_4_matches_its_fixture() {
     run(change("gone", 2, wire::ReplayChange::Cancel));
     run(change("gone", 2, wire::ReplayChange::Delete));
     run(change("better", 1, wire::ReplayChange::Pause));
-    let part = wire::ReplayPart { partition: 1, done: true, jobs: 2, cut_short: true };
+    let part = wire::ReplayPart { partition: 1, done: true, jobs: 2, cut_short: true, skips: None };
     let (tenant, name, part) = ("acme".into(), "better".into(), Some(part));
     run(Command::FinishReplayPart(wire::FinishReplayPartCommand { tenant, name, number: 1, part, time_ms: TIME_MS }));
     let promotion = wire::Promotion {
@@ -565,4 +565,78 @@ fn format_11_matches_its_fixture() {
     let config = |name| &state.topic("acme", name).unwrap().config;
     assert_eq!((config("a.jobs").local_retention_bytes, config("c").local_retention_ms), (1 << 30, 60_000));
     assert_eq!(state.topics().flat_map(|topic| &topic.partitions).map(|at| at.restores).sum::<u32>(), 1);
+}
+
+#[test]
+fn format_14_matches_its_fixture() {
+    let mut state = state();
+    let mut run = |command: Command| state.apply(wire::MetadataCommand { command: Some(command) }).map(drop);
+    let promotion = |version: &str| {
+        let (topic, operator_type, retires) = ("a.jobs".into(), "embed".into(), vec!["1".into()]);
+        Some(wire::Promotion {
+            topic,
+            operator_type,
+            version: version.into(),
+            retires,
+            time_ms: TIME_MS,
+            ..Default::default()
+        })
+    };
+    let set = |version, share, retry_of| {
+        let canary = wire::Canary { tenant: "acme".into(), promotion: promotion(version), share, ..Default::default() };
+        Command::SetCanary(wire::SetCanaryCommand { canary: Some(canary), retry_of })
+    };
+    let promote = |version, undo| {
+        Command::Promote(wire::PromoteCommand { tenant: "acme".into(), promotion: promotion(version), undo })
+    };
+    let roll_back = |id| {
+        let counts = wire::AttemptCounts { jobs: 3, failures: 1, run_times: vec![0, 2], p90_ms: Some(1) };
+        Command::UpdateCanary(wire::UpdateCanaryCommand {
+            tenant: "acme".into(),
+            id,
+            pools: vec![wire::WorkerPool {
+                group: "g".into(),
+                canary: true,
+                labels: vec!["gpu".into()],
+                labels_unknown: false,
+            }],
+            counts: Some(wire::CanaryCounts { old: Some(counts.clone()), canary: Some(counts) }),
+            phase: wire::CanaryPhase::RolledBack.into(),
+            reason: "it hung".into(),
+            hung: true,
+            time_ms: TIME_MS,
+        })
+    };
+    // Each command, with a part of its error.
+    let steps = [
+        (set("2", 1, 0), Some("finish-upgrade")),
+        (Command::RaiseFormat(wire::RaiseFormatCommand { format: 14 }), None),
+        (set("2", 1, 0), None),
+        (set("3", 1, 0), Some("is running")),
+        (promote("3", false), Some("is running")),
+        (roll_back(1), None),
+        (set("2", 1, 0), Some("it hung")),
+        (promote("2", false), Some("it hung")),
+        (set("2", 1, 1), None),
+        (roll_back(1), Some("has ended")),
+        (promote("2", false), None),
+        (roll_back(2), Some("has ended")),
+        (set("2", 1, 0), Some("already promoted")),
+        (set("3", 1, 0), None),
+        (set("3", 50_000, 0), None),
+        (roll_back(3), None),
+        (promote("3", true), Some("it hung")),
+    ];
+    for (command, expected) in steps {
+        match (run(command), expected) {
+            (Err(error), Some(part)) => assert!(error.message.contains(part), "{error:?}"),
+            (result, _) => assert!(result.is_ok() && expected.is_none(), "{result:?}, expected {expected:?}"),
+        }
+    }
+    let encoded = state.encode();
+    let bytes = state_fixture("metadata-state-v14.bin", &encoded);
+    assert_eq!(bytes, encoded);
+    let state = MetadataState::decode(&bytes).unwrap();
+    let canaries: Vec<_> = state.canaries().iter().map(|it| (it.phase(), it.share)).collect();
+    assert_eq!(canaries, [(wire::CanaryPhase::Completed, 1_000_000), (wire::CanaryPhase::RolledBack, 50_000)]);
 }

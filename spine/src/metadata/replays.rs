@@ -106,6 +106,13 @@ impl MetadataState {
         self.replays.next.max(1)
     }
 
+    /// Allocates the number of a replay or the id of a canary.
+    pub(super) fn take_replay_number(&mut self) -> u64 {
+        let number = self.next_replay();
+        self.replays.next = number + 1;
+        number
+    }
+
     /// # Errors
     /// TARGET_NOT_FOUND.
     pub(crate) fn replay(&self, tenant: &str, name: &str) -> Result<&Arc<ReplayState>, Error> {
@@ -221,8 +228,7 @@ impl MetadataState {
             let config = self.complete(config)?;
             self.place(config, &request_id);
         }
-        let number = self.next_replay();
-        self.replays.next = number + 1;
+        let number = self.take_replay_number();
         let (name, ranges) = (key(&spec), spec.ranges.iter());
         // Partitions without jobs are done from the start.
         let empty = ranges.filter(|range| range.first >= range.end);
@@ -321,8 +327,11 @@ impl MetadataState {
 
     pub(super) fn promote(&mut self, command: PromoteCommand) -> Result<(), Error> {
         self.require_format(FORMAT_JOBS)?;
-        let promotion =
-            command.promotion.as_ref().ok_or_else(|| invalid("promotion", "the partition's progress is missing"))?;
+        let promotion = command.promotion.as_ref().ok_or_else(|| invalid("promotion", "the promotion is missing"))?;
+        // A promotion that is only submitted again, to escape eviction, changes nothing for a canary.
+        if !self.replays.promotions.contains(&command) {
+            self.check_canaries(&command.tenant, promotion, command.undo)?;
+        }
         let is_same_operator = |known: &PromoteCommand| {
             let other = known.promotion.as_ref().filter(|_| known.tenant == command.tenant);
             other.is_some_and(|other| has_same_topic_and_operator(promotion, other))
@@ -331,7 +340,8 @@ impl MetadataState {
             let last = self.replays.promotions.iter().rposition(is_same_operator);
             let (operator, topic) = (&promotion.operator_type, &promotion.topic);
             let missing = || invalid("operator", format!("no version of {operator:?} was promoted on {topic:?}"));
-            self.replays.promotions.remove(last.ok_or_else(missing)?);
+            let undone = self.replays.promotions.remove(last.ok_or_else(missing)?);
+            self.forget_canaries_of(&command.tenant, &undone.promotion.unwrap_or_default());
             return Ok(());
         }
         if self.topic(&command.tenant, &promotion.topic).is_none() {
@@ -345,6 +355,7 @@ impl MetadataState {
             let oldest = self.replays.promotions.iter().position(|known| known.tenant == command.tenant);
             oldest.map(|oldest| self.replays.promotions.remove(oldest));
         }
+        self.complete_canary(&command.tenant, promotion);
         self.replays.promotions.push(command);
         Ok(())
     }

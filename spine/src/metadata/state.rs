@@ -117,6 +117,7 @@ pub struct MetadataState {
     pub(super) unsafe_recoveries: Vec<wire::UnsafeRecoveryCommand>,
     pub(super) circuits: Circuits,
     pub(super) replays: Replays,
+    pub(super) canaries: Vec<Arc<wire::Canary>>,
     pub(super) policies: Policies,
     pub(super) identity: Identity,
     pub(super) quotas: Quotas,
@@ -208,6 +209,8 @@ impl MetadataState {
             Some(Command::ChangeReplay(command)) => self.change_replay(&command).map(|()| None),
             Some(Command::FinishReplayPart(command)) => self.finish_replay_part(command).map(|()| None),
             Some(Command::Promote(command)) => self.promote(command).map(|()| None),
+            Some(Command::SetCanary(command)) => self.set_canary(command).map(|()| None),
+            Some(Command::UpdateCanary(command)) => self.update_canary(command).map(|()| None),
             Some(Command::AddPolicy(command)) => self.add_policy(command).map(|()| None),
             Some(Command::RemovePolicy(command)) => self.remove_policy(&command).map(|()| None),
             Some(Command::BindPolicy(command)) => self.bind_policy(command).map(|()| None),
@@ -441,6 +444,7 @@ impl MetadataState {
         }
         self.check_unused_by_policies(tenant, name)?;
         self.replays.forget_topic(tenant, name);
+        self.canaries.retain(|canary| canary.tenant != *tenant || canary.promotion().topic != *name);
         if let Some(topics) = self.topics.get_mut(tenant) {
             topics.remove(name);
             if topics.is_empty() {
@@ -517,6 +521,7 @@ impl MetadataState {
             replays,
             next_replay,
             promotions,
+            canaries: self.canaries.iter().map(|canary| (**canary).clone()).collect(),
             policies,
             policy_bindings,
             issuer_keys: self.identity.keys.to_vec(),
@@ -550,6 +555,7 @@ impl MetadataState {
             unsafe_recoveries: state.unsafe_recoveries,
             circuits: Circuits::new(state.circuits, state.next_circuit, state.next_edge),
             replays: Replays::new(state.replays, state.next_replay, state.promotions),
+            canaries: state.canaries.into_iter().map(Arc::new).collect(),
             policies: Policies::new(state.policies, state.policy_bindings),
             identity: Identity::new(state.issuer_keys, state.revocations),
             operator_stops: state.operator_stops,

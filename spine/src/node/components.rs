@@ -1,6 +1,6 @@
 //! Builds the components of a node, and starts their background tasks.
 
-use crate::{archive::NodeArchive, backup::Backups};
+use crate::{archive::NodeArchive, backup::Backups, canaries::CanaryMonitor};
 use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{Verifier, wire};
@@ -218,6 +218,12 @@ impl Components {
             let (policies, router) = (policies.clone(), router.clone());
             async move { policies.verdicts.run(&router).await }
         };
+        let canaries = CanaryMonitor {
+            router: router.clone(),
+            health: health.clone(),
+            audit: self.api.audit.log.clone(),
+            require_approval: config.auth.require_approval,
+        };
         let supervisor = host.supervisor();
         let mut tasks = vec![
             supervisor.spawn(
@@ -245,6 +251,7 @@ impl Components {
             supervisor.spawn("identity", identity.clone().follow(metadata.clone())),
             supervisor.spawn("identity providers", key_fetcher.run()),
             supervisor.spawn("operator registry", tracker.clone().follow()),
+            supervisor.spawn("canary monitor", canaries.run()),
             supervisor.spawn("operator expiry", tracker.expire()),
         ];
         tasks.extend(self.backups.clone().map(|backups| supervisor.spawn("backups", backups.run())));

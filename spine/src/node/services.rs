@@ -257,6 +257,10 @@ impl Services for NodeServices {
         self.policies.verdicts.record_all(tenant, verdicts);
     }
 
+    fn worker_labels(&self, replay: &wire::ReplaySpec) -> Vec<wire::WorkerLabels> {
+        self.operators.worker_labels(replay)
+    }
+
     fn latency_target(&self, tenant: &str, operator_type: &str, version: &str) -> Option<Duration> {
         let published = self.router.upgrade()?.metadata.published();
         let latency_ms = published.state.operator_version(tenant, operator_type, version)?.slo?.latency_ms;

@@ -71,6 +71,7 @@ mod parked;
 mod polling_groups;
 mod receipts;
 mod replay_jobs;
+mod replay_needs;
 pub(super) mod replay_progress;
 mod replays;
 mod reports;

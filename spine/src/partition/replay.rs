@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use arqon_proto::wire;
 
-use crate::state::REPLAY_GROUP;
+use super::canary;
+use crate::state::{LeaseOwner, REPLAY_GROUP};
 
 /// Default replay rate in jobs per second while live jobs are being published or delivered. It barely affects live
 /// jobs (`arqon-bench queue`).
@@ -22,11 +23,24 @@ pub struct Replays {
     pub running: Vec<Arc<wire::ReplayState>>,
     /// Promoted operator versions, oldest first.
     pub promotions: Vec<wire::Promotion>,
+    /// Running and aborted canaries. A results topic has those of its jobs topics.
+    pub canaries: Vec<Arc<wire::Canary>>,
     /// Operator types that get no jobs.
     pub stopped: Vec<String>,
 }
 
 impl Replays {
+    /// The running canary that splits the jobs of `group`.
+    pub(super) fn running_canary(&self, topic: &str, group: &str) -> Option<&Arc<wire::Canary>> {
+        self.canaries.iter().find(|it| it.is_running() && it.promotion().topic == topic && canary::splits(it, group))
+    }
+
+    /// The last canary of a worker's version in `group`.
+    pub(super) fn canary_of(&self, group: &str, owner: &LeaseOwner) -> Option<&Arc<wire::Canary>> {
+        let is_own = |it: &wire::Canary| canary::is_promoted(it.promotion(), &owner.operator, &owner.operator_id);
+        self.canaries.iter().rfind(|it| is_own(it) && canary::splits(it, group))
+    }
+
     /// Whether workers of a version of an operator get live jobs; `waits`: they wait until their version is promoted.
     pub(super) fn accepts_live_jobs(&self, operator_type: &str, operator_id: &str, version: &str, waits: bool) -> bool {
         wire::Promotion::admit(&self.promotions, operator_type, operator_id, version, !waits)

@@ -1,7 +1,7 @@
 //! The core that all parts of a partition share: the Raft group, the state machine, the settings and the node's
 //! services.
 
-use std::{panic::AssertUnwindSafe, sync::Arc};
+use std::{collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc};
 
 use arqon_proto::{Offset, PartitionId, Term, TopicClass, wire};
 use arqon_raft::{Group, ProposeError, Status};
@@ -12,6 +12,7 @@ use tokio::{sync::watch, task::JoinHandle};
 
 use super::{
     Edges, PartitionMetrics, PartitionSpec, Replays, Services,
+    canary::CanaryCounters,
     depths::Depths,
     error::{RETRY_AFTER_MS, overloaded, unknown_outcome},
     settings::Settings,
@@ -42,6 +43,9 @@ pub(crate) struct Replica {
     pub services: Arc<dyn Services>,
     pub metrics: Arc<PartitionMetrics>,
     pub depths: Depths,
+    pub canary_counters: CanaryCounters,
+    /// On the leader, by replay number: the unmet needs of the job at which it waits.
+    pub replay_waits: watch::Sender<BTreeMap<u64, Arc<str>>>,
 }
 
 impl Replica {
@@ -72,6 +76,8 @@ impl Replica {
             services,
             metrics,
             depths: Depths::default(),
+            canary_counters: CanaryCounters::default(),
+            replay_waits: watch::Sender::new(BTreeMap::new()),
         }
     }
 

@@ -103,6 +103,11 @@ pub trait Services: Send + Sync + 'static {
     /// Whether a topic is known to be deleted, so that its remaining state can be removed.
     fn is_topic_deleted(&self, tenant: &str, topic: &str, topic_id: &[u8]) -> bool;
 
+    /// What the operators that work on a replay's source offer.
+    fn worker_labels(&self, _replay: &wire::ReplaySpec) -> Vec<wire::WorkerLabels> {
+        Vec::new()
+    }
+
     /// Reports a replay's progress on a partition to the cluster metadata.
     fn report_replay_progress(
         &self,

@@ -26,7 +26,7 @@ pub struct PartitionSpec {
     pub archive_id: u64,
     /// The circuits that derive from the topic.
     pub edges: Arc<Edges>,
-    /// Jobs topics only: replays, and the operator versions that receive live jobs.
+    /// Replays, canaries, and the operator versions that receive live jobs.
     pub replays: Arc<Replays>,
     /// Jobs topics only: limits and other delivery settings.
     pub queue: wire::QueueSettings,

@@ -24,8 +24,8 @@ use crate::{
         Router,
         forward::{derive_here, produce_here},
         leader_requests::{
-            ChangeConsumers, DeadLetters, DeleteGroup, FindOffset, LeaderRequest, ListConsumers, PauseQueue, ReadRig,
-            SyncConsumer, Trim,
+            ChangeConsumers, DeadLetters, DeleteGroup, FindOffset, LeaderRequest, ListConsumers, ObserveCanary,
+            PauseQueue, ReadRig, SyncConsumer, Trim,
         },
         statuses::PartitionStatuses,
     },
@@ -106,6 +106,7 @@ impl PeerPort {
             Derive::KIND => Derive::reply(Ok::<_, String>(derive_here(&self.router, Derive::read(request)?).await)),
             GetArchiveReport::KIND => GetArchiveReport::reply(Ok::<_, String>(self.archive.report())),
             ReadBackup::KIND => self.handle_as_leader::<ReadBackup>(request).await,
+            ObserveCanary::KIND => self.handle_as_leader::<ObserveCanary>(request).await,
             ReadRig::KIND => self.handle_as_leader::<ReadRig>(request).await,
             Trim::KIND => self.handle_as_leader::<Trim>(request).await,
             DeleteGroup::KIND => self.handle_as_leader::<DeleteGroup>(request).await,

@@ -1,8 +1,8 @@
-//! Derives from the metadata which replays, promotions and operator stops apply to each jobs topic.
+//! Derives from the metadata which replays, promotions, canaries and operator stops apply to each jobs topic.
 
 use std::{collections::HashMap, sync::Arc};
 
-use arqon_proto::TopicClass;
+use arqon_proto::{TopicClass, wire};
 
 use crate::{
     metadata::{MetadataState, replay_spec},
@@ -22,6 +22,15 @@ pub(super) fn replays_by_topic(state: &MetadataState) -> HashMap<u64, Arc<Replay
     for (tenant, promotion) in state.promotions() {
         if let Some(topic) = state.topic(tenant, &promotion.topic) {
             by_topic.entry(topic.id).or_default().promotions.push(promotion.clone());
+        }
+    }
+    for canary in state.canaries().iter().filter(|canary| canary.is_running() || canary.is_aborted()) {
+        let Some(jobs) = state.topic(&canary.tenant, &canary.promotion().topic) else { continue };
+        let results = state.topic(&canary.tenant, &jobs.config.results_topic);
+        // New counts are no change for a partition.
+        let canary = Arc::new(wire::Canary { counts: None, ..(**canary).clone() });
+        for topic in results.into_iter().chain([jobs]) {
+            by_topic.entry(topic.id).or_default().canaries.push(canary.clone());
         }
     }
     for stop in state.operator_stops() {

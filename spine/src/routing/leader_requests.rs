@@ -95,6 +95,9 @@ leader_requests! {
         schedule_states_answer::States(wire::ScheduleStates) = schedule_states;
     /// Returns the current state of an exclusive queue's rig.
     ReadRig = "read-rig": ReadRigRequest => ReadRigAnswer, read_rig_answer::Rig(wire::RigState) = read_rig;
+    /// Collects a canary's counts. Those of a lost response are lost for both versions alike.
+    ObserveCanary = "observe-canary": ObserveCanaryRequest => ObserveCanaryAnswer,
+        observe_canary_answer::Observation(wire::CanaryObservation) = Partition::observe_canary;
     /// Runs one step of a backup.
     ReadBackup = "backup": ReadBackupRequest => BackupAnswer, backup_answer::Part(wire::BackupPart) = Partition::back_up;
     /// Looks up an offset by time, or the first or last one.

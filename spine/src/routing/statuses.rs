@@ -153,8 +153,9 @@ impl PartitionStatuses {
     /// What this node knows about a replay, as the leader of one of its partitions.
     fn replay_outlook(&self, partition: &Partition, spec: &wire::ReplaySpec) -> wire::ReplayOutlook {
         wire::ReplayOutlook {
-            job_count: partition.replay_job_count(spec),
+            labels: self.operators.worker_labels(spec),
             workers: self.operators.replay_workers(spec),
+            ..partition.replay_outlook(spec)
         }
     }
 }

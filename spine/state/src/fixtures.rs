@@ -319,7 +319,10 @@ fn state_of_format_4() -> PartitionState {
             "g",
             vec![Command::Grant(first), Command::Hold(QueueHold { jobs: vec![ordered(8)] }), Command::End(ended)],
         ),
-        commands("replay/again@7", vec![Command::Pass(QueuePass { end: 3, start: 1, queue_id: 77 }), grant([(4, 1)])]),
+        commands(
+            "replay/again@7",
+            vec![Command::Pass(QueuePass { end: 3, start: 1, queue_id: 77, skips: None }), grant([(4, 1)])],
+        ),
     ];
     after(entries)
 }
@@ -619,4 +622,20 @@ fn format_13_checkpoint_matches_its_fixture() {
     let status = state.rig().status();
     assert_eq!((&status.open, status.recoveries, status.unreported), (&vec![open], 1, 1));
     assert_eq!((&*status.silence_error, &*status.operator_types[0]), ("unplugged", "lamp"));
+}
+
+/// A replay that has skipped jobs in two entries.
+#[test]
+fn format_14_checkpoint_matches_its_fixture() {
+    use arqon_proto::wire::{QueuePass, RaiseFormatCommand, ReplaySkips};
+    let skips = |count| ReplaySkips { filter_errors: count, unmet_needs: count, needs: "gpu".into(), retried: count };
+    let pass = |end| {
+        let pass = QueuePass { end, start: 0, queue_id: 77, skips: Some(skips(1)) };
+        commands("replay/again@7", vec![Command::Pass(pass)])
+    };
+    let raise = commands("", vec![Command::RaiseFormat(RaiseFormatCommand { format: 14 })]);
+    let written = after([raise, data(0, 0, 0, 6, 0), pass(3), pass(6)]).checkpoint();
+    let bytes = state_fixture("partition-state-v14.bin", &written);
+    assert_eq!(bytes, written);
+    assert_eq!(PartitionState::restore(&bytes).unwrap().queue("replay/again@7").unwrap().skips(), Some(&skips(2)));
 }

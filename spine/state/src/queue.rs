@@ -31,7 +31,7 @@ use arqon_proto::{
     lifecycle::SAMPLE_OFFSET_FIRST,
     wire::{
         ControlRecord, JobEnd, JobEndKind, JobReport, LeaseState, OffsetRange, PendingState, PriorityNext, QueueState,
-        queue_command::Command,
+        ReplaySkips, queue_command::Command,
     },
 };
 
@@ -116,6 +116,7 @@ pub struct Queue {
     order: Order,
     /// For replays: the number of jobs delivered.
     job_count: u64,
+    skips: Option<ReplaySkips>,
     /// The offset after the highest job that was granted out of order.
     any_order_end: u64,
     /// The latest report of each outstanding job that has one, without its log.
@@ -168,6 +169,7 @@ impl Queue {
             next_by_priority: BTreeMap::new(),
             order: Order::default(),
             job_count: 0,
+            skips: None,
             any_order_end: 0,
             reports: BTreeMap::new(),
         }
@@ -196,6 +198,11 @@ impl Queue {
     /// For a replay: the number of distinct jobs delivered.
     pub fn job_count(&self) -> u64 {
         self.job_count
+    }
+
+    /// For a replay: the jobs that it has skipped, if any.
+    pub fn skips(&self) -> Option<&ReplaySkips> {
+        self.skips.as_ref()
     }
 
     /// The offset after the highest job that was granted out of order; 0 if none was.
@@ -627,6 +634,9 @@ impl Queues {
                 let new = || Queue::starting_at(pass.queue_id, pass.start);
                 let queue = self.groups.entry(group.to_owned()).or_insert_with(new);
                 queue.pass(pass.end, priorities);
+                if let Some(skips) = &pass.skips {
+                    queue.skips.get_or_insert_default().include(skips);
+                }
                 queue.next = queue.next.max(pass.end);
                 queue.settled.advance_floor();
                 return Vec::new();
@@ -714,6 +724,7 @@ fn encode_queue(group: &str, queue: &Queue) -> QueueState {
         ahead: ahead.collect(),
         ordered: queue.order.encode(),
         job_count: queue.job_count,
+        skips: queue.skips.clone(),
         any_order_end: queue.any_order_end,
         reports: queue.reports.values().cloned().collect(),
     }
@@ -722,6 +733,7 @@ fn encode_queue(group: &str, queue: &Queue) -> QueueState {
 fn decode_queue(state: QueueState, owners: &mut HashSet<Arc<LeaseOwner>>) -> Result<Queue, DecodeError> {
     let mut queue = Queue::starting_at(state.queue_id, state.next);
     queue.job_count = state.job_count;
+    queue.skips.clone_from(&state.skips);
     queue.any_order_end = state.any_order_end;
     queue.reports = state.reports.into_iter().map(|report| (report.offset, report)).collect();
     queue.settled = Offsets::decode(state.floor, &state.settled, "settled jobs")?;

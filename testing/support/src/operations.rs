@@ -236,6 +236,7 @@ pub fn calls() -> Vec<Call> {
         describe_replay(DescribeReplayRequest, name: "r") => DESCRIBE,
         change_replay(ChangeReplayRequest, name: "r", change: wire::ReplayChange::Pause) => ADMIN,
         promote_operator(PromoteOperatorRequest, promotion: request!(Promotion, topic: "a.jobs")) => ADMIN,
+        change_canary(ChangeCanaryRequest, promotion: request!(Promotion, topic: "a.jobs")) => ADMIN,
         list_promotions(ListPromotionsRequest) => ANYONE,
         add_policy(AddPolicyRequest) => ADMIN_POLICIES,
         remove_policy(RemovePolicyRequest) => ADMIN_POLICIES,

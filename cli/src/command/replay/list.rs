@@ -1,6 +1,6 @@
 //! `arqon replay list`.
 
-use arqon_admin::replay::{Replay, document, promotion_document, retired_operators};
+use arqon_admin::replay::{Replay, canary_document, canary_text, document, promotion_document, retired_operators};
 use arqon_proto::wire;
 use serde_json::json;
 
@@ -26,7 +26,8 @@ pub async fn list(args: ListArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let mut replays = Replay::list(&mut control, &warn).await?;
     let request = control.request(wire::ListPromotionsRequest::default());
-    let promotions = control.client().list_promotions(request).await?.into_inner().promotions;
+    let wire::ListPromotionsResponse { promotions, canaries } =
+        control.client().list_promotions(request).await?.into_inner();
     if args.json {
         // The listing has neither progress nor workers. A replay that was deleted in the meantime is shown as listed.
         for replay in replays.iter_mut().filter(|replay| !replay.has_ended()) {
@@ -37,6 +38,7 @@ pub async fn list(args: ListArgs) -> Result<(), Failure> {
         return output::json(&json!({
             "replays": replays.iter().map(document).collect::<Vec<_>>(),
             "promotions": promotions.iter().map(promotion_document).collect::<Vec<_>>(),
+            "canaries": canaries.iter().map(canary_document).collect::<Vec<_>>(),
         }));
     }
     for replay in &replays {
@@ -46,7 +48,10 @@ pub async fn list(args: ListArgs) -> Result<(), Failure> {
     for promotion in &promotions {
         output::line(promotion_text(promotion))?;
     }
-    if replays.is_empty() && promotions.is_empty() {
+    for canary in canaries.iter().filter(|canary| canary.is_running() || canary.is_aborted()) {
+        output::line(canary_text(canary))?;
+    }
+    if replays.is_empty() && canaries.is_empty() && promotions.is_empty() {
         eprintln!("arqon: there are no replays; start one with `arqon replay start`");
     }
     Ok(())

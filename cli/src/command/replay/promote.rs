@@ -1,10 +1,15 @@
 //! `arqon replay promote`.
 
-use arqon_admin::replay::{self, PromoteOptions, Promoted, promotion_document};
+use std::time::Duration;
+
+use arqon_admin::replay::{
+    self, CanaryOptions, PromoteOptions, Promoted, canary_document, canary_text, promotion_document,
+};
 
 use super::compare::CompareArgs;
 use super::list::promotion_text;
 use crate::progress::warn;
+use crate::time::parse_duration;
 use crate::{Failure, change, output};
 
 /// Arguments of `arqon replay promote`.
@@ -13,21 +18,64 @@ pub struct PromoteArgs {
     #[command(flatten)]
     compare: CompareArgs,
     /// Version to retire, so that it receives no new jobs; repeatable
-    #[arg(long = "retire", value_name = "VERSION", required_unless_present = "undo")]
+    #[arg(long = "retire", value_name = "VERSION", required_unless_present_any = ["undo", "canary"])]
     retires: Vec<String>,
-    /// Promote only if the comparison satisfies this expression, e.g. 'data.changed_rate < 0.01' [default: no
-    /// differences]
+    /// Promote only if the comparison satisfies this expression, e.g. 'data.changed_rate < 0.01' [default: the
+    /// verdict is pass]
     #[arg(long = "if", value_name = "EXPRESSION")]
     condition: Option<String>,
     /// Promote only if at least N jobs succeeded in both versions [default: 1; required for a cancelled replay]
     #[arg(long, value_name = "N")]
     min_jobs: Option<u64>,
-    /// Undo the last promotion of this operator on this topic
-    #[arg(long, conflicts_with_all = ["retires", "condition"])]
+    #[command(flatten)]
+    trial: CanaryArgs,
+    /// Undo the canary or the last promotion of this operator on this topic
+    #[arg(long, conflicts_with_all = ["retires", "condition", "canary"])]
     undo: bool,
     /// Print one JSON document
     #[arg(long)]
     json: bool,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+struct CanaryArgs {
+    /// Give the version only this share of the live jobs, such as 5%; repeat to change it, or with 100% to complete it
+    #[arg(long, value_name = "PERCENT", value_parser = parse_percent)]
+    canary: Option<f64>,
+    /// Roll the canary back if its failure rate is this many points above the old version's [default: 5%]
+    #[arg(long, value_name = "PERCENT", value_parser = parse_percent, requires = "canary")]
+    max_extra_failures: Option<f64>,
+    /// Roll the canary back if its p90 run time is this many times the old version's [default: 2]
+    #[arg(long, value_name = "RATIO", requires = "canary")]
+    max_latency_ratio: Option<f64>,
+    /// Apply these two limits once the canary has run N jobs [default: 10]
+    #[arg(long, value_name = "N", requires = "canary")]
+    canary_min_jobs: Option<u64>,
+    /// Roll the canary back if it has no workers for this long [default: 30s]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, requires = "canary")]
+    canary_grace: Option<Duration>,
+    /// Start a canary of a version that was rolled back or undone
+    #[arg(long, requires = "canary")]
+    retry: bool,
+}
+
+impl CanaryArgs {
+    fn options(&self) -> Option<CanaryOptions> {
+        Some(CanaryOptions {
+            share: self.canary?,
+            max_extra_failures: self.max_extra_failures,
+            max_latency_ratio: self.max_latency_ratio,
+            min_jobs: self.canary_min_jobs,
+            grace: self.canary_grace,
+            retry: self.retry,
+        })
+    }
+}
+
+/// The sign is required, because 1 could mean one percent or all jobs.
+fn parse_percent(text: &str) -> Result<f64, &'static str> {
+    let percent = text.strip_suffix('%').and_then(|number| number.trim().parse::<f64>().ok());
+    Ok(percent.filter(|it| (0.0..=100.0).contains(it)).ok_or("expected a percentage up to 100%, such as 5%")? / 100.0)
 }
 
 /// Promotes the replayed version if its comparison passes, or undoes a promotion.
@@ -45,14 +93,22 @@ pub async fn promote(args: PromoteArgs) -> Result<(), Failure> {
         return output::line(format_args!("promotion undone: {topic} is served by version {versions} again"));
     }
     let diff = args.compare.options()?;
-    let options = PromoteOptions { diff, retire: args.retires, condition: args.condition, min_jobs: args.min_jobs };
+    let options = PromoteOptions {
+        diff,
+        retire: args.retires,
+        condition: args.condition,
+        min_jobs: args.min_jobs,
+        canary: args.trial.options(),
+    };
     let client = args.compare.connect.client().await?;
-    let Promoted { promotion, is_new, rule_warnings } =
+    let Promoted { promotion, is_new, canary, rule_warnings } =
         replay::promote(&client, &mut control, &args.compare.name, options, &warn).await?;
     if args.json {
         let mut document = promotion_document(&promotion);
         document["rule_warnings"] = serde_json::json!(rule_warnings);
+        document["canary"] = canary.as_ref().map(canary_document).into();
         return change::json(document, Some(is_new));
     }
-    if is_new { output::line(promotion_text(&promotion)) } else { change::unchanged(promotion_text(&promotion)) }
+    let text = canary.filter(|it| it.is_running()).map_or_else(|| promotion_text(&promotion), |it| canary_text(&it));
+    if is_new { output::line(text) } else { change::unchanged(text) }
 }

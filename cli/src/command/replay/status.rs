@@ -30,7 +30,15 @@ pub struct StatusArgs {
 /// The replay does not exist, or the control plane is unreachable.
 pub async fn status(args: StatusArgs) -> Result<(), Failure> {
     let (replay, current) = replay::status(&args.connect, &args.name, args.wait, &warn).await?;
-    print(&replay, current, args.json)
+    let mut control = args.connect.control().await?;
+    let canary = replay::canary_of(&mut control, &args.name).await?;
+    if args.json {
+        let mut document = status_document(&replay, current);
+        document["canary"] = canary.as_ref().map(replay::canary_document).into();
+        return output::json(&document);
+    }
+    print(&replay, current, false)?;
+    canary.map_or(Ok(()), |canary| output::line(replay::canary_text(&canary)))
 }
 
 /// Prints the status, with the current rate if that is known and otherwise the mean rate.
@@ -66,6 +74,7 @@ fn text(replay: &Replay, current: Option<Throughput>, now: SystemTime) -> String
     if replay.has_trimmed_jobs() {
         lines.push("  incomplete: retention removed some of its jobs; use a larger --hold-bytes".to_owned());
     }
+    lines.extend(replay.skipped().and_then(|skipped| skipped.reason).map(|reason| format!("  incomplete: {reason}")));
     if !replay.has_ended() {
         let (operator, live_count) = (replay.operator(), replay.operators.len());
         lines.push(match (waiting_reason(replay, &[]), replay.worker_count) {
@@ -102,7 +111,7 @@ mod tests {
             job_count_max,
             ..Default::default()
         };
-        let part = ReplayPart { partition: 0, done: true, jobs: 100, cut_short: false };
+        let part = ReplayPart { partition: 0, done: true, jobs: 100, cut_short: false, skips: None };
         let state = ReplayState { spec: Some(spec), parts: vec![part], created_ms: 1_000, ..Default::default() };
         let progress = ReplayProgress { partition: 1, floor: 100 + done, jobs: done, ..Default::default() };
         Replay::from(wire::Replay {

@@ -3,13 +3,16 @@
 //! The comparison is checked only here, in the client. The server requires the admin permission, a live worker of
 //! the new version and, where configured, its approval, but does not repeat these checks.
 
-use arqon_compare::RuleWarning;
+use std::collections::BTreeSet;
+
+use arqon_compare::{Decision, PathStatus, RuleWarning, Verdict};
 use arqon_proto::wire;
 use arqon_sdk::Client;
 
+use super::canary::{self, CanaryOptions, last_canary};
 use super::diff::compare;
-use super::gate::Gate;
-use super::retire::Retirement;
+use super::gate::promotion_blocker;
+use super::retire::{Retirement, unmet_needs};
 use super::{Diff, DiffOptions, Manifest, Replay};
 use crate::lifecycle::list_versions;
 use crate::{Control, Error, Progress, ProgressFn};
@@ -19,12 +22,15 @@ use crate::{Control, Error, Progress, ProgressFn};
 pub struct PromoteOptions {
     /// How to compare the results.
     pub diff: DiffOptions,
-    /// The versions that receive no new jobs after the promotion.
+    /// The versions that receive no new jobs after the promotion. For a canary, the default is the last promoted
+    /// version and those that produced the original results.
     pub retire: Vec<String>,
-    /// An expression over the comparison's figures that must be true. Without one, any difference blocks the promotion.
+    /// An expression over the comparison's figures that must be true. Without one, the verdict must be a pass.
     pub condition: Option<String>,
     /// The number of jobs that must have succeeded in both versions. Defaults to 1; required for a cancelled replay.
     pub min_jobs: Option<u64>,
+    /// Gives the version only a share of the live jobs, or changes that share.
+    pub canary: Option<CanaryOptions>,
 }
 
 /// A promotion that is in effect.
@@ -34,6 +40,8 @@ pub struct Promoted {
     pub promotion: wire::Promotion,
     /// `false` if an equivalent promotion was already in effect.
     pub is_new: bool,
+    /// The version's canary, if it has had one. While that runs, the promotion is not complete.
+    pub canary: Option<wire::Canary>,
     /// The comparison rules that had no effect. They are also reported as warnings.
     pub rule_warnings: Vec<RuleWarning>,
 }
@@ -50,6 +58,29 @@ pub async fn promote(
     options: PromoteOptions,
     progress: ProgressFn<'_>,
 ) -> Result<Promoted, Error> {
+    let target = find_promotion(control, name).await?;
+    let wire::ListPromotionsResponse { promotions, canaries } = list_promotions(control, &target.topic).await?;
+    let known_canary = canaries.into_iter().find(|canary| canary.is_for(&target));
+    let trial = options.canary.as_ref().map(|canary| canary.request(known_canary.as_ref())).transpose()?.flatten();
+    match &known_canary {
+        Some(known) if known.is_aborted() && trial.as_ref().is_none_or(|trial| trial.retry_of == 0) => {
+            return Err(Error::failed(known.refusal()));
+        }
+        Some(known) if known.is_running() && options.canary.is_some() => {
+            return canary::advance(control, name, known, trial, &options, progress).await;
+        }
+        _ if options.canary.is_some() => {
+            let last = promotions.into_iter().rfind(|other| other.operator_type == target.operator_type);
+            if let Some(promotion) = last.filter(|last| last.version == target.version) {
+                return Ok(Promoted { promotion, is_new: false, canary: known_canary, rule_warnings: Vec::new() });
+            }
+            if trial.is_none() {
+                let operator = target.operator();
+                return Err(Error::failed(format!("{operator} has no canary to complete; start with a smaller share")));
+            }
+        }
+        _ => {}
+    }
     let compared = compare(client, control, name, options.diff.clone(), true, progress).await?;
     compared.summary.rule_warnings.iter().for_each(|warning| progress(Progress::Warning(warning.to_string())));
     let operator = compared.replay.operator();
@@ -60,10 +91,16 @@ pub async fn promote(
     if let Some(reason) = promotion_blocker(&compared, &options)? {
         return Err(blocked(reason));
     }
-    let request = control.request(wire::ListPromotionsRequest { topic: compared.replay.spec.source.clone() });
-    let earlier = control.client().list_promotions(request).await?.into_inner().promotions;
+    let earlier = list_promotions(control, &compared.replay.spec.source).await?.promotions;
     let mut promotion = wire::Promotion { retires: options.retire, ..promotion_for(&compared.replay) };
     let (producers, known) = (&compared.originals_info.producers, &compared.operators[..]);
+    let last = earlier.iter().rfind(|other| other.operator_type == promotion.operator_type);
+
+    if options.canary.is_some() && promotion.retires.is_empty() {
+        let produced = producers.iter().filter(|(id, _)| !id.is_empty()).map(|(_, version)| version);
+        let old: BTreeSet<_> = produced.chain(last.map(|last| &last.version)).cloned().collect();
+        promotion.retires = old.into_iter().filter(|version| *version != promotion.version).collect();
+    }
     let retirement = Retirement { promotion: &promotion, producers, known, earlier: &earlier };
     let warning = retirement.check().map_err(blocked)?;
     promotion.retired_operators = retirement.other_operators();
@@ -73,31 +110,56 @@ pub async fn promote(
             "none of its workers is running, so jobs would not be processed; start one first".to_owned(),
         ));
     }
+    // During a canary, the old version keeps the jobs that only it can run.
+    if trial.is_none()
+        && let Some(reason) = unmet_needs(control, name, &promotion, &earlier).await?
+    {
+        return Err(blocked(reason));
+    }
     warning
         .into_iter()
         .chain(not_compared_warning(&compared))
-        .chain(noise_warning(&compared))
+        .chain(verdict_warnings(&compared.summary.verdict))
         .for_each(|warning| progress(Progress::Warning(warning)));
-    let last = earlier.iter().rfind(|other| other.operator_type == promotion.operator_type);
+
     let is_new = last.is_none_or(|last| !last.has_effect_of(&promotion));
     if is_new {
         let manifest = Manifest { condition: options.condition, ..Manifest::of(client, &compared).await? };
         promotion.manifest = manifest.record(client, &compared.replay).await?;
     }
-    let promotion = submit(control, promotion, false).await?;
-    Ok(Promoted { promotion, is_new, rule_warnings: compared.summary.rule_warnings })
+    let promotion = match trial {
+        Some(request) => canary::change(control, promotion, request).await?.promotion.unwrap_or_default(),
+        None => submit(control, promotion, false).await?,
+    };
+    let canary = last_canary(control, &promotion).await?;
+    Ok(Promoted { promotion, is_new, canary, rule_warnings: compared.summary.rule_warnings })
 }
 
-/// Undoes the last promotion of the operator and topic of the replay `name`, and returns that promotion.
+/// Undoes the unfinished canary of the replay `name`, or else the last promotion of its operator and topic. Returns that
+/// promotion.
 ///
 /// # Errors
 /// There is no such promotion, or the control plane is unreachable or rejects the request.
 pub async fn undo_promotion(control: &mut Control, name: &str) -> Result<wire::Promotion, Error> {
-    let promotion = promotion_to_undo(control, name).await?;
+    let promotion = find_promotion(control, name).await?;
+    if last_canary(control, &promotion).await?.is_some_and(|canary| canary.is_running() || canary.is_aborted()) {
+        let undo = wire::ChangeCanaryRequest { undo: true, ..Default::default() };
+        return Ok(canary::change(control, promotion, undo).await?.promotion.unwrap_or_default());
+    }
     submit(control, promotion, true).await
 }
 
-async fn submit(control: &mut Control, promotion: wire::Promotion, undo: bool) -> Result<wire::Promotion, Error> {
+/// The promotions and canaries of `topic`, or of all topics if it is empty.
+pub(super) async fn list_promotions(control: &mut Control, topic: &str) -> Result<wire::ListPromotionsResponse, Error> {
+    let request = control.request(wire::ListPromotionsRequest { topic: topic.to_owned() });
+    Ok(control.client().list_promotions(request).await?.into_inner())
+}
+
+pub(super) async fn submit(
+    control: &mut Control,
+    promotion: wire::Promotion,
+    undo: bool,
+) -> Result<wire::Promotion, Error> {
     let request = control.request(wire::PromoteOperatorRequest { promotion: Some(promotion), undo });
     Ok(control.client().promote_operator(request).await?.into_inner().promotion.unwrap_or_default())
 }
@@ -114,28 +176,6 @@ async fn missing_approval(control: &mut Control, replay: &Replay) -> Option<Stri
     Some(format!("{name} is not approved for production; run `arqon operator approve {name} --stage production`"))
 }
 
-/// The reason why the promotion is blocked, if it is: the replay is incomplete, or its comparison does not meet
-/// `options`. [`promote`] also checks the workers and their approval.
-///
-/// # Errors
-/// The condition is not a valid expression.
-pub fn promotion_blocker(
-    Diff { replay, summary, skipped, .. }: &Diff,
-    options: &PromoteOptions,
-) -> Result<Option<String>, Error> {
-    if !replay.has_ended() {
-        return Ok(Some("its replay is not done".to_owned()));
-    }
-    if replay.has_trimmed_jobs() {
-        return Ok(Some("its replay is incomplete: retention removed some of its jobs".to_owned()));
-    }
-    if skipped.is_some() {
-        return Ok(skipped.clone());
-    }
-    let is_cancelled = replay.state.phase() == wire::ReplayPhase::Cancelled;
-    Gate { condition: options.condition.as_deref(), min_jobs: options.min_jobs, is_cancelled }.block_reason(summary)
-}
-
 /// A warning about the jobs that were not compared, and so are no evidence for the promotion.
 fn not_compared_warning(compared: &Diff) -> Option<String> {
     let counts = &compared.summary.counts;
@@ -143,29 +183,22 @@ fn not_compared_warning(compared: &Diff) -> Option<String> {
         (counts.both_failed, "failed in both versions"),
         (counts.only_new, "have no original result"),
         (counts.missing, "have no new result"),
-        (counts.unchecked, "have only ignored or noisy values"),
+        (counts.unchecked, "have only ignored values"),
+        (counts.skipped, "were skipped"),
+        (counts.unreadable, "are unreadable"),
     ];
     let parts: Vec<_> =
         parts.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}")).collect();
-    (!parts.is_empty()).then(|| format!("not all {} jobs were compared: {}", counts.jobs, parts.join(", ")))
+    (!parts.is_empty()).then(|| format!("not all {} jobs were compared: {}", counts.selected(), parts.join(", ")))
 }
 
-/// A warning about differences that were ignored as noise: a baseline cannot tell noise from a real change in the same
-/// path.
-fn noise_warning(compared: &Diff) -> Option<String> {
-    let noise = &compared.summary.noise;
-    // Differences that exceed a rule's limit are reported as changes, even in a noisy path.
-    let changed_jobs = |path: &str| compared.summary.paths.iter().find(|at| at.path == path).map_or(0, |at| at.jobs);
-    let paths: Vec<_> = noise
-        .paths
-        .iter()
-        .filter(|path| path.new_jobs > changed_jobs(&path.noise.path))
-        .map(|path| format!("{:?}", path.noise.path))
-        .take(10)
-        .collect();
-    (noise.jobs_excused > 0).then(|| {
-        format!("{} jobs are equal only because differences in {} count as noise", noise.jobs_excused, paths.join(", "))
-    })
+/// What the condition has accepted, and what noise could hide.
+fn verdict_warnings(verdict: &Verdict) -> impl Iterator<Item = String> {
+    let accepted = (verdict.decision != Decision::Pass).then(|| format!("accepted despite {verdict}"));
+    let ignored = verdict.paths.iter().filter(|one| one.status == PathStatus::Ignored);
+    let ignored: Vec<_> = ignored.map(|one| &one.path).take(10).collect();
+    let ignored = (!ignored.is_empty()).then(|| format!("ignored as timestamps or UUIDs: {ignored:?}"));
+    [accepted, ignored, verdict.could_have_missed.clone().filter(|_| !verdict.paths.is_empty())].into_iter().flatten()
 }
 
 fn promotion_for(replay: &Replay) -> wire::Promotion {
@@ -182,13 +215,14 @@ fn promotion_for(replay: &Replay) -> wire::Promotion {
 }
 
 /// The promotion for the operator and topic of the replay `name`, even if that replay has been deleted.
-async fn promotion_to_undo(control: &mut Control, name: &str) -> Result<wire::Promotion, Error> {
+pub(super) async fn find_promotion(control: &mut Control, name: &str) -> Result<wire::Promotion, Error> {
     let missing = match Replay::describe(control, name).await {
         Ok(replay) => return Ok(promotion_for(&replay)),
-        Err(missing) => missing,
+        Err(missing) if missing.code() == "TARGET_NOT_FOUND" => missing,
+        Err(error) => return Err(error),
     };
-    let request = control.request(wire::ListPromotionsRequest::default());
-    let promotions = control.client().list_promotions(request).await?.into_inner().promotions;
+    let wire::ListPromotionsResponse { mut promotions, canaries } = list_promotions(control, "").await?;
+    promotions.extend(canaries.into_iter().filter_map(|canary| canary.promotion));
     let is_from_replay =
         |promotion: &wire::Promotion| promotion.replay.rsplit_once('@').is_some_and(|(by, _)| by == name);
     promotions.into_iter().rfind(is_from_replay).ok_or(missing)

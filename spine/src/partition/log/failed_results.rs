@@ -16,15 +16,22 @@ pub(super) fn count_failed_results(replica: &Replica, batch: &Batch, stamps: &St
         if let Some(stamp) = stamps.stamps.get(index as usize)
             && !Outcome::of(stamp.outcome(), record.schema, record.payload).is_success()
         {
-            failed_sources.push(stamp.source);
+            failed_sources.push((stamp.source, stamp.attempt == 1));
         }
         Ok::<_, DecodeError>(())
     });
     let tenant = &replica.topic.tenant;
-    for failed in failed_sources.chunk_by(u32::eq) {
-        let Some(source) = stamps.sources.get(failed[0] as usize) else { continue };
+    for failed in failed_sources.chunk_by(PartialEq::eq) {
+        let (source, is_first_attempt) = failed[0];
+        let Some(source) = stamps.sources.get(source as usize) else { continue };
         let labels = VersionLabels::of(&source.operator, !source.replay_id.is_empty());
         let counters = replica.metrics.versions.get(tenant, labels, Instant::now());
         counters.failed_count.fetch_add(failed.len() as u64, Relaxed);
+        if is_first_attempt && let Some(canary) = replica.replays.borrow().running_canary(&source.topic, &source.group)
+        {
+            replica
+                .canary_counters
+                .record(canary, &source.operator, &source.operator_id, |counts| counts.failures += failed.len() as u64);
+        }
     }
 }

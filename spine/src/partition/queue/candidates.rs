@@ -62,6 +62,10 @@ pub(super) trait Selector {
     fn set_worker(&mut self, _labels: &Labels) {}
     /// The next job. It stays the same until it is taken or skipped.
     fn first(&mut self) -> Option<Candidate>;
+    /// Passes over the first job if a canary assigns it to the other version. Returns whether it did.
+    fn divert_first(&mut self, _key: impl FnOnce() -> Option<u64>) -> bool {
+        false
+    }
     /// Checks the first job, for which `key` returns the hash of its key.
     fn admit_first(&mut self, key: impl FnOnce() -> Option<u64>) -> Admission;
     fn take_first(&mut self);

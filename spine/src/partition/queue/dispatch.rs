@@ -1,10 +1,12 @@
-//! Chooses jobs where log order is not enough: with routing, fairness or limits (ADR 37).
+//! Chooses jobs where log order is not enough: with routing, fairness, limits (ADR 37) or a canary (ADR 45).
 //!
 //! ```text
 //!   retries, and jobs that their key allows again       first, oldest first
 //!   lanes whose needs the worker meets                  by priority, then the one that was served longest ago
 //!      '-- a job whose key is at its limit --> throttled, and its lane moves on
 //! ```
+//!
+//! With a canary, each version has its own cursor in every lane and passes over the other's jobs.
 //!
 //! The grants say `any_order`, so skipping a job changes no replicated state. Everything here is the leader's own, and
 //! a new leader finds its place in each lane by passing over the jobs that are settled or outstanding.
@@ -16,21 +18,25 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::limits;
+use arqon_proto::{limits, wire::Canary};
+use roaring::RoaringTreemap;
 use tokio::time::Instant;
 
 use super::{
     candidates::{Admission, Candidate, Selector},
     limits::{KeyLimiter, Limits},
     requests::Labels,
+    waiting::WorkerQueue,
 };
 use crate::{
-    partition::Replica,
-    state::{Jobs, LaneKey, PartitionState, Queue, iter_from},
+    partition::{Replica, canary},
+    state::{Jobs, LaneKey, PartitionState, Queue, REPLAY_GROUP, iter_from},
 };
 
 /// A round ends after throttling this many jobs, because acknowledgements wait in the meantime.
 const THROTTLED_PER_ROUND_MAX: usize = 10_000;
+/// The same for the jobs that each version of a canary passes over.
+const DIVERTED_PER_ROUND_MAX: usize = 2_000;
 /// How soon to look again when the limiter can track no more keys.
 const FULL_DELAY: Duration = Duration::from_secs(1);
 
@@ -45,12 +51,18 @@ pub(super) fn is_needed(jobs: &Jobs, queue: Option<&Queue>, floor: u64, limits: 
 /// What the leader remembers about one group between entries.
 #[derive(Debug, Default)]
 pub(super) struct Dispatcher {
-    cursors: BTreeMap<LaneKey, Cursor>,
+    cursors: BTreeMap<Lane, Cursor>,
+    canary: Option<Arc<Canary>>,
+    /// Urgent jobs that are known to be for the old version, and for the canary, on their first attempt.
+    assigned: [RoaringTreemap; 2],
     turn_count: u64,
     /// When the last lease was due under the queue's rate limit.
     pub(super) last_due: Option<Instant>,
     pub(super) keys: KeyLimiter,
 }
+
+/// A lane, and whether this is the canary's part of it.
+type Lane = (LaneKey, bool);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Cursor {
@@ -61,6 +73,31 @@ struct Cursor {
 }
 
 impl Dispatcher {
+    pub(super) fn canary(&self) -> Option<&Canary> {
+        self.canary.as_deref()
+    }
+
+    /// Marks the canary's workers. If the canary has changed, the jobs that were passed over are looked at again.
+    pub(super) fn set_canary(&mut self, canary: Option<&Arc<Canary>>, workers: &mut WorkerQueue) {
+        if self.canary.as_ref() != canary {
+            (self.canary, self.assigned) = (canary.cloned(), Default::default());
+            self.rewind();
+        }
+        for worker in workers.values_mut() {
+            let owner = &worker.owner;
+            worker.labels.is_canary =
+                canary.is_some_and(|it| canary::is_promoted(it.promotion(), &owner.operator, &owner.operator_id));
+        }
+    }
+
+    /// Counts a lease against the limits.
+    pub(super) fn record_lease(&mut self, limits: &Limits, key: Option<u64>, offset: u64, now: Instant) {
+        self.last_due = limits.queue.next_due(self.last_due, now);
+        if limits.key.is_set() {
+            self.keys.record_lease(&limits.key, key, offset, now);
+        }
+    }
+
     /// Forgets which jobs were chosen, because their entry was not committed.
     pub(super) fn rewind(&mut self) {
         self.cursors.clear();
@@ -119,10 +156,18 @@ struct Urgent {
     needs: Arc<str>,
     /// Its key, if it is throttled.
     throttled_key: Option<u64>,
+    /// Whether it is for the canary; `None` until its key has been read.
+    is_for_canary: Option<bool>,
+}
+
+impl Urgent {
+    fn is_for(&self, labels: &Labels) -> bool {
+        self.is_for_canary.is_none_or(|is_for_canary| is_for_canary == labels.is_canary) && labels.meet(&self.needs)
+    }
 }
 
 /// The order in which lanes are served.
-type Turn = (Reverse<i32>, u64, LaneKey);
+type Turn = (Reverse<i32>, u64, Lane);
 
 /// Where the current job is.
 enum Source {
@@ -163,6 +208,8 @@ pub(super) struct Round<'a> {
     current_key: Option<u64>,
     /// Jobs that this round has throttled.
     throttled_count: usize,
+    /// Jobs that the old version and the canary have passed over in this round.
+    diverted_counts: [usize; 2],
     wake_at: Option<Instant>,
     /// The offset after the last job that was taken from a lane.
     pub(super) position: Option<u64>,
@@ -179,7 +226,8 @@ impl<'a> Round<'a> {
         let now = Instant::now();
         let shared = replica.machine.lock();
         let view = View::new(&shared.state, group);
-        let leased_count = view.queue.map_or(0, |queue| queue.leases().len()) + input.unreleased_count;
+        let leased_count =
+            view.queue.map_or(0, |queue| queue.leases().len()) + input.unreleased_count + replayed_count(&shared.state);
         let mut round = Self {
             replica,
             group,
@@ -194,6 +242,7 @@ impl<'a> Round<'a> {
             current: None,
             current_key: None,
             throttled_count: 0,
+            diverted_counts: [0; 2],
             wake_at: None,
             position: None,
             dispatcher,
@@ -207,10 +256,19 @@ impl<'a> Round<'a> {
     }
 
     fn find_urgent(&mut self, view: &View<'_>, input: &RoundInput<'_>) {
-        let (keys, limit) = (&mut self.dispatcher.keys, &self.limits.key);
+        let (Dispatcher { keys, canary, assigned, .. }, limit, group) =
+            (&mut *self.dispatcher, &self.limits.key, self.group);
+        assigned.iter_mut().for_each(|jobs| _ = jobs.remove_range(..input.offsets.start));
         let wanted = |job: Candidate, throttled_key| {
             let needs = view.jobs.lanes().needs_of(job.offset);
-            input.workers.iter().any(|labels| labels.meet(&needs)).then_some(Urgent { job, needs, throttled_key })
+            let is_for_canary = match canary.as_deref() {
+                None => Some(false),
+                // A job that has failed gets its other attempts from the old version.
+                Some(canary) if job.started > 1 => Some(canary::gets_job(canary, group, &needs, false)),
+                Some(_) => assigned.iter().position(|jobs| jobs.contains(job.offset)).map(|side| side == 1),
+            };
+            let urgent = Urgent { job, needs, throttled_key, is_for_canary };
+            input.workers.iter().any(|labels| urgent.is_for(labels)).then_some(urgent)
         };
         let unblocked = view.queue.into_iter().flat_map(|queue| queue.order().free());
         let returning = input.ready.iter().copied().chain(unblocked).filter(|offset| !keys.is_throttled(*offset));
@@ -235,11 +293,13 @@ impl<'a> Round<'a> {
 
     fn find_lanes(&mut self, view: &View<'_>, floor: u64) {
         let plain = |priority| LaneKey { priority, ..LaneKey::default() };
-        let is_open = |offsets: &roaring::RoaringTreemap| offsets.max().is_some_and(|last| last >= floor);
+        let is_open = |offsets: &RoaringTreemap| offsets.max().is_some_and(|last| last >= floor);
         let priorities = view.jobs.by_priority().iter().filter(|(_, offsets)| is_open(offsets));
         let listed = view.jobs.lanes().iter().filter(|(_, offsets)| is_open(offsets)).map(|(lane, _)| lane.clone());
         let known = std::mem::take(&mut self.dispatcher.cursors);
-        for lane in priorities.map(|(priority, _)| plain(*priority)).chain([plain(0)]).chain(listed) {
+        let lanes = priorities.map(|(priority, _)| plain(*priority)).chain([plain(0)]).chain(listed);
+        let has_canary = self.dispatcher.canary.is_some();
+        for lane in lanes.flat_map(|lane| [has_canary.then(|| (lane.clone(), true)), Some((lane, false))]).flatten() {
             // A new lane queues behind those that are waiting. Otherwise a stream of new keys would starve them.
             let cursor = known.get(&lane).copied().unwrap_or(Cursor { next: 0, turn: self.dispatcher.turn_count });
             self.advance(view, lane, Cursor { next: cursor.next.max(floor), ..cursor });
@@ -247,9 +307,9 @@ impl<'a> Round<'a> {
     }
 
     /// Moves a lane's cursor to its next fresh job, and queues the lane if there is one.
-    fn advance(&mut self, view: &View<'_>, lane: LaneKey, cursor: Cursor) {
-        let head = view.head(&lane, cursor.next, self.end);
-        self.lanes.extend(head.map(|head| ((Reverse(lane.priority), cursor.turn, lane.clone()), head)));
+    fn advance(&mut self, view: &View<'_>, lane: Lane, cursor: Cursor) {
+        let head = view.head(&lane.0, cursor.next, self.end);
+        self.lanes.extend(head.map(|head| ((Reverse(lane.0.priority), cursor.turn, lane.clone()), head)));
         self.dispatcher.cursors.insert(lane, Cursor { next: head.unwrap_or(self.end.max(cursor.next)), ..cursor });
     }
 
@@ -261,11 +321,13 @@ impl<'a> Round<'a> {
 
     fn choose(&self) -> Option<(Candidate, Source)> {
         let has_room = |job: &Candidate| self.free_count > 0 || job.attempt > 1;
-        let urgent = self.urgent.iter().position(|urgent| has_room(&urgent.job) && self.labels.meet(&urgent.needs));
+        let urgent = self.urgent.iter().position(|urgent| has_room(&urgent.job) && urgent.is_for(&self.labels));
         if let Some(index) = urgent {
             return Some((self.urgent[index].job, Source::Urgent(index)));
         }
-        let (turn, head) = self.lanes.iter().find(|((.., lane), _)| self.labels.meet(&lane.needs))?;
+        let is_for_worker =
+            |(lane, is_canary): &Lane| *is_canary == self.labels.is_canary && self.labels.meet(&lane.needs);
+        let (turn, head) = self.lanes.iter().find(|((.., lane), _)| is_for_worker(lane))?;
         Some((Candidate::first_attempt(*head, false), Source::Lane(turn.clone()))).filter(|(job, _)| has_room(job))
     }
 
@@ -298,10 +360,40 @@ impl Selector for Round<'_> {
     }
 
     fn first(&mut self) -> Option<Candidate> {
-        if self.current.is_none() && self.allowed_count > 0 && self.throttled_count < THROTTLED_PER_ROUND_MAX {
+        let may_skip = self.throttled_count < THROTTLED_PER_ROUND_MAX
+            && self.diverted_counts[usize::from(self.labels.is_canary)] < DIVERTED_PER_ROUND_MAX;
+        if self.current.is_none() && self.allowed_count > 0 && may_skip {
             (self.current, self.current_key) = (self.choose(), None);
         }
         self.current.as_ref().map(|(job, _)| *job)
+    }
+
+    fn divert_first(&mut self, key: impl FnOnce() -> Option<u64>) -> bool {
+        let (Some(canary), Some((job, source))) = (&self.dispatcher.canary, &self.current) else { return false };
+        let (replica, offset) = (self.replica, job.offset);
+        let needs = match source {
+            Source::Urgent(index) => &self.urgent[*index].needs,
+            Source::Lane((.., (lane, _))) => &lane.needs,
+        };
+        let is_preferred = job.started == 1 && canary::is_in_share(canary, key(), replica.partition.0, offset);
+        let is_for_canary = canary::gets_job(canary, self.group, needs, is_preferred);
+        match self.current.take_if(|_| is_for_canary != self.labels.is_canary) {
+            None => return false,
+            Some((_, Source::Urgent(index))) => {
+                self.urgent[index].is_for_canary = Some(is_for_canary);
+                self.dispatcher.assigned[usize::from(is_for_canary)].insert(offset);
+            }
+            Some((_, Source::Lane(turn))) => {
+                self.lanes.remove(&turn);
+                self.position = Some(offset + 1);
+                let cursor = Cursor { next: offset + 1, turn: turn.1 };
+                self.advance(&View::new(&replica.machine.lock().state, self.group), turn.2, cursor);
+            }
+        }
+        // This round may end before the worker has found its next job.
+        self.wake_at = Some(self.now);
+        self.diverted_counts[usize::from(self.labels.is_canary)] += 1;
+        true
     }
 
     fn admit_first(&mut self, key: impl FnOnce() -> Option<u64>) -> Admission {
@@ -330,16 +422,17 @@ impl Selector for Round<'_> {
         let Some(job) = self.pop() else { return };
         self.allowed_count -= 1;
         self.free_count -= usize::from(job.attempt == 1);
-        let dispatcher = &mut *self.dispatcher;
-        dispatcher.last_due = self.limits.queue.next_due(dispatcher.last_due, self.now);
-        if self.limits.key.is_set() {
-            dispatcher.keys.record_lease(&self.limits.key, self.current_key, job.offset, self.now);
-        }
+        self.dispatcher.record_lease(&self.limits, self.current_key, job.offset, self.now);
     }
 
     fn skip_first(&mut self) {
         self.pop();
     }
+}
+
+/// The leased jobs of all replays. They count against the limits of every group.
+pub(super) fn replayed_count(state: &PartitionState) -> usize {
+    state.queues().filter(|(group, _)| group.starts_with(REPLAY_GROUP)).map(|(_, queue)| queue.leases().len()).sum()
 }
 
 /// The earlier of two times that may be unset.

@@ -1,24 +1,28 @@
 //! Says why a job is not running. Only the leader knows the workers, timers and limits that this takes.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use arqon_proto::{
     LARGE_PAYLOAD_LABEL, labels_in,
-    wire::{JobWait, WaitReason},
+    wire::{JobWait, Promotion, WaitReason, WorkerPool},
 };
 use tokio::time::Instant;
 
 use super::{
-    dispatch::Dispatcher,
+    dispatch::{Dispatcher, replayed_count},
     limits::Limits,
     requests::{Labels, WorkRequest},
     rig::RigKeeper,
     timers::GroupTimers,
+    waiting::WaitingWorkers,
 };
 use crate::{
-    partition::Replays,
-    partition::Replica,
-    state::{PartitionState, Queue},
+    partition::{Replays, Replica, canary},
+    state::{LeaseOwner, PartitionState, Queue},
 };
 
 /// How long a worker may take to ask again after an empty answer.
@@ -42,6 +46,10 @@ pub(super) struct KnownWorkers {
 }
 
 struct KnownWorker {
+    owner: Arc<LeaseOwner>,
+    /// Whether it is approved and ready.
+    is_able: bool,
+    asked_at: Instant,
     labels: Labels,
     /// It counts as gone after this time, unless it has a lease.
     asks_until: Instant,
@@ -55,10 +63,16 @@ impl KnownWorkers {
             // It only withdraws an earlier request.
             0 if request.not_ready.is_empty() => return,
             0 => Some(format!("the worker {} is not ready: {}", request.owner.worker, request.not_ready)),
-            _ => (!request.accepts_live_jobs(replays)).then(|| refusal(request, replays)),
+            _ => (!request.accepts_live_jobs(group, replays)).then(|| refusal(group, request, replays)),
         };
-        let worker =
-            KnownWorker { labels: request.labels.clone(), asks_until: request.deadline + REPOLL_TIME, obstacle };
+        let worker = KnownWorker {
+            owner: request.owner.clone(),
+            is_able: request.is_approved && request.job_count_max > 0,
+            asked_at: request.since,
+            labels: request.labels.clone(),
+            asks_until: request.deadline + REPOLL_TIME,
+            obstacle,
+        };
         let name = &request.owner.worker;
         if let Some(known) = self.by_group.get_mut(group).and_then(|workers| workers.get_mut(name)) {
             return *known = worker;
@@ -73,6 +87,48 @@ impl KnownWorkers {
         }
         self.by_group.entry(group.to_owned()).or_default().insert(name.clone(), worker);
         self.count += 1;
+    }
+
+    /// The workers that ask for jobs or have some, and that get live jobs or would as the canary of `promotion`.
+    pub(super) fn pools(&self, replica: &Replica, waiting: &WaitingWorkers, promotion: &Promotion) -> Vec<WorkerPool> {
+        let (replays, mut pools) = (replica.replays.borrow().clone(), BTreeSet::new());
+        let mut add = |group: &str, owner: &LeaseOwner, labels: Option<&Labels>, is_able: bool, is_live: bool| {
+            let is_canary = canary::is_promoted(promotion, &owner.operator, &owner.operator_id);
+            let is_stopped =
+                owner.operator.split_once('@').is_some_and(|(kind, _)| replays.stopped.iter().any(|it| it == kind));
+            if is_able && !is_stopped && (is_canary || is_live) {
+                pools.insert((group.to_owned(), is_canary, labels.map(|labels| labels.offered.clone())));
+            }
+        };
+        for (group, requests) in &waiting.by_group {
+            for it in requests.values().filter(|request| request.is_wanted()) {
+                add(group, &it.owner, Some(&it.labels), it.is_approved, it.accepts_live_jobs(group, &replays));
+            }
+        }
+        let state = &replica.machine.lock().state;
+        let leases = state.queues().flat_map(|(_, queue)| queue.leases().iter());
+        let busy: BTreeSet<_> = leases.map(|(.., lease)| &lease.owner.worker).collect();
+        for (group, workers) in &self.by_group {
+            for it in
+                workers.values().filter(|it| it.asked_at.elapsed() < REPOLL_TIME || busy.contains(&it.owner.worker))
+            {
+                add(group, &it.owner, Some(&it.labels), it.is_able, it.obstacle.is_none());
+            }
+        }
+        for (group, queue) in state.live_queues() {
+            for (.., lease) in queue.leases().iter() {
+                if self.by_group.get(group).is_none_or(|workers| !workers.contains_key(&lease.owner.worker)) {
+                    add(group, &lease.owner, None, true, true);
+                }
+            }
+        }
+        let pools = pools.into_iter().map(|(group, canary, labels)| WorkerPool {
+            group,
+            canary,
+            labels_unknown: labels.is_none(),
+            labels: labels.unwrap_or_default().to_vec(),
+        });
+        pools.collect()
     }
 
     /// The groups with a worker that is asking for jobs.
@@ -102,7 +158,7 @@ impl KnownWorkers {
 }
 
 /// Why the cluster withholds live jobs from a worker.
-fn refusal(request: &WorkRequest, replays: &Replays) -> String {
+fn refusal(group: &str, request: &WorkRequest, replays: &Replays) -> String {
     let (kind, version) = request.operator.clone().unwrap_or_default();
     match request.is_approved {
         false if kind.is_empty() => "the cluster requires approval, and the worker is not a registered operator".into(),
@@ -112,7 +168,10 @@ fn refusal(request: &WorkRequest, replays: &Replays) -> String {
         true if replays.stopped.contains(&kind) => {
             format!("the operator is stopped; run `arqon operator resume {kind}`")
         }
-        true => format!("{kind}@{version} is not promoted, so it takes only replays"),
+        true => match replays.canary_of(group, &request.owner) {
+            Some(aborted) => aborted.refusal(),
+            None => format!("{kind}@{version} is not promoted, so it takes only replays"),
+        },
     }
 }
 
@@ -132,7 +191,7 @@ pub(super) fn explain(replica: &Replica, state: &PartitionState, group: &GroupFa
     let (now, limits, queue) = (Instant::now(), Limits::of(replica), state.queue(group.name));
     let workers = group.workers.labels(group.name, queue, now);
     let unreleased_count = group.timers.map_or(0, |timers| timers.unreleased().count());
-    let leased_count = queue.map_or(0, |queue| queue.leases().len()) + unreleased_count;
+    let leased_count = queue.map_or(0, |queue| queue.leases().len()) + unreleased_count + replayed_count(state);
     let is_key_limited = group.dispatcher.zip(job.key).is_some_and(|(dispatcher, key)| {
         dispatcher.keys.throttled().contains_key(&key) || dispatcher.keys.allowance(&limits.key, key, now) == 0
     });
@@ -168,6 +227,14 @@ pub(super) fn explain(replica: &Replica, state: &PartitionState, group: &GroupFa
         (WaitReason::WorkersBusy, format!("the rig is held by {}, for job {}", holder.worker, holder.offset))
     } else if group.lacks_slots {
         (WaitReason::Quota, "the tenant is at its quota of running jobs".to_owned())
+    } else if let Some(running) = group.dispatcher.and_then(Dispatcher::canary) {
+        let is_retry = queue.and_then(|queue| queue.pending().get(&job.offset)).is_some_and(|it| it.started() > 0);
+        let is_preferred = !is_retry && canary::is_in_share(running, job.key, replica.partition.0, job.offset);
+        let version = match canary::gets_job(running, group.name, &job.needs, is_preferred) {
+            true => running.promotion().operator(),
+            false => "the old version".to_owned(),
+        };
+        (WaitReason::WorkersBusy, format!("a canary assigns it to {version}, whose workers are busy or absent"))
     } else {
         (WaitReason::WorkersBusy, format!("the workers are busy, with {leased_count} leased in this partition"))
     };

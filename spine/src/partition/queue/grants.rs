@@ -1,6 +1,7 @@
 //! Assigns jobs to waiting workers. Jobs are read before they are granted, so that a grant always fits in one response.
 
 mod dispatched;
+mod replayed;
 
 use super::{
     candidates::{Admission, Selector, Target},
@@ -139,6 +140,8 @@ pub(super) struct Grants<'a> {
     // Loaded jobs of the replay being served.
     pub(super) replay_jobs: ReplayJobs,
     pub(super) scan_budget: ScanBudget,
+    // While replays are served, by group: the jobs that this entry grants, and cancelled ones that may still be running.
+    pub(super) also_running: Vec<(String, Vec<u64>)>,
     // How many more jobs may be granted, and the groups that get none. Only an exclusive queue restricts these.
     pub(super) allowed_count: usize,
     pub(super) paused_groups: Vec<String>,
@@ -183,6 +186,7 @@ impl<'a> Grants<'a> {
             commands,
             busy: BTreeMap::new(),
             replay_jobs: ReplayJobs::default(),
+            also_running: Vec::new(),
             scan_budget: ScanBudget::new(Instant::now()),
             allowed_count: usize::MAX,
             paused_groups: Vec::new(),
@@ -201,7 +205,7 @@ impl<'a> Grants<'a> {
         dispatchers: &mut BTreeMap<String, Dispatcher>,
     ) -> Vec<Served> {
         let replays = self.replica.replays.borrow().clone();
-        let accepts_live_jobs = |waiting: &WorkRequest| waiting.accepts_live_jobs(&replays);
+        let accepts_live_jobs = |waiting: &WorkRequest| waiting.accepts_live_jobs(group, &replays);
         let next = next_of(worker_queue, 0, accepts_live_jobs);
         let (is_paused, is_known) = {
             let shared = self.replica.machine.lock();
@@ -224,12 +228,15 @@ impl<'a> Grants<'a> {
         };
         if is_paused {
             // Normally the first grant creates the queue. Create it now, or nothing would retain the group's jobs.
-            let pass = wire::QueuePass { end: target.floor, start: target.floor, queue_id: target.queue_id };
+            let pass =
+                wire::QueuePass { end: target.floor, start: target.floor, queue_id: target.queue_id, skips: None };
             self.skipped.passes.push((group.to_owned(), pass));
             return Vec::new();
         }
-        if let Some(limits) = self.dispatch_limits(group, target) {
+        let canary = replays.running_canary(&self.replica.topic.name, group);
+        if let Some(limits) = self.dispatch_limits(group, target).or(canary.map(|_| Limits::default())) {
             let dispatcher = dispatchers.entry(group.to_owned()).or_default();
+            dispatcher.set_canary(canary, worker_queue);
             let workers = (worker_queue, accepts_live_jobs);
             return self.grant_dispatched((group, target, limits), dispatcher, workers, group_timers);
         }
@@ -256,6 +263,7 @@ impl<'a> Grants<'a> {
         replay: &Replay,
         worker_queue: &mut WorkerQueue,
         group_timers: &mut GroupTimers,
+        dispatchers: &mut BTreeMap<String, Dispatcher>,
         job_count_max: usize,
         new_count_max: usize,
     ) -> Vec<Served> {
@@ -265,11 +273,14 @@ impl<'a> Grants<'a> {
         if next_of(worker_queue, 0, accepts_replay).is_none() || job_count_max == 0 || !self.may_serve(&replay.group) {
             return Vec::new();
         }
-        let mut candidates = self.replay_candidates(replay, group_timers, new_count_max);
+        let candidates = self.replay_candidates(replay, group_timers, new_count_max);
         let (queue, reserved_count) =
             ((&*replay.group, candidates.target), self.allowed_count.saturating_sub(job_count_max));
         self.allowed_count -= reserved_count;
-        let mut out = self.serve_workers(queue, &mut candidates, worker_queue, accepts_replay, Some(replay));
+        let mut limited = self.limited(candidates, dispatchers);
+        let mut out = self.serve_workers(queue, &mut limited, worker_queue, accepts_replay, Some(replay));
+        self.wake_at = earlier(self.wake_at, limited.wake_at);
+        let candidates = limited.candidates;
         self.allowed_count += reserved_count;
         // The live queue reports the read error if it ever reaches this job.
         if let Some((ticket, waiting, Err(cause))) = out.pop_if(|(.., granted)| granted.is_err()) {
@@ -277,12 +288,17 @@ impl<'a> Grants<'a> {
             worker_queue.insert(ticket, waiting);
         }
         let leases = out.iter().flat_map(|(.., granted)| granted).flat_map(|granted| &granted.leases);
-        let last = leases.map(|lease| lease.offset + 1).max().unwrap_or(0);
+        let granted: Vec<u64> = leases.map(|lease| lease.offset).collect();
+        let last = granted.iter().max().map_or(0, |last| last + 1);
+        self.also_running.push((replay.group.clone(), granted));
         let next = candidates.fresh.front().map_or(candidates.end, |(next, _)| *next);
         group_timers.scanned = next;
         let known = self.replica.machine.lock().state.queue(&replay.group).map_or(replay.first, |queue| queue.next());
-        if next >= known.max(last) + SKIPPED_COUNT_MIN || (next >= replay.end && known < replay.end) {
-            let pass = wire::QueuePass { end: next, start: replay.first, queue_id: candidates.target.queue_id };
+        // Counts are committed together with the position, so no leader counts a job again.
+        let skips = self.replay_jobs.skips.take();
+        if skips.is_some() || next >= known.max(last) + SKIPPED_COUNT_MIN || (next >= replay.end && known < replay.end)
+        {
+            let pass = wire::QueuePass { end: next, start: replay.first, queue_id: candidates.target.queue_id, skips };
             self.skipped.passes.push((replay.group.clone(), pass));
         }
         out
@@ -413,7 +429,7 @@ impl<'a> Grants<'a> {
     /// The command that creates the queue of a group that has none.
     pub(super) fn create_queue(&mut self, group: &str) -> Option<wire::QueuePass> {
         let Target { queue_id, start, .. } = self.target(group)?;
-        start.map(|start| wire::QueuePass { end: start, start, queue_id })
+        start.map(|start| wire::QueuePass { end: start, start, queue_id, skips: None })
     }
 
     /// The group's limits, if its jobs cannot simply be granted in log order.
@@ -468,6 +484,7 @@ impl<'a> Grants<'a> {
         let (mut jobs, mut ordered) = (Vec::<(Candidate, GrantStamp)>::new(), Vec::new());
         let mut batches: BTreeMap<u64, Arc<JobBatch>> = BTreeMap::new();
         let (mut size, mut last) = (0, None::<Arc<JobBatch>>);
+        self.replay_jobs.unmet_needs.on_worker(&waiting.labels);
         while jobs.len() < job_count_max
             && let Some(job) = candidates.first()
         {
@@ -497,13 +514,25 @@ impl<'a> Grants<'a> {
             if let Some(replay) = replay
                 && job.attempt == 1
                 && !job.is_unblocked
-                && !self.replay_jobs.is_wanted(self.replica, replay, batch, offset)
+                && !self.replay_jobs.is_wanted(self.replica, replay, known, offset)
             {
                 candidates.skip_first();
                 continue;
             }
-            if replay.is_some() && !known.is_for(offset, &waiting.labels) {
-                break;
+            if let Some(replay) = replay
+                && let Some(needs) = known.unmet_needs(offset, &waiting.labels)
+            {
+                if !self.skips_for_needs(replay, job, needs) {
+                    break;
+                }
+                candidates.skip_first();
+                continue;
+            }
+            if candidates.divert_first(|| known.key_hash(offset)) {
+                if self.read_size >= limits::FETCH_SIZE_MAX {
+                    break;
+                }
+                continue;
             }
             let is_expired = replay.is_none() && expires_ms > 0 && expires_ms <= self.now_ms;
             match if is_expired { Eligibility::Expired } else { self.eligibility(group, job, order) } {

@@ -30,9 +30,10 @@ use crate::{
     partition::{
         Replica,
         error::{overloaded, unknown_outcome},
+        log::records::read_job_stamp,
         metrics::add,
     },
-    state::{LeaseOwner, REASON_SIZE_MAX, iter_from, truncated},
+    state::{LeaseOwner, REASON_SIZE_MAX, REPLAY_GROUP, iter_from, truncated},
 };
 
 /// Maximum number of worker requests queued for the queue task.
@@ -128,6 +129,16 @@ impl QueueHandle {
         };
         self.send(Request::Work { group: request.group, waiting })?;
         response.await.unwrap_or_else(|_| Err(self.replica.not_leader()))
+    }
+
+    /// The workers and running jobs of the version that `promotion` promotes, and of the others.
+    ///
+    /// # Errors
+    /// NOT_LEADER; OVERLOADED.
+    pub(crate) async fn observe_canary(&self, promotion: wire::Promotion) -> Result<wire::CanaryObservation, Error> {
+        let (reply, response) = oneshot::channel();
+        self.send(Request::ObserveCanary(Box::new(promotion), reply))?;
+        response.await.map_err(|_| self.replica.not_leader())
     }
 
     /// Settles jobs; the answer names the leases that were lost.
@@ -319,8 +330,9 @@ impl QueueHandle {
             }
             JobState::Scheduled => job.wait = wait(WaitReason::Delay, "it is not due yet".to_owned()),
             JobState::Waiting | JobState::Retrying => {
-                let has_key_limit = super::limits::Limits::of(&self.replica).key.is_set();
-                let record = if has_key_limit { read_record(&self.replica, offset).await.ok() } else { None };
+                let needs_key = super::limits::Limits::of(&self.replica).key.is_set()
+                    || self.replica.replays.borrow().canaries.iter().any(|canary| canary.is_running());
+                let record = if needs_key { read_record(&self.replica, offset).await.ok() } else { None };
                 let key = record.and_then(|record| key_hash(&record.key));
                 let (reply, response) = oneshot::channel();
                 let _ = self.send(Request::Explain(WaitingJob { offset, needs: job.needs.join(","), key }, reply));
@@ -348,8 +360,14 @@ impl QueueHandle {
         if size > size_max {
             return Err(invalid("log", format_args!("log has {size} bytes, the limit for one request is {size_max}")));
         }
+        // The state forgets where a scheduled job was published once its live run has ended.
+        let end = self.replica.group.readable().borrow().next_offset.0;
+        let first = match request.lease.filter(|lease| request.group.starts_with(REPLAY_GROUP) && lease.offset < end) {
+            Some(lease) => read_job_stamp(&self.replica, lease.offset).await?.origin.map(|origin| origin.first),
+            None => None,
+        };
         let (reply, response) = oneshot::channel();
-        self.send(Request::Report(request, reply))?;
+        self.send(Request::Report(request, first, reply))?;
         response.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down")))
     }
 

@@ -48,12 +48,12 @@ impl JobBatch {
         self.stamps().and_then(|stamps| stamps.read(index, read).ok()).unwrap_or_default()
     }
 
-    /// Whether a worker with these labels may get the job.
-    pub(super) fn is_for(&self, offset: u64, labels: &Labels) -> bool {
-        let read = |StampView { job, .. }: StampView<'_>| job.is_none_or(|job| labels.meet(&job.needs));
-        self.stamps()
-            .and_then(|stamps| stamps.read(offset - self.batch.header.base_offset.0, read).ok())
-            .unwrap_or(true)
+    /// The job's needs, if a worker with these labels does not meet them.
+    pub(super) fn unmet_needs(&self, offset: u64, labels: &Labels) -> Option<Arc<str>> {
+        let read = |StampView { job, .. }: StampView<'_>| {
+            job.filter(|job| !labels.meet(&job.needs)).map(|job| Arc::<str>::from(job.needs.as_str()))
+        };
+        self.stamps()?.read(offset - self.batch.header.base_offset.0, read).ok()?
     }
 
     /// The hash of the job's key, if it has one.

@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout_at};
 use super::listing::SCAN_TIME_MAX;
 use crate::{
     error::{Error, ErrorKind, error},
-    partition::Replica,
+    partition::{Replica, replay::replay_number},
     state::{PartitionState, REPLAY_GROUP},
 };
 
@@ -27,9 +27,14 @@ pub(super) async fn read(replica: &Replica, request: &wire::ReadJobLog) -> Resul
     loop {
         replica.require_leader()?;
         applied.borrow_and_update();
+        let number = replay_group.as_deref().and_then(replay_number);
+        let is_replaying = replica.replays.borrow().running.iter().any(|replay| Some(replay.number) == number);
         let (entries, has_ended) = {
             let state = &replica.machine.lock().state;
-            (state.report_zones().entries_of(request.offset), has_ended(state, request.offset, replay_group.as_deref()))
+            (
+                state.report_zones().entries_of(request.offset),
+                has_ended(state, request.offset, replay_group.as_deref(), is_replaying),
+            )
         };
         let (first, end) = entries.map_or((0, 0), |entries| (*entries.start(), *entries.end() + 1));
         page.cursor = page.cursor.max(first);
@@ -50,10 +55,12 @@ pub(super) async fn read(replica: &Replica, request: &wire::ReadJobLog) -> Resul
     }
 }
 
-fn has_ended(state: &PartitionState, job: u64, replay_group: Option<&str>) -> bool {
+fn has_ended(state: &PartitionState, job: u64, replay_group: Option<&str>, is_replaying: bool) -> bool {
     let current = state.jobs().current_offset(job);
     match replay_group {
-        Some(group) => state.queue(group).is_none_or(|queue| queue.is_settled(current)),
+        // A replay has no queue before its first grant. It passes a parked offset before it reaches the rewritten job.
+        Some(_) if state.jobs().is_parked(current) => !is_replaying,
+        Some(group) => !is_replaying || state.queue(group).is_some_and(|queue| queue.is_settled(current)),
         None => {
             (state.is_settled(job) || state.live_queues().any(|(_, queue)| queue.is_settled(current)))
                 && state.live_queues().all(|(_, queue)| !queue.is_outstanding(current))

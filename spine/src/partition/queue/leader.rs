@@ -271,8 +271,13 @@ impl<'a> QueueLeader<'a> {
             Request::Pause(pause) => self.admin.push_pause(pause),
             Request::AddGroup(group) => _ = self.new_groups.insert(group),
             Request::Cancel(cancel) => self.cancellations.push(cancel),
-            Request::Report(request, reply) => self.reports.push(request, reply),
+            Request::Report(request, first, reply) => self.reports.push(request, first, reply),
             Request::Explain(job, reply) => drop(reply.send(self.explain(&job))),
+            Request::ObserveCanary(promotion, reply) => {
+                let pools = self.known_workers.pools(self.replica, &self.workers, &promotion);
+                let running = Some(self.runs.running(&promotion));
+                let _ = reply.send(wire::CanaryObservation { pools, running, finished: None });
+            }
             Request::Rig(request, reply) => {
                 if let Some(rig) = &mut self.rig {
                     rig.push(*request, reply);
@@ -377,6 +382,7 @@ impl QueueLeader<'_> {
         }
         self.reports.add_to(self.replica, &mut entry);
         self.settlements.add_to(&mut entry, &mut self.timers, &mut self.rig, now);
+        self.timers.revoke_hung_canary(now);
         self.timers.add_expired(&mut entry, now);
         self.rig.iter_mut().for_each(|rig| rig.add_to(&mut entry, now));
         self.finalizer.add_to(&mut entry, &self.timers);
@@ -416,7 +422,9 @@ impl QueueLeader<'_> {
         }
         let mut served = Vec::new();
         let WaitingWorkers { by_group, polls, group_of, .. } = &mut self.workers;
-        self.dispatchers.retain(|group, _| by_group.contains_key(group) || self.timers.by_group.contains_key(group));
+        self.dispatchers.retain(|group, _| {
+            group == REPLAY_GROUP || by_group.contains_key(group) || self.timers.by_group.contains_key(group)
+        });
         let mut groups: Vec<_> = by_group.iter_mut().collect();
         let first = groups.partition_point(|(group, _)| **group <= self.last_served);
         groups.rotate_left(first);
@@ -439,8 +447,9 @@ impl QueueLeader<'_> {
         if let Some(last) = served.last().filter(|_| grants.lacks_slots) {
             self.last_served.clone_from(&last.group);
         }
-        let serves_live = !served.is_empty();
-        for (ticket, replayed) in self.replay_delivery.serve(&mut grants, by_group, &mut self.timers, serves_live) {
+        for (ticket, replayed) in
+            self.replay_delivery.serve(&mut grants, by_group, &mut self.timers, &mut self.dispatchers, &served)
+        {
             polls.remove(ticket);
             group_of.remove(&ticket);
             served.push(replayed);

@@ -101,7 +101,10 @@ impl KeyLimiter {
         let with_key = |offset: &u64| (*offset, known.get(offset).copied().unwrap_or_else(|| key_of(*offset)));
         self.leased = offsets.iter().map(with_key).collect();
         self.running_counts.clear();
-        self.leased.values().flatten().for_each(|key| *self.running_counts.entry(*key).or_default() += 1);
+        // A replay and its baseline may run the same job.
+        for key in offsets.iter().filter_map(|offset| self.leased[offset]) {
+            *self.running_counts.entry(key).or_default() += 1;
+        }
     }
 
     /// Forgets the keys whose rate allows a lease again, once there are many.

@@ -61,7 +61,12 @@ impl<'a> ParkedSkipper<'a> {
             let next = (queue.floor()..).take(SCAN_COUNT_MAX);
             let count = next.take_while(|offset| is_passed(*offset)).count();
             has_more |= count == SCAN_COUNT_MAX;
-            let pass = QueuePass { end: queue.floor() + count as u64, start: queue.floor(), queue_id: queue.id() };
+            let pass = QueuePass {
+                end: queue.floor() + count as u64,
+                start: queue.floor(),
+                queue_id: queue.id(),
+                skips: None,
+            };
             entry.add_internal(group, Command::Pass(pass));
         }
         if is_only_purpose && !entry.is_empty() && !has_more {

@@ -3,10 +3,13 @@
 use std::collections::BTreeMap;
 
 use arqon_expressions::{CompileError, Expression, ResultType};
-use arqon_proto::{Batch, DecodeError, RecordCursor};
+use arqon_proto::{Batch, DecodeError, RecordCursor, wire::ReplaySkips};
 
-use super::samples;
-use crate::partition::{Replica, circuits::Source, replay::Replay};
+use super::{job_batch::JobBatch, replay_needs::UnmetNeeds, samples};
+use crate::{
+    partition::{Replica, circuits::Source, replay::Replay},
+    state::Jobs,
+};
 
 /// The next jobs of a replay.
 #[derive(Default)]
@@ -14,10 +17,13 @@ pub(super) struct ReplayJobs {
     filter: Option<Expression>,
     /// In offset order.
     batches: Vec<Batch>,
-    /// Which jobs the replay selects, by base offset of the batch.
-    wanted: BTreeMap<u64, Vec<bool>>,
+    /// Which jobs the replay selects, by base offset of the batch. `None` if the filter fails.
+    wanted: BTreeMap<u64, Vec<Option<bool>>>,
     /// Set if the jobs are samples, which need no loading and are all selected.
     with_samples: Option<Replay>,
+    /// The skipped jobs that are not yet in an entry.
+    pub(super) skips: Option<ReplaySkips>,
+    pub(super) unmet_needs: UnmetNeeds,
 }
 
 impl ReplayJobs {
@@ -51,16 +57,36 @@ impl ReplayJobs {
         (offset < batch.header.next_offset().0).then(|| batch.clone())
     }
 
-    pub(super) fn is_wanted(&mut self, replica: &Replica, replay: &Replay, batch: &Batch, offset: u64) -> bool {
+    /// Whether the replay selects the job. If not, the caller must pass over it, because it may have been counted.
+    pub(super) fn is_wanted(&mut self, replica: &Replica, replay: &Replay, jobs: &JobBatch, offset: u64) -> bool {
         if self.with_samples.is_some() {
             return true;
         }
+        let batch = &jobs.batch;
         let base = batch.header.base_offset.0;
         let Self { filter, wanted, .. } = self;
         let evaluate = || select(replay, filter.as_ref(), &Source::new(replica), batch).unwrap_or_default();
         let wanted = wanted.entry(base).or_insert_with(evaluate);
-        wanted.get((offset - base) as usize).copied().unwrap_or(false)
+        let is_wanted = wanted.get((offset - base) as usize).copied().flatten();
+        if is_wanted == Some(false) || !replay.spec().may_skip {
+            return is_wanted == Some(true);
+        }
+        let first = jobs.grant_stamp(offset).first.unwrap_or(offset);
+        if is_retried_before(replica.machine.lock().state.jobs(), first, replay.end) {
+            self.skips.get_or_insert_default().retried += 1;
+            return false;
+        }
+        if is_wanted.is_none() {
+            self.skips.get_or_insert_default().filter_errors += 1;
+        }
+        is_wanted.is_some()
     }
+}
+
+/// Whether the run that was published at `first` has a manual retry before `end`, which is replayed in its place.
+pub(super) fn is_retried_before(jobs: &Jobs, first: u64, end: u64) -> bool {
+    let mut retries = std::iter::successors(jobs.retry_of(first), |run| jobs.retry_of(*run));
+    retries.any(|retry| retry < end && !jobs.is_cancelled(retry))
 }
 
 /// For each job of a batch, whether it is in the replay's sample and passes `filter`.
@@ -69,30 +95,21 @@ fn select(
     filter: Option<&Expression>,
     source: &Source,
     batch: &Batch,
-) -> Result<Vec<bool>, DecodeError> {
+) -> Result<Vec<Option<bool>>, DecodeError> {
     let base = batch.header.base_offset.0;
     let partition = source.stamp().partition;
-    let sampled = (base..batch.header.next_offset().0).map(|offset| is_sampled(replay, partition, offset));
-    let mut wanted: Vec<bool> = sampled.collect();
+    let sampled = (base..batch.header.next_offset().0).map(|offset| replay.spec().is_sampled(partition, offset));
+    let mut wanted: Vec<_> = sampled.map(Some).collect();
     let Some(filter) = filter else { return Ok(wanted) };
     let mut records = RecordCursor::new(batch)?;
     for (offset, wanted) in (base..).zip(&mut wanted) {
-        if !*wanted {
+        if *wanted == Some(false) {
             records.skip()?;
             continue;
         }
         let Some((record, section)) = records.read()? else { break };
         let event = source.event(offset, batch.header.time_ms, 0, record, section);
-        // Skip jobs on which the filter fails.
-        *wanted = filter.run(&event.input).and_then(|value| value.to_bool()).unwrap_or(false);
+        *wanted = filter.run(&event.input).and_then(|value| value.to_bool()).ok();
     }
     Ok(wanted)
-}
-
-/// Whether the job is in the replay's sample. Deterministic.
-fn is_sampled(replay: &Replay, partition: u32, offset: u64) -> bool {
-    let sample = u64::from(replay.spec().sample);
-    // Hash the position, so that adjacent offsets are sampled independently.
-    let mixed = (offset ^ (u64::from(partition) << 40)).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32);
-    sample == 0 || mixed.wrapping_mul(0x9e37_79b9_7f4a_7c15) % 1_000_000 < sample
 }

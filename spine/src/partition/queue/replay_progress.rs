@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use arqon_proto::{TopicClass, wire};
 use tokio::time::{sleep, timeout};
 
+use super::replay_jobs::is_retried_before;
 use crate::partition::{Replica, replay::Replay};
 
 /// How often replay progress is checked.
@@ -64,17 +65,38 @@ fn unreported_progress(replica: &Replica, replay: &Replay) -> Option<wire::Repla
     let done = (floor >= replay.end || log_start >= replay.end) || (is_settled && (is_at_end || is_at_limit));
     let cut_short = log_start > floor.max(replay.first) || replay.is_cut_short;
     let has_changed = done || cut_short != replay.is_cut_short;
-    has_changed.then_some(wire::ReplayPart { partition, done, jobs, cut_short })
+    let skips = queue.and_then(|queue| queue.skips().cloned());
+    has_changed.then_some(wire::ReplayPart { partition, done, jobs, cut_short, skips })
 }
 
-/// The jobs in a replay's range here: its offsets without duplicates, withdrawn jobs and scheduled jobs that were
-/// rewritten.
-pub(crate) fn job_count(replica: &Replica, spec: &wire::ReplaySpec) -> u64 {
+/// What this partition knows about a replay, without its workers.
+pub(crate) fn outlook(replica: &Replica, spec: &wire::ReplaySpec) -> wire::ReplayOutlook {
+    let known = replica.replays.borrow().clone();
+    let mut running = known.running.iter().filter_map(|state| Replay::new(state, replica.partition.0));
+    let replay = running.find(|replay| replay.spec().name == spec.name);
+    let waits_for = replay.as_ref().and_then(|replay| replica.replay_waits.borrow().get(&replay.state.number).cloned());
+    let job_count = job_count(replica, spec);
+    let state = &replica.machine.lock().state;
+    wire::ReplayOutlook {
+        job_count,
+        skips: replay.and_then(|replay| state.queue(&replay.group)?.skips().cloned()),
+        waits_for: waits_for.unwrap_or_default().to_string(),
+        needs: state.jobs().lanes().routes().keys().map(ToString::to_string).collect(),
+        ..Default::default()
+    }
+}
+
+/// The jobs in a replay's range here: its offsets without duplicates, withdrawn jobs, retried runs and scheduled jobs
+/// that were rewritten.
+fn job_count(replica: &Replica, spec: &wire::ReplaySpec) -> u64 {
     let Some(range) = spec.ranges.iter().find(|range| range.partition == replica.partition.0) else {
         return 0;
     };
     let shared = replica.machine.lock();
     let parked_before = |offset: u64| offset.checked_sub(1).map_or(0, |last| shared.state.jobs().parked().rank(last));
     let end = range.end.max(range.first);
-    end - range.first - (parked_before(end) - parked_before(range.first))
+    let jobs = shared.state.jobs();
+    let retried = jobs.retried(range.first).take_while(|run| spec.may_skip && *run < end);
+    let retried = retried.filter(|run| !jobs.is_parked(*run) && is_retried_before(jobs, *run, end));
+    end - range.first - (parked_before(end) - parked_before(range.first)) - retried.count() as u64
 }

@@ -7,6 +7,7 @@ use arqon_storage::ReadError;
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
+    dispatch::Dispatcher,
     entry::{Assignment, Entry},
     grants::Grants,
     replay_jobs::ReplayJobs,
@@ -226,13 +227,22 @@ impl<'a> ReplayDelivery<'a> {
         grants: &mut Grants<'_>,
         workers: &mut BTreeMap<String, WorkerQueue>,
         timers: &mut Timers<'_>,
-        serves_live: bool,
+        dispatchers: &mut BTreeMap<String, Dispatcher>,
+        live: &[Assignment],
     ) -> Vec<(u64, Assignment)> {
         let replica = self.replica;
         let (now, mut out) = (Instant::now(), Vec::new());
-        let is_live_idle = self.is_live_idle(serves_live, replica.group.readable().borrow().next_offset.0, now);
+        let is_live_idle = self.is_live_idle(!live.is_empty(), replica.group.readable().borrow().next_offset.0, now);
         let Self { running, reading, retry_at, .. } = self;
         retry_at.take_if(|at| *at <= now);
+        if !running.is_empty() {
+            for Assignment { group, granted, .. } in live {
+                grants.also_running.push((group.clone(), granted.leases.iter().map(|lease| lease.offset).collect()));
+            }
+            let cancelled =
+                timers.by_group.iter().map(|(group, timers)| (group.clone(), timers.unreleased().collect()));
+            grants.also_running.extend(cancelled);
+        }
         let mut first_served = None;
         for (at, running) in running.iter_mut().enumerate().filter(|(_, running)| !running.replay.is_paused()) {
             let (group, first) = (running.replay.group.clone(), running.replay.first);
@@ -251,7 +261,7 @@ impl<'a> ReplayDelivery<'a> {
             grants.replay_jobs = std::mem::take(&mut running.replay_jobs);
             for (name, worker_queue) in workers.iter_mut() {
                 for (ticket, waiting, granted) in
-                    grants.grant_replay_jobs(&running.replay, worker_queue, group_timers, left, new_left)
+                    grants.grant_replay_jobs(&running.replay, worker_queue, group_timers, dispatchers, left, new_left)
                 {
                     match granted {
                         Ok(granted) => {
@@ -282,6 +292,12 @@ impl<'a> ReplayDelivery<'a> {
         // Rotate for fairness: the first replay may have used up all workers and the whole scan budget.
         if let Some(at) = first_served {
             running[at..].rotate_left(1);
+        }
+        if !running.is_empty() {
+            let waits_for = |running: &RunningReplay| {
+                Some((running.replay.state.number, running.replay_jobs.unmet_needs.waits_for.clone()?))
+            };
+            replica.replay_waits.send_replace(running.iter().filter_map(waits_for).collect());
         }
         self.is_scanning = grants.scan_budget.is_exhausted;
         out

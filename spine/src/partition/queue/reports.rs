@@ -24,30 +24,31 @@ pub(super) type ReportReply = oneshot::Sender<Result<wire::JobReported, Error>>;
 /// The reports that are not committed yet.
 #[derive(Default)]
 pub(super) struct Reports {
-    queued: VecDeque<(Box<wire::ReportJob>, ReportReply)>,
+    queued: VecDeque<(Box<wire::ReportJob>, Option<u64>, ReportReply)>,
     in_flight: Vec<(wire::JobReported, ReportReply)>,
 }
 
 impl Reports {
-    pub(super) fn push(&mut self, request: Box<wire::ReportJob>, reply: ReportReply) {
+    pub(super) fn push(&mut self, request: Box<wire::ReportJob>, first: Option<u64>, reply: ReportReply) {
         if self.queued.len() >= QUEUED_COUNT_MAX {
             return drop(reply.send(Err(overloaded("too many progress reports are waiting to be stored"))));
         }
-        self.queued.push_back((request, reply));
+        self.queued.push_back((request, first, reply));
     }
 
     /// Adds queued reports to the entry, or responds to those that have nothing to store.
     pub(super) fn add_to(&mut self, replica: &Replica, entry: &mut Entry) {
         let mut size = 0;
         while size < ENTRY_SIZE_MAX
-            && let Some((request, reply)) = self.queued.pop_front()
+            && let Some((request, first, reply)) = self.queued.pop_front()
         {
             let now_ms = replica.services.now_ms();
             let earlier = entry.record.jobs.as_ref().map_or(&[][..], |jobs| &jobs.reports);
-            let Some(report) = to_report(&replica.machine.lock().state, earlier, *request, now_ms) else {
+            let Some(mut report) = to_report(&replica.machine.lock().state, earlier, *request, now_ms) else {
                 let _ = reply.send(Err(error(ErrorKind::LeaseLost, "the job's lease has ended")));
                 continue;
             };
+            report.first = first.unwrap_or(report.first);
             // Even a repeated report waits for this entry, which may hold the original.
             self.in_flight.push((wire::JobReported { log_full: report.log_full }, reply));
             size += prost::Message::encoded_len(&report);
@@ -64,7 +65,7 @@ impl Reports {
 
     pub(super) fn fail_all(&mut self, cause: &Error) {
         self.respond(Err(cause));
-        self.queued.drain(..).for_each(|(_, reply)| drop(reply.send(Err(cause.clone()))));
+        self.queued.drain(..).for_each(|(.., reply)| drop(reply.send(Err(cause.clone()))));
     }
 }
 

@@ -24,19 +24,24 @@ use crate::{
 
 pub(crate) type WorkReply = Result<(wire::Leased, Vec<Batch>, Receipt), Error>;
 
-/// What a worker offers, sorted.
+/// What decides which jobs a worker can get.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Labels(Arc<[String]>);
+pub(crate) struct Labels {
+    /// What it offers, sorted.
+    pub(super) offered: Arc<[String]>,
+    /// Whether it runs the version of the group's canary. Set before each round of dispatching.
+    pub(super) is_canary: bool,
+}
 
 impl Labels {
     pub(super) fn new(mut labels: Vec<String>) -> Self {
         labels.sort_unstable();
-        Self(labels.into())
+        Self { offered: labels.into(), is_canary: false }
     }
 
     /// Whether they include all of `needs`, as in a job's stamp.
     pub(super) fn meet(&self, needs: &str) -> bool {
-        labels_in(needs).all(|need| self.0.binary_search_by(|label| label.as_str().cmp(need)).is_ok())
+        labels_in(needs).all(|need| self.offered.binary_search_by(|label| label.as_str().cmp(need)).is_ok())
     }
 }
 
@@ -68,10 +73,11 @@ impl WorkRequest {
     }
 
     /// Whether it gets live jobs.
-    pub(super) fn accepts_live_jobs(&self, replays: &Replays) -> bool {
+    pub(super) fn accepts_live_jobs(&self, group: &str, replays: &Replays) -> bool {
         let waits = self.replays == WorkReplays::Only;
-        let accepts = |(kind, version): &(String, String)| {
-            replays.accepts_live_jobs(kind, &self.owner.operator_id, version, waits)
+        let accepts = |(kind, version): &(String, String)| match replays.canary_of(group, &self.owner) {
+            Some(canary) => canary.is_running() && !replays.stopped.contains(kind),
+            None => replays.accepts_live_jobs(kind, &self.owner.operator_id, version, waits),
         };
         self.is_approved && self.operator.as_ref().is_none_or(accepts)
     }
@@ -139,10 +145,13 @@ pub(crate) enum Request {
     Cancel(Cancel),
     /// Creates the queue of a group, unless it exists.
     AddGroup(String),
-    Report(Box<wire::ReportJob>, ReportReply),
+    /// With the original offset of a replayed job that was rewritten.
+    Report(Box<wire::ReportJob>, Option<u64>, ReportReply),
     /// Answered with why each group is not running the job. Dropped when this replica does not lead.
     Explain(WaitingJob, oneshot::Sender<Vec<(String, wire::JobWait)>>),
     Rig(Box<RigRequest>, RigReply),
+    /// Answered with the workers and running jobs of both versions. Dropped when this replica does not lead.
+    ObserveCanary(Box<wire::Promotion>, oneshot::Sender<wire::CanaryObservation>),
     /// Answered with the worker's leases that were cancelled. Dropped when this replica does not lead.
     PollNotices(Recipient, oneshot::Sender<Vec<wire::LeaseRef>>),
     ExpireOperator(DeadInstance),
@@ -218,9 +227,10 @@ impl Request {
             Self::Pause(pause) => drop(pause.reply.send(Err(cause))),
             Self::Cancel(cancel) => drop(cancel.reply.send(Err(cause))),
             Self::Rig(_, reply) => drop(reply.send(Err(cause))),
-            Self::Report(_, reply) => drop(reply.send(Err(cause))),
+            Self::Report(.., reply) => drop(reply.send(Err(cause))),
             Self::PollNotices(..)
             | Self::Explain(..)
+            | Self::ObserveCanary(..)
             | Self::AddGroup(_)
             | Self::ExpireOperator(_)
             | Self::Disconnected(_)

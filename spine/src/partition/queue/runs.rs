@@ -1,4 +1,4 @@
-//! Observes each job from its grant to its settlement, on the leader, for the metrics of operator versions.
+//! Observes each job from its grant to its settlement, on the leader, for the metrics of operator versions and canaries.
 //!
 //! An ack does not say whether the job's result is a failure; `log/failed_results.rs` counts those.
 
@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::wire::{JobEnd, JobEndKind, OffsetRange, queue_command::Command};
+use arqon_proto::wire::{CanaryCounts, JobEnd, JobEndKind, OffsetRange, Promotion, queue_command::Command};
 use tokio::time::Instant;
 
 use super::{
@@ -22,9 +22,10 @@ use super::{
 use crate::{
     partition::{
         Replica,
+        canary::{add_run_time, is_promoted, side_of},
         metrics::{VersionCounters, VersionLabels},
     },
-    state::{REPLAY_GROUP, Ranges},
+    state::{LeaseOwner, REPLAY_GROUP, Ranges},
 };
 
 /// The latest attempt of a job that is leased or pending.
@@ -34,12 +35,15 @@ struct Run {
     started_at: Option<Instant>,
     counters: Arc<VersionCounters>,
     latency_target: Option<Duration>,
+    /// Set for a first attempt. A canary counts only those, since retries go to the old version.
+    first_owner: Option<Arc<LeaseOwner>>,
 }
 
 impl PartialEq for Run {
     fn eq(&self, other: &Self) -> bool {
         (self.started_at, self.latency_target) == (other.started_at, other.latency_target)
             && Arc::ptr_eq(&self.counters, &other.counters)
+            && self.first_owner == other.first_owner
     }
 }
 
@@ -47,11 +51,12 @@ impl PartialEq for Run {
 pub(super) struct RunTracker<'a> {
     replica: &'a Replica,
     by_group: BTreeMap<String, Ranges<Run>>,
+    term_started_at: Instant,
 }
 
 impl<'a> RunTracker<'a> {
     pub(super) fn new(replica: &'a Replica) -> Self {
-        Self { replica, by_group: BTreeMap::new() }
+        Self { replica, by_group: BTreeMap::new(), term_started_at: Instant::now() }
     }
 
     /// Takes over the leased and pending jobs of earlier terms. Retry delays restart, as they do in the timers.
@@ -62,18 +67,21 @@ impl<'a> RunTracker<'a> {
         let shared = replica.machine.lock();
         for (group, queue) in shared.state.queues() {
             let (runs, mut by_operator) = (self.by_group.entry(group.to_owned()).or_default(), BTreeMap::new());
-            let mut inherit = |first, end, operator: &Arc<str>| {
+            let mut inherit = |first, end, operator: &Arc<str>, first_owner| {
                 let run = by_operator.entry(operator.clone()).or_insert_with(|| {
                     let labels = VersionLabels::of(operator, group.starts_with(REPLAY_GROUP));
                     let counters = replica.metrics.versions.get(&replica.topic.tenant, labels, now);
-                    Run { started_at: None, counters, latency_target: None }
+                    Run { started_at: None, counters, latency_target: None, first_owner: None }
                 });
-                runs.insert(first, end, run);
+                runs.insert(first, end, &Run { first_owner, ..run.clone() });
             };
-            queue.leases().iter().for_each(|(first, end, lease)| inherit(first, end, &lease.owner.operator));
+            for (first, end, lease) in queue.leases().iter() {
+                let is_first = lease.attempt == lease.history.unstarted() + 1;
+                inherit(first, end, &lease.owner.operator, is_first.then(|| lease.owner.clone()));
+            }
             let times = retry_times.entry(group.to_owned()).or_default();
             for (&offset, pending) in queue.pending().iter().filter(|(_, pending)| pending.end.is_none()) {
-                inherit(offset, offset + 1, &pending.operator);
+                inherit(offset, offset + 1, &pending.operator, None);
                 times.insert(offset, offset + 1, &(now + millis(pending.delay_ms)));
             }
         }
@@ -88,15 +96,21 @@ impl<'a> RunTracker<'a> {
             started_at: Some(now),
             latency_target: replica.services.latency_target(tenant, &labels.operator_type, &labels.version),
             counters: replica.metrics.versions.get(tenant, labels, now),
+            first_owner: Some(assignment.waiting.owner.clone()),
         };
         let runs = self.by_group.entry(group.clone()).or_default();
         for range in ranges {
             let (first, end) = bounds(range);
             runs.remove(first, end);
-            runs.insert(first, end, &run);
-            if range.attempt > 1 {
-                replica.depths.set_retry_time(group, first, end, None);
+            if range.attempt == 1 {
+                runs.insert(first, end, &run);
+                continue;
             }
+            let leases = &assignment.granted.leases;
+            let is_first =
+                leases.binary_search_by_key(&first, |lease| lease.offset).is_ok_and(|at| leases[at].begun == 1);
+            runs.insert(first, end, &Run { first_owner: run.first_owner.clone().filter(|_| is_first), ..run.clone() });
+            replica.depths.set_retry_time(group, first, end, None);
         }
     }
 
@@ -122,9 +136,51 @@ impl<'a> RunTracker<'a> {
         }
     }
 
+    /// For how long the first attempts in the groups of the running canary have been leased.
+    pub(super) fn running(&self, promotion: &Promotion) -> CanaryCounts {
+        let (replays, mut counts) = (self.replica.replays.borrow().clone(), CanaryCounts::default());
+        let shared = self.replica.machine.lock();
+        for (group, runs) in
+            self.by_group.iter().filter(|(group, _)| replays.running_canary(&promotion.topic, group).is_some())
+        {
+            let leases = shared.state.queue(group).into_iter().flat_map(|queue| queue.leases().iter());
+            for (first, end, run) in leases.flat_map(|(first, end, _)| runs.within(first, end)) {
+                let Some(owner) = &run.first_owner else { continue };
+                let side = side_of(&mut counts, is_promoted(promotion, &owner.operator, &owner.operator_id));
+                add_run_time(side, run.started_at.unwrap_or(self.term_started_at).elapsed(), end - first);
+            }
+        }
+        counts
+    }
+
+    fn count_for_canary(&self, group: &str, command: &Command, ranges: &[OffsetRange], now: Instant) {
+        let replays = self.replica.replays.borrow();
+        let Some(canary) = replays.running_canary(&self.replica.topic.name, group) else { return };
+        let Some(runs) = self.by_group.get(group) else { return };
+        for (first, end, run) in ranges.iter().map(bounds).flat_map(|(first, end)| runs.within(first, end)) {
+            let has_failed = match command {
+                Command::Ack(_) => false,
+                Command::Nack(nack) if !nack.unstarted => true,
+                // The lease of an earlier leader may have been lost in the failover.
+                Command::Expire(expire) if !expire.unstarted && run.started_at.is_some() => true,
+                _ => continue,
+            };
+            let Some(owner) = &run.first_owner else { continue };
+            self.replica.canary_counters.record(canary, &owner.operator, &owner.operator_id, |counts| {
+                counts.jobs += end - first;
+                if has_failed {
+                    counts.failures += end - first;
+                } else if let Some(started_at) = run.started_at {
+                    add_run_time(counts, now - started_at, end - first);
+                }
+            });
+        }
+    }
+
     /// A committed command other than a grant has taken effect on the jobs in `ranges`.
     pub(super) fn on_command(&mut self, group: &str, command: &Command, ranges: &[OffsetRange], now: Instant) {
         let replica = self.replica;
+        self.count_for_canary(group, command, ranges, now);
         if let Command::Delete(_) = command {
             self.by_group.remove(group);
             replica.depths.retry_times().remove(group);

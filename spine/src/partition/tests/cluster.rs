@@ -125,7 +125,9 @@ impl Services for Shared {
         _partition: u32,
         offsets: &roaring::RoaringTreemap,
     ) -> BoxFuture<'static, Result<roaring::RoaringTreemap, Error>> {
-        let (replicas, offsets) = (self.partitions.lock().unwrap()[&topic].clone(), offsets.clone());
+        // During a restart, the topic has no replicas.
+        let replicas = self.partitions.lock().unwrap().get(&topic).cloned().unwrap_or_default();
+        let offsets = offsets.clone();
         Box::pin(async move {
             let leader = replicas.iter().find(|(_, partition)| partition.replica().leading_term().is_some());
             leader.ok_or_else(|| error(ErrorKind::NotLeader(None), ""))?.1.open_jobs(offsets).await

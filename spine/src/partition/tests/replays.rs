@@ -1,9 +1,12 @@
 //! Replays of old jobs to another operator version, alongside live jobs.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering},
+};
 
 use arqon_proto::{
-    IN_ORDER_HEADER, Offset, decode_stamps,
+    IN_ORDER_HEADER, NEEDS_HEADER, Offset, decode_stamps,
     wire::{self, ErrorCode, Lease, ReplayPhase, ReplayState, WorkReplays},
 };
 use tokio::time::timeout;
@@ -267,4 +270,60 @@ async fn a_promoted_version_replaces_the_versions_that_it_retires() {
     // Undo the promotions.
     jobs.configure(&with(Replays::default()));
     assert_eq!([gets("1", WorkReplays::None).await, gets("2", WorkReplays::Only).await], [1, 0]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn skipped_jobs_are_counted_once_across_a_restart() {
+    let mut cluster = Cluster::start(1).await;
+    let jobs = cluster.leader(JOBS).await;
+    let (wanted, gpu) = (job(r#"{"n":1}"#, "", &[]), job(r#"{"n":1}"#, "", &[(NEEDS_HEADER, "gpu")]));
+    put(&jobs, [wanted.clone(), job("{}", "", &[]), job(r#"{"n":0}"#, "", &[]), gpu.clone(), gpu, wanted]).await;
+    let state = replay(0, 6, |spec| (spec.filter, spec.may_skip) = ("data.n > 0".into(), true));
+    jobs.configure(&running(state.clone()));
+    let (first, _) = ask(&jobs, "2", WorkReplays::Only, 9, 20_000).await;
+    assert_eq!(offsets(&first.leases), [0]);
+    settle(&jobs, &first).await;
+    drop(jobs);
+    cluster.restart().await;
+    let jobs = cluster.leader(JOBS).await;
+    jobs.configure(&running(state.clone()));
+    let waits = async {
+        while jobs.replay_outlook(state.spec.as_ref().unwrap()).waits_for != "gpu" {
+            assert!(ask(&jobs, "2", WorkReplays::Only, 9, 20).await.0.leases.is_empty());
+        }
+    };
+    timeout(TIMEOUT, waits).await.unwrap();
+    cluster.shared.now_ms.fetch_add(30_000, Ordering::Relaxed);
+    let (last, _) = ask(&jobs, "2", WorkReplays::Only, 9, 20_000).await;
+    assert_eq!(offsets(&last.leases), [5]);
+    settle(&jobs, &last).await;
+    let skips = wire::ReplaySkips { filter_errors: 1, unmet_needs: 2, needs: "gpu".into(), retried: 0 };
+    assert_eq!(reported_part(&cluster, |part| part.done).await.skips, Some(skips));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replays_and_live_jobs_share_each_limit_of_the_queue() {
+    let (none, hourly) = (wire::QueueSettings::default(), Some(wire::Rate { count: 1, period_ms: 3_600_000 }));
+    for (queue, is_rate) in [
+        (wire::QueueSettings { concurrency: 1, ..none }, false),
+        (wire::QueueSettings { key_concurrency: 1, ..none }, false),
+        (wire::QueueSettings { rate: hourly, ..none }, true),
+        (wire::QueueSettings { key_rate: hourly, ..none }, true),
+    ] {
+        let cluster = Cluster::start(1).await;
+        let jobs = cluster.leader(JOBS).await;
+        // A label makes `put` wait until the partition has a format with limits.
+        put(&jobs, [job("", "a", &[]), job("", "a", &[]), job("", "a", &[]), job("", "", &[(NEEDS_HEADER, "x")])])
+            .await;
+        settle(&jobs, &ask(&jobs, "1", WorkReplays::None, 1, 20_000).await.0).await;
+        jobs.configure(&PartitionSpec { queue, ..running(replay(0, 3, |_| {})) });
+        let live = async |wait_ms| ask(&jobs, "1", WorkReplays::None, 9, wait_ms).await.0;
+        let replayed = async |wait_ms| ask(&jobs, "2", WorkReplays::Only, 9, wait_ms).await.0;
+        let first = replayed(20_000).await;
+        assert_eq!(offsets(&first.leases), [0], "{queue:?}");
+        assert!(replayed(300).await.leases.is_empty() && live(0).await.leases.is_empty(), "{queue:?}");
+        settle(&jobs, &first).await;
+        let next = live(if is_rate { 0 } else { 20_000 }).await;
+        assert_eq!((next.leases.len(), replayed(300).await.leases.len()), (usize::from(!is_rate), 0), "{queue:?}");
+    }
 }

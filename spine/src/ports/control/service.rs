@@ -161,6 +161,7 @@ service! {
         describe_replay(DescribeReplayRequest) -> Replay = replays.describe.await;
         change_replay(ChangeReplayRequest) -> Replay = replays.change.await;
         promote_operator(PromoteOperatorRequest) -> PromoteOperatorResponse = operators.promote.await;
+        change_canary(ChangeCanaryRequest) -> Canary = operators.change_canary.await;
         list_promotions(ListPromotionsRequest) -> ListPromotionsResponse = operators.list_promotions;
         add_policy(AddPolicyRequest) -> AddPolicyResponse = policies.add.await;
         remove_policy(RemovePolicyRequest) -> ListPoliciesResponse = policies.remove.await;

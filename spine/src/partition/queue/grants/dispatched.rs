@@ -22,11 +22,9 @@ impl Grants<'_> {
         group_timers: &mut GroupTimers,
     ) -> Vec<Served> {
         if limits.key.is_set() {
-            let shared = self.replica.machine.lock();
-            let leases = shared.state.queue(group).into_iter().flat_map(|queue| queue.leases().each());
-            let leased: Vec<u64> = leases.map(|(offset, _)| offset).chain(group_timers.unreleased()).collect();
-            drop(shared);
-            dispatcher.keys.set_leases(&leased, |offset| self.read(offset).ok()??.key_hash(offset));
+            let mut running = self.running_jobs(group);
+            running.extend(group_timers.unreleased());
+            self.count_keys(dispatcher, &running);
         }
         let waiting = || worker_queue.values().filter(|waiting| accepts(waiting));
         let mut workers: Vec<Labels> = waiting().map(|waiting| waiting.labels.clone()).collect();

@@ -21,6 +21,16 @@ pub(super) fn encode(out: &mut MetricWriter<'_>, router: &Router) -> fmt::Result
     });
     out.gauges("partitions_leaderless", "Partitions of the topic without a leader that has a quorum", leaderless)?;
 
+    let canaries = published.state.canaries().iter().filter(|_| leads).map(|canary| {
+        let wire::Promotion { topic, operator_type, version, .. } = canary.promotion();
+        ([("tenant", &canary.tenant), ("topic", topic), ("operator_type", operator_type), ("version", version)], canary)
+    });
+    let running = canaries.clone().filter(|(_, canary)| canary.is_running());
+    let shares = running.map(|(labels, canary)| (labels, f64::from(canary.share) / 1e6));
+    out.gauges("canary_share_ratio", "The share of live jobs that a running canary gets", shares)?;
+    let rollbacks = canaries.map(|(labels, it)| (labels, u64::from(it.phase() == wire::CanaryPhase::RolledBack)));
+    out.gauges("canary_rolled_back", "1 if the cluster has rolled back the version's last canary", rollbacks)?;
+
     let versions = || published.state.operator_versions().filter(|_| leads);
     let stages = versions().map(|version| ((labels(version), [("stage", version.stage().name())]), 1_u64));
     out.gauges("operator_stage", "1 for the stage of the version: prototype, staging or production", stages)?;

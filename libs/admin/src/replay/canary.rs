@@ -1,0 +1,176 @@
+//! Canaries: promotions that first get a share of the live jobs, and that the cluster rolls back if they do badly.
+
+use std::time::Duration;
+
+use arqon_proto::wire::{self, AttemptCounts, Canary, CanaryPhase, WorkerPool};
+use serde_json::{Value, json};
+
+use super::promote::{Promoted, find_promotion, list_promotions, submit};
+use super::{PromoteOptions, promotion_document, retire};
+use crate::{Control, Error, Progress, ProgressFn};
+
+/// The share and limits of a canary. An absent limit keeps its value, or gets the default.
+#[derive(Clone, Debug, Default)]
+pub struct CanaryOptions {
+    /// The share of live jobs, above 0. At 1, the promotion is complete.
+    pub share: f64,
+    /// How far its failure rate may exceed the old version's, from 0 to 1. Defaults to 0.05.
+    pub max_extra_failures: Option<f64>,
+    /// Its p90 run time as a multiple of the old version's. Defaults to 2.
+    pub max_latency_ratio: Option<f64>,
+    /// The number of its jobs before those two limits apply. Defaults to 10.
+    pub min_jobs: Option<u64>,
+    /// How long it may have no workers. Defaults to 30 seconds.
+    pub grace: Option<Duration>,
+    /// Whether to start a version again that was rolled back or undone.
+    pub retry: bool,
+}
+
+impl CanaryOptions {
+    /// The request without its promotion, or `None` for all jobs. `last` is the version's last canary.
+    pub(super) fn request(&self, last: Option<&Canary>) -> Result<Option<wire::ChangeCanaryRequest>, Error> {
+        let scaled = |name: &str, value: f64, (min, max): (f64, f64), scale: f64| match (min..=max).contains(&value) {
+            true => Ok((value * scale).round() as u32),
+            false => Err(Error::invalid_argument(format!("{name} is {value}, but must be from {min} to {max}"))),
+        };
+        let share = scaled("the canary's share", self.share, (1e-6, 1.0), 1e6)?;
+        let failures = self.max_extra_failures.map(|it| scaled("max_extra_failures", it, (0.0, 1.0), 1e6));
+        let latency = self.max_latency_ratio.map(|it| scaled("max_latency_ratio", it, (1.0, 1e6), 100.0));
+        let limits = Some(wire::CanaryLimits {
+            extra_failures: failures.transpose()?,
+            latency_percent: latency.transpose()?,
+            min_jobs: self.min_jobs,
+            grace_ms: self.grace.map(|grace| grace.as_millis().try_into().unwrap_or(u64::MAX)),
+        });
+        let retry_of = last.filter(|last| self.retry && last.is_aborted()).map_or(0, |last| last.id);
+        Ok((share < Canary::SHARE_ALL).then(|| wire::ChangeCanaryRequest {
+            share,
+            limits,
+            retry_of,
+            ..Default::default()
+        }))
+    }
+}
+
+/// The last canary of the version of the replay `name`, even if that replay has been deleted.
+///
+/// # Errors
+/// The replay is unknown, or the control plane is unreachable.
+pub async fn canary_of(control: &mut Control, name: &str) -> Result<Option<Canary>, Error> {
+    let promotion = find_promotion(control, name).await?;
+    last_canary(control, &promotion).await
+}
+
+pub(super) async fn last_canary(control: &mut Control, promotion: &wire::Promotion) -> Result<Option<Canary>, Error> {
+    Ok(list_promotions(control, &promotion.topic).await?.canaries.into_iter().find(|it| it.is_for(promotion)))
+}
+
+pub(super) async fn change(
+    control: &mut Control,
+    promotion: wire::Promotion,
+    request: wire::ChangeCanaryRequest,
+) -> Result<Canary, Error> {
+    let request = control.request(wire::ChangeCanaryRequest { promotion: Some(promotion), ..request });
+    Ok(control.client().change_canary(request).await?.into_inner())
+}
+
+/// Changes a running canary as `request` says, or completes it without one. Its replay was compared at its start.
+pub(super) async fn advance(
+    control: &mut Control,
+    name: &str,
+    running: &Canary,
+    request: Option<wire::ChangeCanaryRequest>,
+    options: &PromoteOptions,
+    progress: ProgressFn<'_>,
+) -> Result<Promoted, Error> {
+    let promotion = running.promotion().clone();
+    let operator = promotion.operator();
+    if !options.retire.is_empty() && options.retire != promotion.retires {
+        let retires = promotion.retires.join(", ");
+        return Err(Error::invalid_argument(format!("the canary of {operator} retires {retires}; omit --retire")));
+    }
+    if options.condition.is_some() || options.min_jobs.is_some() || options.diff.score.is_some() {
+        progress(Progress::Warning("the canary is already running, so its replay is not compared again".to_owned()));
+    }
+    if let Some(request) = request {
+        let changed = change(control, promotion.clone(), request).await?;
+        let is_new = (changed.share, changed.limits) != (running.share, running.limits);
+        return Ok(Promoted { promotion, is_new, canary: Some(changed), rule_warnings: Vec::new() });
+    }
+    let earlier = list_promotions(control, &promotion.topic).await?.promotions;
+    let blocker = match retire::unmet_needs(control, name, &promotion, &earlier).await {
+        Err(error) if error.code() == "TARGET_NOT_FOUND" => missing_labels(&running.pools),
+        checked => checked?,
+    };
+    if let Some(reason) = blocker {
+        return Err(Error::failed(format!("cannot promote {operator}: {reason}")));
+    }
+    let ([_, new], min_jobs) = (counts(running), running.limits.unwrap_or_default().min_jobs());
+    if new.jobs < min_jobs {
+        progress(Progress::Warning(format!(
+            "the canary has counted {} jobs, and its limits need {min_jobs}",
+            new.jobs
+        )));
+    }
+    let promotion = submit(control, promotion, false).await?;
+    Ok(Promoted { canary: last_canary(control, &promotion).await?, promotion, is_new: true, rule_warnings: Vec::new() })
+}
+
+/// Without its replay the jobs' needs are unknown, so the canary must have all the labels of the old version.
+fn missing_labels(pools: &[WorkerPool]) -> Option<String> {
+    let is_covered =
+        |old: &WorkerPool| pools.iter().any(|new| new.canary && old.labels.iter().all(|it| new.labels.contains(it)));
+    let labels = pools.iter().find(|pool| !is_covered(pool))?.labels.join(",");
+    Some(format!("only the old version has workers with the labels {labels}; start one, or promote a new replay"))
+}
+
+/// Of the old version and of the canary.
+fn counts(canary: &Canary) -> [AttemptCounts; 2] {
+    let counts = canary.counts.clone().unwrap_or_default();
+    [counts.old, counts.canary].map(Option::unwrap_or_default)
+}
+
+/// A canary for people: its state on the first line, then the counts and limits.
+pub fn canary_text(canary: &Canary) -> String {
+    let (percent, limits) = (f64::from(canary.share) / 1e4, canary.limits.unwrap_or_default());
+    let state = match canary.phase() {
+        CanaryPhase::Running => format!("gets {percent}% of the live jobs"),
+        CanaryPhase::Completed => "is completed".to_owned(),
+        CanaryPhase::RolledBack | CanaryPhase::Undone => format!("was rolled back at {percent}%: {}", canary.reason),
+    };
+    let [old, new] = counts(canary).map(|AttemptCounts { jobs, failures, p90_ms, .. }| {
+        format!("{jobs} jobs, {failures} failed{}", p90_ms.map(|ms| format!(", p90 {ms} ms")).unwrap_or_default())
+    });
+    format!(
+        "canary {} on {} {state}\n  new: {new}; old: {old}\n  \
+         limits: {} points more failures or {} times the p90 run time, from {} jobs on; {} s without workers",
+        canary.promotion().operator(),
+        canary.promotion().topic,
+        f64::from(limits.extra_failures()) / 1e4,
+        f64::from(limits.latency_percent()) / 100.0,
+        limits.min_jobs(),
+        limits.grace_ms() / 1_000,
+    )
+}
+
+/// A canary as JSON, with the fields of its promotion.
+pub fn canary_document(canary: &Canary) -> Value {
+    let (mut document, limits) = (promotion_document(canary.promotion()), canary.limits.unwrap_or_default());
+    let groups: std::collections::BTreeSet<_> = canary.pools.iter().map(|pool| &pool.group).collect();
+    document["id"] = canary.id.into();
+    document["phase"] = canary.phase().as_str_name().trim_start_matches("CANARY_PHASE_").to_lowercase().into();
+    document["share"] = (f64::from(canary.share) / 1e6).into();
+    document["reason"] = json!(canary.is_aborted().then_some(&canary.reason));
+    document["ended_ms"] = canary.ended_ms.into();
+    document["groups"] = json!(groups);
+    document["limits"] = json!({
+        "max_extra_failures": f64::from(limits.extra_failures()) / 1e6,
+        "max_latency_ratio": f64::from(limits.latency_percent()) / 100.0,
+        "min_jobs": limits.min_jobs(),
+        "grace_ms": limits.grace_ms(),
+    });
+    for (name, counts) in ["old", "new"].into_iter().zip(counts(canary)) {
+        document[name] = json!({ "jobs": counts.jobs, "failures": counts.failures, "p90_ms": counts.p90_ms });
+    }
+    document
+}

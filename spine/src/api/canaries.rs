@@ -1,0 +1,107 @@
+//! Starts, changes and undoes canaries. A promotion completes one.
+
+use std::time::Duration;
+
+use arqon_proto::{FORMAT_CANARIES, Need, Session, Verb, limits, wire};
+use prost::Message;
+use wire::metadata_command::Command;
+
+use super::{authorize, operators::OperatorApi};
+use crate::{
+    canaries::{add_pools, observe},
+    error::{Error, ErrorKind, error, invalid, not_found},
+    peer::{call_all, requests::RefreshMetadata},
+    state::truncated,
+};
+
+/// Limit on the stored promotion of a canary, in bytes.
+const PROMOTION_SIZE_MAX: usize = 16 << 10;
+/// How long a change waits for the other nodes to apply it.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl OperatorApi {
+    /// Returns the canary after the change.
+    ///
+    /// # Errors
+    /// VALIDATION_ERROR: a limit is invalid, the version was rolled back or lacks workers or an approval, the queue is
+    /// exclusive or has another canary; TARGET_NOT_FOUND; UPGRADE_UNFINISHED.
+    pub(crate) async fn change_canary(
+        &self,
+        session: &Session,
+        request: wire::ChangeCanaryRequest,
+    ) -> Result<wire::Canary, Error> {
+        authorize(session, &request)?;
+        let wire::ChangeCanaryRequest { promotion, share, limits, retry_of, undo } = request;
+        let mut promotion = promotion.ok_or_else(|| invalid("promotion", "the promotion is missing"))?;
+        authorize(session, &Need::Topic(Verb::Admin, &promotion.topic))?;
+        if promotion.encoded_len() > PROMOTION_SIZE_MAX {
+            return Err(invalid("promotion", format!("the promotion is over its limit of {PROMOTION_SIZE_MAX} bytes")));
+        }
+        let (metadata, tenant) = (&self.router.metadata, session.tenant.clone());
+        metadata.refresh().await;
+        self.router.current_topic(&tenant, &promotion.topic)?;
+        let published = metadata.published();
+        published.state.require_format(FORMAT_CANARIES)?;
+        promotion.time_ms = self.health.now_ms();
+        let command = match (published.state.canary(&tenant, &promotion), undo) {
+            (None, true) => return Err(not_found("canary", &promotion.operator())),
+            (Some(known), true) if known.is_aborted() => return Ok((**known).clone()),
+            (Some(known), true) => Command::UpdateCanary(wire::UpdateCanaryCommand {
+                tenant,
+                id: known.id,
+                phase: wire::CanaryPhase::Undone.into(),
+                reason: format!("undone by {:?}", truncated(&session.subject, limits::NAME_SIZE_MAX)),
+                time_ms: promotion.time_ms,
+                ..Default::default()
+            }),
+            (known, false) => {
+                let pools = match known.filter(|known| known.is_running()) {
+                    Some(running) => running.pools.clone(),
+                    None => {
+                        published.state.check_canary_start(&tenant, &promotion, retry_of)?;
+                        self.check_workers(session, &mut promotion)?;
+                        self.find_pools(&tenant, &promotion).await?
+                    }
+                };
+                let canary = wire::Canary {
+                    tenant,
+                    promotion: Some(promotion.clone()),
+                    share,
+                    limits,
+                    pools,
+                    ..Default::default()
+                };
+                Command::SetCanary(wire::SetCanaryCommand { canary: Some(canary), retry_of })
+            }
+        };
+        metadata.submit(command).await?;
+        metadata.refresh().await;
+        call_all::<RefreshMetadata>(PROPAGATION_TIMEOUT, &self.router.host, self.router.others(), &()).await;
+        let changed = metadata.published().state.canary(&session.tenant, &promotion).map(|it| (**it).clone());
+        changed
+            .ok_or_else(|| error(ErrorKind::UnknownOutcome, "the canary is not visible yet; see `arqon replay list`"))
+    }
+
+    /// The workers of the groups that have both versions.
+    async fn find_pools(&self, tenant: &str, promotion: &wire::Promotion) -> Result<Vec<wire::WorkerPool>, Error> {
+        let (observed, mut pools) = (observe(&self.router, tenant, 0, promotion).await, Vec::new());
+        add_pools(&mut pools, &observed.pools);
+        if !pools.is_empty() {
+            return Ok(pools);
+        }
+        let (operator, topic) = (promotion.operator(), &promotion.topic);
+        if !observed.is_complete {
+            return Err(error(ErrorKind::Overloaded, format!("some partition leaders of {topic} did not respond")));
+        }
+        let message = match observed.pools.iter().find(|pool| pool.canary) {
+            None => format!(
+                "no worker of {operator} can take live jobs from {topic}; it must be ready, approved and not stopped"
+            ),
+            Some(wire::WorkerPool { group, .. }) => format!(
+                "no other version takes jobs from {topic} in the group {group:?} of {operator}; a canary needs both \
+                 versions in one group"
+            ),
+        };
+        Err(invalid("promotion", message))
+    }
+}
