@@ -35,7 +35,8 @@ mod work;
 
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use arqon_sdk::JobScope;
+use clap::{CommandFactory, Parser, Subcommand};
 
 use self::artifact::ArtifactCommand;
 use self::circuit::CircuitCommand;
@@ -193,7 +194,24 @@ pub fn main() -> ExitCode {
     }
 }
 
+/// For a replayed job without effects: refuses the command unless it only reads, or writes only through the SDK, which
+/// checks each write itself.
+fn check_replayed_command() -> Result<(), arqon_sdk::Error> {
+    let matches = Cli::command().get_matches();
+    let names = std::iter::successors(matches.subcommand(), |(_, inner)| inner.subcommand()).map(|(name, _)| name);
+    match &names.collect::<Vec<_>>()[..] {
+        ["artifact" | "job" | "log", _]
+        | ["audit" | "completions" | "consume" | "doctor" | "export" | "health" | "token" | "trace"]
+        | [_, "backtest" | "budget" | "check" | "describe" | "diff" | "graph" | "history"]
+        | [_, "list" | "revoked" | "show" | "status" | "stop"] => Ok(()),
+        names => JobScope::require_effects(&format!("run `arqon {}`", names.join(" "))),
+    }
+}
+
 fn run(cli: Cli) -> Result<(), Failure> {
+    if JobScope::current() == JobScope::ReplayWithoutEffects {
+        check_replayed_command()?;
+    }
     if let Some(parent) = cli.parent_pid {
         die_with_parent(parent)?;
     }
@@ -258,8 +276,6 @@ async fn dispatch(command: Command, log: LogArgs) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     fn check(command: &clap::Command, path: &str) {

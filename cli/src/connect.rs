@@ -38,7 +38,7 @@ pub struct Connect {
 #[derive(Clone, Debug, clap::Args)]
 pub struct ConnectControl {
     #[command(flatten)]
-    connect: Connect,
+    pub(crate) connect: Connect,
     /// Control plane address of the nodes, as host:port [default: the port of --server + 5]
     #[arg(long, value_name = "ADDRESS", env = "ARQON_CONTROL")]
     control: Option<String>,

@@ -27,6 +27,7 @@ use crate::{
     },
     credentials::Credentials,
     error::{Error, invalid_name},
+    job_scope::JobScope,
     jobs::handle::JobHandle,
     large_payload,
     options::Options,
@@ -167,6 +168,7 @@ impl Client {
     ) -> Result<GroupConsumer, Error> {
         arqon_proto::check_topic(topic).map_err(invalid_name)?;
         arqon_proto::check_tenant("group", group).map_err(invalid_name)?;
+        JobScope::require_effects("join a consumer group")?;
         GroupConsumer::open(self.router().clone(), topic, group, options, self.session.payload_loader()).await
     }
 
@@ -185,6 +187,7 @@ impl Client {
     /// Same as [`Client::worker`].
     pub async fn replay_worker(&self, topic: &str, options: WorkerOptions, replays: Replays) -> Result<Worker, Error> {
         arqon_proto::check_topic(topic).map_err(invalid_name)?;
+        JobScope::require_effects("take jobs")?;
         if replays != Replays::No && options.operator_id.is_none() {
             return Err(Error::invalid("operator_id", "is missing; a replay targets an operator version"));
         }
@@ -267,6 +270,9 @@ impl Client {
     /// # Errors
     /// [`Error::Invalid`] if `batch` is not a valid batch.
     pub async fn submit(&self, produce: wire::Produce, batch: Bytes) -> Result<Submitted, Error> {
+        if produce.lease_tokens.is_empty() {
+            JobScope::require_effects("publish events or submit jobs")?;
+        }
         self.session.submit(produce, batch).await
     }
 

@@ -12,6 +12,7 @@
 //!   jobs                          job options, listings, status, logs, results and dead letters
 //!   consumer                      plain and group consumers, and their positions
 //!   transport                     routing, retries, connections, TCP and WebSocket
+//!   job_scope                     whether the caller handles a replayed job
 //!   event  error  options  credentials  topic  limits  output_file
 //! ```
 //!
@@ -46,6 +47,7 @@ mod credentials;
 mod error;
 mod event;
 mod interlock;
+mod job_scope;
 mod jobs;
 mod large_payload;
 mod limits;
@@ -84,6 +86,7 @@ pub use credentials::Credentials;
 pub use credentials::warn_if_public;
 pub use error::Error;
 pub use event::{Event, NewEvent};
+pub use job_scope::JobScope;
 pub use jobs::{
     dead_letters::DeadLetters,
     handle::{JobHandle, JobOutcome},

@@ -48,6 +48,7 @@ use self::{
 use crate::{
     error::Error,
     event::NewEvent,
+    job_scope::JobScope,
     jobs::{format::check_format, handle::JobHandle, options::partition_key, results::Results},
     limits,
     transport::router::Router,
@@ -260,6 +261,9 @@ impl Producer {
     /// [`SendError`], containing the event, if it exceeds a limit or the producer is closed. A job with options such as
     /// [`NewEvent::delay`] is rejected with `UPGRADE_UNFINISHED` while a server might still ignore them.
     pub async fn send(&self, event: NewEvent) -> Result<Delivery, SendError> {
+        if let Err(error) = JobScope::require_effects("publish events or submit jobs") {
+            return Err(SendError { error, event: Box::new(event) });
+        }
         let queued = match event.payload.len() > PAYLOAD_SIZE_MAX {
             true => Box::pin(async { self.queue(&self.with_payload_stored(event.clone()).await?).await }).await,
             false => self.queue(&event).await,

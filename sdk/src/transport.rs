@@ -6,7 +6,7 @@
 
 pub(crate) mod batch_limit;
 pub(crate) mod connection;
-mod dispatch;
+pub(crate) mod dispatch;
 pub(crate) mod fetch;
 mod framing;
 mod inbox;

@@ -28,7 +28,7 @@ pub enum QueueCommand {
     /// Set or show a queue's concurrency and rate limits, fairness and payload size
     #[command(after_help = "Examples:\n  arqon queue set demo.jobs --concurrency 8 --key-rate 10/s --fair\n  \
         arqon queue set demo.jobs --concurrency none\n\n\
-        Settings that are not given stay unchanged. Limits apply to each worker group, and not to replays.")]
+        Settings that are not given stay unchanged. Limits apply to each worker group plus all replays.")]
     Set(settings::SetArgs),
     /// Show or set what the hardware of an exclusive queue may use
     #[command(

@@ -193,3 +193,26 @@ fn a_schedule_submits_jobs_until_it_is_paused() {
     assert_eq!(listed(), json!([]));
     cluster.stop();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replayed_job_cannot_write_through_the_rust_sdk() {
+    let (cluster, _folder) = queues();
+    let client = connect(&cluster).await;
+    let (producer, job) =
+        (client.producer("b.jobs", Default::default()).await.unwrap(), || arqon_sdk::NewEvent::new("{}"));
+    let follow_up = arqon_sdk::FollowUp { topic: "b.jobs".into(), ..Default::default() };
+    let writes = async {
+        [
+            producer.submit(job()).await.err(),
+            client.submit_join("b.jobs", [job()], follow_up).await.err(),
+            client.pause_queue("b.jobs", None).await.err(),
+            client.delete_schedule("nightly").await.err(),
+            client.create_topic("other", Default::default()).await.err(),
+        ]
+    };
+    for error in arqon_sdk::JobScope::ReplayWithoutEffects.run(Box::pin(writes)).await {
+        assert!(error.unwrap().to_string().starts_with("replay allows no effects"));
+    }
+    assert_eq!(arqon_sdk::JobScope::ReplayWithEffects.run(producer.publish(job())).await.unwrap().offset, 0);
+    cluster.stop();
+}

@@ -113,7 +113,7 @@ fn a_replay_compares_large_results_by_value_and_reports_what_its_filter_cannot_r
     let filtered = format!("{start} some --filter data.n>0");
     for (command, code) in [(&*filtered, 0), ("replay diff some", 1), ("replay promote some --retire 1", 1)] {
         let text = printed(&cluster, command, code);
-        assert!(text.contains("cannot read the large payloads of 2 jobs"), "{command}: {text}");
+        assert!(text.contains("2 jobs were skipped because the filter"), "{command}: {text}");
     }
     cluster.stop();
 }

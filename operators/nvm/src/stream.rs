@@ -5,7 +5,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use arqon_audio::Sound;
-use arqon_sdk::{Client, Error, StreamOptions, wire::ErrorCode};
+use arqon_sdk::{Client, Error, JobScope, StreamOptions, wire::ErrorCode};
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinHandle,
@@ -38,7 +38,11 @@ impl LiveStream {
         let time_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let id = format!("job-{offset}-{time_ms}");
         let ((listener, parts), (has_gap, outcome)) = (mpsc::unbounded_channel(), oneshot::channel());
+        let scope = JobScope::current();
         let task = tokio::spawn(async move {
+            if scope == JobScope::ReplayWithoutEffects {
+                return None;
+            }
             let error = match timeout(length + BACKLOG_TIMEOUT, write(&client, &topic, &id, parts, outcome)).await {
                 Ok(Ok(is_complete)) => return is_complete.then_some(id),
                 Ok(Err(error)) if error.code() == Some(ErrorCode::TargetNotFound) => return None,

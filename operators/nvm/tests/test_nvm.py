@@ -172,6 +172,7 @@ def test_a_job_over_budget_waits_and_runs_after_a_reset(start, run, arqon, bus, 
 
 
 def test_a_replay_uses_the_simulator(start, run, arqon, bus, topic, prefix, tmp_path):
+    bus.create_topic(f"{prefix}.streams")
     start(f"wav:{tmp_path}")
     run({"text": "x" * 512, "profile": "cable"})
     replay = arqon("replay", "start", "--source", topic, "--operator", prefix)
@@ -179,6 +180,7 @@ def test_a_replay_uses_the_simulator(start, run, arqon, bus, topic, prefix, tmp_
         result = json.loads(consumer.next(TIMEOUT).payload)
     RESULT.validate(result)
     assert (result["text"], result["simulated"], result["cost"]["runs"]) == ("x" * 512, True, 0)
+    assert "stream" not in result
     assert len(list(tmp_path.glob("played-*"))) == 1
 
 

@@ -3,7 +3,7 @@
 use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use arqon_proto::wire::{self, ErrorCode};
-use arqon_sdk::{Error, Event, NewEvent, Outcome};
+use arqon_sdk::{Error, Event, JobScope, NewEvent, Outcome, Replay};
 use futures_util::{
     FutureExt,
     future::{BoxFuture, join_all},
@@ -37,8 +37,10 @@ pub(crate) async fn run_jobs<O: Handler<L>, L: Lease>(
     mut stop: watch::Receiver<Stop>,
 ) -> Result<(), Error> {
     let (operator, alone) = (&*operator, &Mutex::new(()));
+    // A batch never mixes live and replayed jobs.
+    let scope = leases.first().and_then(L::replay).map_or(JobScope::Live, Replay::scope);
     // The call goes on for as long as any job waits for it.
-    let together = operator.handle_together(&leases).map(Arc::new).boxed().shared();
+    let together = scope.run(operator.handle_together(&leases)).map(Arc::new).boxed().shared();
     let jobs = join_all(leases.iter().enumerate().map(|(index, lease)| {
         let together = together.clone();
         let outcome = async move {
@@ -46,7 +48,8 @@ pub(crate) async fn run_jobs<O: Handler<L>, L: Lease>(
                 return Ok(results[index].clone()?);
             }
             let _alone = alone.lock().await;
-            catch_panic(lease.job(), lease.current_reporter().scope(async { operator.handle(lease).await })).await
+            catch_panic(lease.job(), lease.current_reporter().scope(scope.run(async { operator.handle(lease).await })))
+                .await
         };
         run_job(operator, &options, lease, outcome.boxed(), stop.clone())
     }));

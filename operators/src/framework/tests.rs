@@ -10,7 +10,7 @@ use std::{
 };
 
 use arqon_proto::wire::{self, ErrorCode};
-use arqon_sdk::{Error, Event, NewEvent, Replay};
+use arqon_sdk::{Error, Event, JobScope, NewEvent, Replay};
 use prost::Message;
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -43,6 +43,7 @@ enum End {
 }
 
 struct FakeLease {
+    replay: Option<Replay>,
     event: Event,
     settled: AtomicBool,
     ends: mpsc::UnboundedSender<(u64, End)>,
@@ -66,6 +67,10 @@ impl Drop for FakeLease {
 }
 
 impl Lease for FakeLease {
+    fn replay(&self) -> Option<&Replay> {
+        self.replay.as_ref()
+    }
+
     fn job(&self) -> &Event {
         &self.event
     }
@@ -159,6 +164,7 @@ impl Operator for Scripted {
         match std::str::from_utf8(&job.payload).unwrap() {
             "fail" => Err(JobError::failed("no such colour")),
             "retry" => Err(JobError::retry(Duration::from_secs(7), "busy")),
+            "scope" | "replayed scope" => Ok(NewEvent::new(format!("{:?}", JobScope::current()))),
             "panic" => panic!("out of paint"),
             "wait" => {
                 self.release.clone().wait_for(|open| *open).await.unwrap();
@@ -253,7 +259,9 @@ impl Harness {
 
     fn job_with(&self, offset: u64, payload: &str, publish_errors: impl IntoIterator<Item = Error>) {
         let event = Event { offset, topic: "echo.jobs".into(), payload: payload.to_owned().into(), ..Event::default() };
+        let replay = Replay { id: "again@1".into(), results_topic: "echo.replays.results".into(), effects: false };
         let _ = self.script.send(Ok(FakeLease {
+            replay: (payload == "replayed scope").then_some(replay),
             event,
             settled: AtomicBool::new(false),
             ends: self.ends_sender.clone(),
@@ -493,4 +501,13 @@ async fn an_operator_that_is_not_ready_holds_no_jobs() {
     assert_eq!(harness.metrics.not_ready(), Some("not taking jobs"));
     harness.ready.send(true).unwrap();
     assert_eq!(harness.end().await, (2, End::Completed("THIRD".into())));
+}
+
+#[tokio::test]
+async fn a_handler_runs_in_the_scope_of_its_job() {
+    let mut harness = Harness::open();
+    for (offset, payload, scope) in [(0, "replayed scope", "ReplayWithoutEffects"), (1, "scope", "Live")] {
+        harness.job(offset, payload);
+        assert_eq!(harness.end().await, (offset, End::Completed(scope.into())));
+    }
 }

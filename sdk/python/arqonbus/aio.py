@@ -13,6 +13,7 @@ from typing import Any, Generic, Literal, Self, Unpack, overload
 
 from . import _core, arrays, artifacts
 from ._core import Client, Event, NewEvent, Pending, Producer, Receipt, Topic
+from ._effects import require_effects
 from .artifacts import Content, read_in_thread
 from .client import WEEK
 from .connection import CLOSE_SECONDS, Connection, Token, connecting, logger
@@ -274,6 +275,7 @@ class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, Asyn
         local_retention: Seconds | None = None,
         local_retention_size: int | None = None,
     ) -> Topic:
+        require_effects("create a topic", self)
         retention_seconds = None if retention is None else seconds(retention)
         local = None if local_retention is None else seconds(local_retention), local_retention_size
         pending = self._core.create_topic(
@@ -288,6 +290,7 @@ class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, Asyn
         return await outcome(self._core.offset_at(topic, partition, start_of(start)))
 
     async def _producer(self, topic: str) -> Producer:
+        require_effects("publish events or submit jobs", self)
         self._check_ordinary(topic)
         producers = self._connection.producers
         producer = producers.get(topic)
@@ -351,6 +354,8 @@ class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, Asyn
         on_change: OnChange | None = None,
         payload_references: bool = False,
     ) -> AsyncConsumer | AsyncGroupConsumer:
+        if group is not None:
+            require_effects("join a consumer group", self)
         core, first = self._core, start_of(start)
         if group is None:
             reading = core.consumer(
@@ -374,21 +379,25 @@ class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, Asyn
         return AsyncJobHandle(self._core.job(topic, partition, offset))
 
     async def pause_queue(self, topic: str, group: str | None = None) -> None:
+        require_effects("change a queue", self)
         await outcome(_core.pause_queue(self._core, topic, group, True))
 
     async def resume_queue(self, topic: str, group: str | None = None) -> None:
+        require_effects("change a queue", self)
         await outcome(_core.pause_queue(self._core, topic, group, False))
 
     async def dead_letters(self, topic: str, limit: int | None = None, payload_references: bool = False) -> list[Event]:
         return await outcome(_core.dead_letters(self._core, topic, limit, payload_references))
 
     async def retry_dead_letters(self, topic: str, letters: Iterable[Event], *, refire: bool = False) -> int:
+        require_effects("retry dead letters", self)
         letters = list(letters)
         if refire:
             warn_of_fired(topic, sum(await outcome(_core.may_have_fired(self._core, topic, letters))), refire)
         return await outcome(_core.handle_dead_letters(self._core, topic, letters, True, refire))
 
     async def drop_dead_letters(self, topic: str, letters: Iterable[Event]) -> int:
+        require_effects("drop dead letters", self)
         return await outcome(_core.handle_dead_letters(self._core, topic, list(letters), False, False))
 
     async def worker(
@@ -404,6 +413,7 @@ class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, Asyn
         labels: Sequence[str] = (),
         silence: SilenceHook | None = None,
     ) -> AsyncWorker:
+        require_effects("take jobs", self)
         opened = self._core.worker(
             topic,
             group=group,
@@ -447,9 +457,12 @@ class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, Asyn
         seconds: float | None = None,
         reset: bool = False,
     ) -> Budget:
+        if reset or (runs, joules, seconds) != (None, None, None):
+            require_effects("change a budget", self)
         return budget_of(await outcome(_core.budget(self._core, topic, runs, joules, seconds, reset)))
 
     async def acknowledge_pulses(self, topic: str, *, through: int, reason: str) -> Budget:
+        require_effects("acknowledge pulses", self)
         return budget_of(await outcome(_core.acknowledge_pulses(self._core, topic, through, reason)))
 
     async def stop_operator(self, operator_type: str, *, now: bool = False, reason: str = "") -> StopStatus:
@@ -458,6 +471,7 @@ class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, Asyn
         )
 
     async def resume_operator(self, operator_type: str) -> bool:
+        require_effects("resume an operator", self)
         return await outcome(_core.resume_operator(self._core, operator_type))
 
     async def put_artifact(self, jobs_topic: str, content: Content) -> str:
@@ -481,10 +495,12 @@ class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, Asyn
         return arrays.from_npy(artifact, await self.get_artifact(artifact))
 
     async def begin_stream(self, topic: str, stream: str, **options: Unpack[StreamOptions]) -> AsyncStreamWriter:
+        require_effects("write a stream", self)
         opened = await outcome(_core.write_stream(self._core, topic, stream, **options))
         return AsyncStreamWriter(self._connection, opened, stream, outcome)
 
     async def resume_stream(self, topic: str, stream: str, **options: Unpack[StreamOptions]) -> AsyncStreamWriter:
+        require_effects("write a stream", self)
         opened = await outcome(_core.write_stream(self._core, topic, stream, resumes=True, **options))
         return AsyncStreamWriter(self._connection, opened, stream, outcome)
 

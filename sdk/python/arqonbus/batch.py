@@ -7,6 +7,7 @@ import os
 from collections.abc import Iterable, Mapping, Sequence
 
 from . import _core
+from ._effects import current_replay
 from .connection import logger
 from .job import CANCEL_DELAY, LAST_REQUEST_SECONDS, AsyncJobMessage, JobMessage, Retry, Task, blocking, current
 from .process import exit_child
@@ -112,7 +113,10 @@ class WorkerLoop:
             # A copy of the client that is bound to the job. `copy.copy` takes ten times as long.
             bus, given = object.__new__(type(self._bus)), kind._of(tasks[0])
             bus.__dict__ = self._bus.__dict__ | {"_task": tasks[0]}
-        here = current.set(tasks)
+        if replay := tasks[0].job.replay:
+            bound = object.__new__(type(bus))
+            bound.__dict__, bus = bus.__dict__ | {"_replay": replay}, bound
+        here, scope = current.set(tasks), current_replay.set(replay)
         try:
             if self._is_blocking:
                 returned = subscription.handler(bus, given)
@@ -126,6 +130,7 @@ class WorkerLoop:
             return problem
         finally:
             current.reset(here)
+            current_replay.reset(scope)
 
 
 class Unstarted(Retry):

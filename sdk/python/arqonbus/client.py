@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
 
 from . import _core, arrays, artifacts
 from ._core import Client, Event, NewEvent, Producer, Receipt, Topic
+from ._effects import require_effects
 from .artifacts import Content, read_blocking
 from .connection import CLOSE_SECONDS, Connection, Token, connecting, logger, target_of
 from .consumer import Consumer, GroupConsumer, OnChange
@@ -126,6 +127,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         `X.results` for `X.jobs`). An `exclusive` queue runs one job at a time, and its jobs can `fire` hardware.
         `local_retention` and `local_retention_size` limit the archived events that also stay on the nodes' disks.
         """
+        require_effects("create a topic", self)
         retention_seconds = None if retention is None else seconds(retention)
         local = None if local_retention is None else seconds(local_retention), local_retention_size
         return self._core.create_topic(
@@ -142,6 +144,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
     # Events
 
     def _producer(self, topic: str) -> Producer:
+        require_effects("publish events or submit jobs", self)
         self._check_ordinary(topic)
         producers = self._connection.producers
         producer = producers.get(topic)
@@ -231,6 +234,8 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
 
         Large payloads are loaded. With `payload_references` they stay empty until you call `resolve_payload`.
         """
+        if group is not None:
+            require_effects("join a consumer group", self)
         core, first = self._core, start_of(start)
         if group is None:
             reading = core.consumer(
@@ -260,10 +265,12 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
 
     def pause_queue(self, topic: str, group: str | None = None) -> None:
         """Pauses delivery to `group`, or to all groups, until `resume_queue`. Leased jobs may finish."""
+        require_effects("change a queue", self)
         _core.pause_queue(self._core, topic, group, True).wait()
 
     def resume_queue(self, topic: str, group: str | None = None) -> None:
         """Resumes `group`, though a topic-wide pause still applies. Without `group`, lifts all the topic's pauses."""
+        require_effects("change a queue", self)
         _core.pause_queue(self._core, topic, group, False).wait()
 
     def dead_letters(self, topic: str, limit: int | None = None, payload_references: bool = False) -> list[Event]:
@@ -275,6 +282,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
 
         If a job of an exclusive queue may have fired, raises `Invalid` and changes nothing, unless `refire` is set.
         """
+        require_effects("retry dead letters", self)
         letters = list(letters)
         if refire:
             warn_of_fired(topic, sum(_core.may_have_fired(self._core, topic, letters).wait()), refire)
@@ -282,6 +290,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
 
     def drop_dead_letters(self, topic: str, letters: Iterable[Event]) -> int:
         """Discards dead letters permanently. Returns how many were still unresolved."""
+        require_effects("drop dead letters", self)
         return _core.handle_dead_letters(self._core, topic, list(letters), False, False).wait()
 
     def worker(
@@ -306,6 +315,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         A job that needs labels goes only to a worker that has them all in `labels`. For `silence`, which needs an
         exclusive queue and `operator_id`, see `SubscribeOptions`.
         """
+        require_effects("take jobs", self)
         opened = self._core.worker(
             topic,
             group=group,
@@ -375,6 +385,8 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
 
         `reset` forgets what was spent. Any change requires the `admin` permission on the topic.
         """
+        if reset or (runs, joules, seconds) != (None, None, None):
+            require_effects("change a budget", self)
         return budget_of(_core.budget(self._core, topic, runs, joules, seconds, reset).wait())
 
     def acknowledge_pulses(self, topic: str, *, through: int, reason: str) -> Budget:
@@ -383,6 +395,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         Take the id from `Budget.open_pulses` before you check. `reason` goes into the audit log. Requires the `admin`
         permission on the topic.
         """
+        require_effects("acknowledge pulses", self)
         return budget_of(_core.acknowledge_pulses(self._core, topic, through, reason).wait())
 
     def stop_operator(self, operator_type: str, *, now: bool = False, reason: str = "") -> StopStatus:
@@ -394,6 +407,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
 
     def resume_operator(self, operator_type: str) -> bool:
         """Lifts the stop of an operator type. Returns `False` if there was none."""
+        require_effects("resume an operator", self)
         return _core.resume_operator(self._core, operator_type).wait()
 
     # Artifacts
@@ -433,11 +447,13 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
 
     def begin_stream(self, topic: str, stream: str, **options: Unpack[StreamOptions]) -> StreamWriter:
         """Starts a stream in a topic such as `lab.streams`. Ends any existing stream with the same id."""
+        require_effects("write a stream", self)
         opened = _core.write_stream(self._core, topic, stream, **options)
         return StreamWriter(self._connection, opened.wait(), stream)
 
     def resume_stream(self, topic: str, stream: str, **options: Unpack[StreamOptions]) -> StreamWriter:
         """Resumes a stream after its last chunk, following a restart or an error."""
+        require_effects("write a stream", self)
         opened = _core.write_stream(self._core, topic, stream, resumes=True, **options)
         return StreamWriter(self._connection, opened.wait(), stream)
 

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Iterator
 from typing import NamedTuple
 
 from . import _core
+from ._effects import require_effects
 from .dispatcher import outcome
 from .errors import JobFailed, NoResult
 from .reports import JobProgress
@@ -57,14 +58,18 @@ class JobHandle(HandleBase):
 
     describe = status
 
-    def logs(self, *, follow: bool = False) -> Iterator[JobReport]:
-        """Yields the log output and progress reports of all attempts. With `follow`, continues until the job ends."""
-        log = self._core.log(follow).wait()
+    def logs(self, *, follow: bool = False, replay_id: str = "") -> Iterator[JobReport]:
+        """Yields the log output and progress reports of all attempts. With `follow`, continues until the job ends.
+
+        `replay_id` selects the attempts in a replay: it is the `id` in its status, such as `embed-2-1@7`.
+        """
+        log = self._core.log(follow, replay_id).wait()
         while (report := log.next().wait()) is not None:
             yield JobReport(*report)
 
     def cancel(self, reason: str = "") -> bool:
         """Cancels the job and revokes any lease on it. Returns `False` if it was already done."""
+        require_effects("cancel a job")
         return self._core.cancel(reason).wait()
 
 
@@ -79,12 +84,13 @@ class AsyncJobHandle(HandleBase):
 
     describe = status
 
-    async def logs(self, *, follow: bool = False) -> AsyncIterator[JobReport]:
-        log = await outcome(self._core.log(follow))
+    async def logs(self, *, follow: bool = False, replay_id: str = "") -> AsyncIterator[JobReport]:
+        log = await outcome(self._core.log(follow, replay_id))
         while (report := await outcome(log.next())) is not None:
             yield JobReport(*report)
 
     async def cancel(self, reason: str = "") -> bool:
+        require_effects("cancel a job")
         return await outcome(self._core.cancel(reason))
 
 

@@ -10,6 +10,7 @@ from typing import Any, Generic, TypeVar, Unpack, overload
 from weakref import WeakKeyDictionary
 
 from . import _core
+from ._effects import replay_of, require_effects
 from .connection import Connection
 from .dispatcher import outcome
 from .errors import BusError, Invalid, JobFailed, NoResult
@@ -107,9 +108,7 @@ class JoinBase:
         options: JobOptions,
     ) -> _core.Pending[tuple[list[_core.JobHandle], _core.JobHandle]]:
         tasks = current.get() if self._task is None else (self._task,)
-        if any(task.job.replay and not Replay(*task.job.replay).effects for task in tasks):
-            message = "a replayed job cannot submit a join, because the replay allows no effects; check job.has_effects"
-            raise Invalid(message, "INVALID", field="replay")
+        require_effects("submit a join", self)
         for option in options.keys() & {"job_id", "event_id"}:
             raise Invalid(f"{option} identifies a single job; pass join_id instead", "INVALID", field=option)
         if isinstance(payloads, str | bytes | Mapping):
@@ -126,7 +125,8 @@ class JoinBase:
 
     def _outcomes(self, follow_up: MessageBase | JobBase | _core.Event) -> _core.JoinedOutcomes:
         event = follow_up if isinstance(follow_up, _core.Event) else follow_up.event
-        return _core.JoinedOutcomes(self._connection.core, event)
+        replay = replay_of(self) if isinstance(follow_up, _core.Event) else follow_up.replay
+        return _core.JoinedOutcomes(self._connection.core, event, replay is not None)
 
 
 def _event_of(payload: Payload | _core.NewEvent, options: JobOptions) -> _core.NewEvent:
@@ -161,7 +161,10 @@ class JoinMixin(JoinBase):
         return Join([JobHandle(job) for job in jobs], JobHandle(follow_up))
 
     def joined_jobs(self, follow_up: MessageBase | JobBase | _core.Event) -> Iterator[JoinedJob[JobHandle]]:
-        """Yields the jobs that a follow-up job has waited for, in submission order, with their results."""
+        """Yields the jobs that a follow-up job has waited for, in submission order, with their results.
+
+        A replayed follow-up sees them as they were when its live run started.
+        """
         outcomes = self._outcomes(follow_up)
         while (joined := outcomes.next().wait()) is not None:
             yield _joined_job(JobHandle(joined[0]), joined[1])

@@ -9,6 +9,7 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple, TypedDict, Unpack
 
 from . import _core
+from ._effects import require_effects
 from .connection import Connection, logger
 from .dispatcher import outcome
 from .errors import Invalid, NotFound
@@ -105,6 +106,7 @@ class FailedJobs(FailedJobsBase):
 
         Each run is retried only once.
         """
+        require_effects("retry jobs")
         return self._core.retry().wait()
 
 
@@ -112,6 +114,7 @@ class AsyncFailedJobs(FailedJobsBase):
     """The asyncio version of `FailedJobs`."""
 
     async def retry(self) -> int:
+        require_effects("retry jobs")
         return await outcome(self._core.retry())
 
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any, TypedDict, Unpack
 
 from . import _core
+from ._effects import require_effects
 from .connection import Connection
 from .dispatcher import outcome
 from .errors import Invalid
@@ -17,7 +18,7 @@ CONCURRENCIES, RATES = ("concurrency", "key_concurrency"), ("rate", "key_rate")
 
 
 class QueueChange(TypedDict, total=False):
-    """Settings to change. `None` removes a limit. Limits apply to each worker group, and not to replays."""
+    """Settings to change. `None` removes a limit. Limits apply to each worker group plus all replays."""
 
     concurrency: int | None
     """Jobs that run at a time. It is divided among the partitions, so it must be at least their number."""
@@ -95,6 +96,7 @@ class QueueMixin:
 
     def configure_queue(self, topic: str, **change: Unpack[QueueChange]) -> QueueSettings:
         """Changes the given settings (see `QueueChange`) and returns all. Requires `admin` on the topic, and a node."""
+        require_effects("change a queue", self)
         return _settings_of(_core.configure_queue(self._connection.core, topic, _plain(change)).wait())
 
     def resolve_payload(self, event: _core.Event) -> _core.Event:
@@ -111,6 +113,7 @@ class AsyncQueueMixin:
         return _settings_of(await outcome(_core.queue_settings(self._connection.core, topic)))
 
     async def configure_queue(self, topic: str, **change: Unpack[QueueChange]) -> QueueSettings:
+        require_effects("change a queue", self)
         return _settings_of(await outcome(_core.configure_queue(self._connection.core, topic, _plain(change))))
 
     async def resolve_payload(self, event: _core.Event) -> _core.Event:

@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 from typing import Any, Literal, Unpack
 
 from . import _core
+from ._effects import require_effects
 from .connection import Connection
 from .dispatcher import outcome
 from .event import JobOptions, Payload, new_event
@@ -67,6 +68,7 @@ class ScheduleMixin:
 
         The options may be `schema`, `headers`, `priority`, `ttl`, `hardware_profile`, `needs` and `fairness_key`.
         """
+        require_effects("change a schedule", self)
         core, job = self._connection.core, new_event(payload, **options)
         return _schedule_of(_core.set_schedule(core, name, topic, job, cron, zone, overlap, catch_up).wait())
 
@@ -76,13 +78,16 @@ class ScheduleMixin:
 
     def pause_schedule(self, name: str) -> Schedule:
         """Pauses a schedule. The firings that it misses are never made up."""
+        require_effects("change a schedule", self)
         return _schedule_of(_core.pause_schedule(self._connection.core, name, True).wait())
 
     def resume_schedule(self, name: str) -> Schedule:
+        require_effects("change a schedule", self)
         return _schedule_of(_core.pause_schedule(self._connection.core, name, False).wait())
 
     def delete_schedule(self, name: str) -> None:
         """Deletes a schedule. The jobs that it has submitted still run."""
+        require_effects("change a schedule", self)
         _core.delete_schedule(self._connection.core, name).wait()
 
 
@@ -103,6 +108,7 @@ class AsyncScheduleMixin:
         catch_up: CatchUp = "latest",
         **options: Unpack[JobOptions],
     ) -> Schedule:
+        require_effects("change a schedule", self)
         core, job = self._connection.core, new_event(payload, **options)
         return _schedule_of(await outcome(_core.set_schedule(core, name, topic, job, cron, zone, overlap, catch_up)))
 
@@ -110,10 +116,13 @@ class AsyncScheduleMixin:
         return [_schedule_of(fields) for fields in await outcome(_core.schedules(self._connection.core))]
 
     async def pause_schedule(self, name: str) -> Schedule:
+        require_effects("change a schedule", self)
         return _schedule_of(await outcome(_core.pause_schedule(self._connection.core, name, True)))
 
     async def resume_schedule(self, name: str) -> Schedule:
+        require_effects("change a schedule", self)
         return _schedule_of(await outcome(_core.pause_schedule(self._connection.core, name, False)))
 
     async def delete_schedule(self, name: str) -> None:
+        require_effects("change a schedule", self)
         await outcome(_core.delete_schedule(self._connection.core, name))

@@ -8,6 +8,7 @@ from types import TracebackType
 from typing import Self, TypedDict
 
 from . import _core
+from ._effects import require_effects
 from .connection import Connection, logger
 from .consumer import Remaining, Source
 from .errors import BusError
@@ -140,10 +141,12 @@ class StreamWriter(WriterBase):
 
         Raises if an earlier chunk could not be written. The writer then accepts no more chunks.
         """
+        require_effects("write a stream")
         return self._core.write(encoded(chunk)).wait()
 
     def skip_to(self, number: int) -> None:
         """Sets the next chunk's sequence number. Readers see the skipped numbers as a gap."""
+        require_effects("write a stream")
         self._core.skip_to(number).wait()
 
     def flush(self) -> None:
@@ -152,10 +155,12 @@ class StreamWriter(WriterBase):
 
     def end(self) -> None:
         """Ends the stream once all chunks are written."""
+        require_effects("write a stream")
         self._core.end().wait()
 
     def abort(self, reason: str) -> None:
         """Aborts the stream. Readers receive the reason."""
+        require_effects("write a stream")
         self._core.end(reason).wait()
 
     def give_up(self, reason: str) -> None:
@@ -184,18 +189,22 @@ class AsyncStreamWriter(WriterBase):
         self._wait = wait
 
     def write(self, chunk: Payload) -> Awaitable[int]:
+        require_effects("write a stream")
         return self._wait(self._core.write(encoded(chunk)))
 
     async def skip_to(self, number: int) -> None:
+        require_effects("write a stream")
         await self._wait(self._core.skip_to(number))
 
     async def flush(self) -> None:
         await self._wait(self._core.flush())
 
     async def end(self) -> None:
+        require_effects("write a stream")
         await self._wait(self._core.end())
 
     async def abort(self, reason: str) -> None:
+        require_effects("write a stream")
         await self._wait(self._core.end(reason))
 
     async def give_up(self, reason: str) -> None:

@@ -19,6 +19,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, TypeVar, cast, overload
 
 from . import _core, typed
+from ._effects import require_effects
 from .connection import logger
 from .errors import BusError, Invalid, JobFailed, NoResult
 from .event import JobOptions, new_event
@@ -536,6 +537,7 @@ class Sweep(SweepBase):
 
     def cancel(self) -> int:
         """Stops submitting, cancels the jobs that have not started, and returns their count. Running jobs continue."""
+        require_effects("cancel jobs")
         return run_blocking(self._cancel()).cancelled
 
     def __enter__(self) -> Self:
@@ -591,6 +593,7 @@ class AsyncSweep(SweepBase):
         return pandas.DataFrame(await self.rows())
 
     async def cancel(self) -> int:
+        require_effects("cancel jobs")
         return (await self._cancel()).cancelled
 
     async def __aenter__(self) -> Self:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any, NamedTuple, TypeVar, Unpack, overload
 
 from . import _core
+from ._effects import current_replay
 from .connection import Connection
 from .consumer import Remaining, Source
 from .errors import Invalid
@@ -71,6 +73,15 @@ class JobBase(Reporting):
     def has_effects(self) -> bool:
         """`False` in a replay that was started without `--allow-effects`. Such a job cannot fire and must use a simulator."""
         return self.replay is None or self.replay.effects
+
+    @contextmanager
+    def scope(self) -> Iterator[None]:
+        """In `with job.scope():`, writes to the bus raise `Invalid` unless the job `has_effects`, as in a handler."""
+        scope = current_replay.set(self._core.replay)
+        try:
+            yield
+        finally:
+            current_replay.reset(scope)
 
     @property
     def is_lost(self) -> bool:

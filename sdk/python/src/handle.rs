@@ -59,9 +59,14 @@ impl JobHandle {
         Ok(self.0.get()?.location())
     }
 
-    fn log(&self, follow: bool) -> PyResult<Pending> {
+    fn log(&self, follow: bool, replay_id: String) -> PyResult<Pending> {
+        if !replay_id.is_empty() && !replay_id.contains('@') {
+            return Err(crate::error::invalid("replay_id", "must be NAME@NUMBER, the id in the replay's status"));
+        }
         let job = self.0.get()?.clone();
-        Ok(Pending::new(async move { Ok(JobLog(ProcessLocal::new(Arc::new(Mutex::new(job.log(follow).await?))))) }))
+        Ok(Pending::new(async move {
+            Ok(JobLog(ProcessLocal::new(Arc::new(Mutex::new(job.log(follow).await?.of_replay(replay_id))))))
+        }))
     }
 
     fn describe(&self) -> PyResult<Pending> {

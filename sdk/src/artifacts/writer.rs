@@ -14,6 +14,7 @@ use super::{Artifact, Manifest, REUSE_AGE_MS_MAX, now_ms, seal_batch, topic::Art
 use crate::{
     error::Error,
     event::NewEvent,
+    job_scope::JobScope,
     limits::ARTIFACT_BUFFER_SIZE,
     producer::{
         Producer, ProducerOptions,
@@ -132,7 +133,8 @@ impl ArtifactWriter {
         let chunk: Bytes = self.rest.split().freeze();
         self.rest.reserve(CHUNK_SIZE);
         let event = NewEvent::new(chunk).schema(ARTIFACT_CHUNK_SCHEMA).id(uuid::Uuid::now_v7().into_bytes());
-        let delivery = self.producer.send(event).await?;
+        // Artifacts are part of a result, so a replayed job may upload them.
+        let delivery = JobScope::Live.run(self.producer.send(event)).await?;
         self.in_flight.push_back(delivery);
         // Limit the number of chunks in flight.
         while self.in_flight.len() > crate::limits::IN_FLIGHT_COUNT_MAX {

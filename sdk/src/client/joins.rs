@@ -9,6 +9,7 @@ use crate::{
     consumer::{ConsumerOptions, offsets::From as Start},
     error::Error,
     event::{Event, NewEvent},
+    job_scope::JobScope,
     jobs::{format::require_format_10, handle::JobHandle, joined::JoinedOutcomes},
     producer::{Producer, ProducerOptions, delivery::Delivery},
 };
@@ -129,7 +130,7 @@ impl Client {
     }
 
     /// Reads the outcomes of the jobs that `follow_up` has waited for. Requires a permission on their topic, and
-    /// permission to subscribe to its results.
+    /// permission to subscribe to its results. In the [scope](JobScope) of a replay, see [`JoinedOutcomes::as_seen_by`].
     ///
     /// ```no_run
     /// # async fn example(client: arqon_sdk::Client, follow_up: arqon_sdk::Event) -> Result<(), arqon_sdk::Error> {
@@ -144,7 +145,8 @@ impl Client {
     /// [`Error::Invalid`] if the event is not a follow-up job.
     pub fn joined_outcomes(&self, follow_up: &Event) -> Result<JoinedOutcomes, Error> {
         let joined = follow_up.joined_jobs()?.ok_or_else(|| Error::invalid("job", "is not the follow-up of a join"))?;
-        Ok(self.session.joined_outcomes(joined))
+        let outcomes = self.session.joined_outcomes(joined);
+        Ok(if JobScope::current() == JobScope::Live { outcomes } else { outcomes.as_seen_by(follow_up) })
     }
 }
 

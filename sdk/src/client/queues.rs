@@ -8,8 +8,9 @@ use super::Client;
 use crate::{
     error::{Error, invalid_name},
     event::Event,
+    job_scope::JobScope,
     jobs::{dead_letters::DeadLetters, format::require_format_10},
-    transport::router::Target,
+    transport::{dispatch::effect_of, router::Target},
 };
 
 impl Client {
@@ -177,6 +178,7 @@ impl Client {
     /// Sends an idempotent admin request to any node, which forwards it to the leaders.
     async fn admin_request(&self, topic: &str, request: Body) -> Result<Body, Error> {
         arqon_proto::check_topic(topic).map_err(invalid_name)?;
+        effect_of(&request).map_or(Ok(()), JobScope::require_effects)?;
         let what = format!("manage queue {topic}");
         Ok(self.router().request(&Target::Any, &request, &[], 0, &what).await?.0)
     }

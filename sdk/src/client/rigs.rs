@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::Client;
 use crate::{
     error::{Error, invalid_name},
+    job_scope::JobScope,
     limits,
     silence::{HookGuard, SilenceHook},
     worker::{
@@ -132,6 +133,7 @@ impl Client {
     /// # Errors
     /// As [`Client::stop_operator`]; `OPERATOR_STOPPED` if the type was stopped again in the meantime.
     pub async fn resume_operator(&self, operator_type: &str) -> Result<Option<wire::OperatorStop>, Error> {
+        JobScope::require_effects("resume an operator")?;
         arqon_proto::check_tenant("operator_type", operator_type).map_err(invalid_name)?;
         let request = wire::WatchStop { operator_type: operator_type.to_owned(), ..Default::default() };
         let Some(stop) = stop_status(self.router().dispatch(Body::WatchStop(request.into()), &[]).await?.0)?.stop

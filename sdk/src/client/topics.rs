@@ -6,6 +6,7 @@ use wire::frame::Body;
 use super::Client;
 use crate::{
     error::{Error, invalid_name},
+    job_scope::JobScope,
     topic::{QueueOptions, TopicOptions},
     transport::router::Target,
 };
@@ -41,6 +42,7 @@ impl Client {
     ) -> Result<wire::TopicDescription, Error> {
         arqon_proto::check_topic(topic).map_err(invalid_name)?;
         options.check()?;
+        JobScope::require_effects("create a topic")?;
         let (exclusive, results_topic) = (queue.exclusive, queue.results_topic.unwrap_or_default());
         let config = wire::TopicConfig { exclusive, results_topic, ..options.config(topic) };
         let create = Body::CreateTopic(wire::CreateTopic { config: Some(config) });

@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use arqon_proto::{JoinedJobs, LARGE_PAYLOAD_HEADER, wire};
+use arqon_proto::{AFTER_TIMEOUT_HEADER, JoinedJobs, LARGE_PAYLOAD_HEADER, wire};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use wire::{ErrorCode, JobState};
 
@@ -26,6 +26,8 @@ const CHUNK_COUNT: usize = 1_000;
 const CONCURRENT_COUNT: usize = 8;
 /// A page of a listing costs about as much as this many status requests.
 const PAGE_COST: usize = 16;
+/// How long before a follow-up is appended its timeout may have started.
+const APPEND_LAG_MS: u64 = 10_000;
 
 impl Event {
     /// The jobs that this follow-up job has waited for, in the order in which they were submitted. `None` for any other
@@ -58,6 +60,16 @@ pub struct JoinedOutcomes {
     /// The index of the first job that is not loaded.
     next_index: usize,
     loaded: VecDeque<JoinedOutcome>,
+    /// A replayed follow-up, until its `live_run` is looked up.
+    replayed: Option<Box<Event>>,
+    live_run: Option<LiveRun>,
+}
+
+/// When the live run of a follow-up started, and whether its join had timed out.
+#[derive(Clone, Copy)]
+struct LiveRun {
+    started_ms: u64,
+    has_timed_out: bool,
 }
 
 impl fmt::Debug for JoinedOutcomes {
@@ -68,7 +80,15 @@ impl fmt::Debug for JoinedOutcomes {
 
 impl JoinedOutcomes {
     pub(crate) fn new(router: Arc<Router>, results: Arc<Results>, joined: JoinedJobs) -> Self {
-        Self { router, results, topic: joined.topic.as_str().into(), joined, next_index: 0, loaded: VecDeque::new() }
+        let (topic, loaded) = (joined.topic.as_str().into(), VecDeque::new());
+        Self { router, results, topic, joined, next_index: 0, loaded, replayed: None, live_run: None }
+    }
+
+    /// For a replay: leaves out the results and retries that came after the live run of `follow_up` started, so that
+    /// both runs have the same input.
+    #[must_use]
+    pub fn as_seen_by(self, follow_up: &Event) -> Self {
+        Self { replayed: Some(Box::new(follow_up.clone())), ..self }
     }
 
     /// The number of jobs in the join, including those already returned.
@@ -82,6 +102,10 @@ impl JoinedOutcomes {
     /// # Errors
     /// No permission on the jobs topic or to read its results, or a timeout. Safe to call again after a transient error.
     pub async fn next(&mut self) -> Result<Option<JoinedOutcome>, Error> {
+        if let Some(follow_up) = &self.replayed {
+            self.live_run = self.find_live_run(follow_up).await?;
+            self.replayed = None;
+        }
         if self.loaded.is_empty() && self.next_index < self.count() {
             self.loaded = self.load().await?;
             self.next_index += self.loaded.len();
@@ -99,6 +123,46 @@ impl JoinedOutcomes {
         JobHandle::new(self.router.clone(), self.results.clone(), self.topic.clone(), partition, offset, 0)
     }
 
+    /// `None` if the follow-up was not delivered from this record.
+    async fn find_live_run(&self, follow_up: &Event) -> Result<Option<LiveRun>, Error> {
+        let Event { ref topic, partition, offset, time_ms: due_ms, .. } = *follow_up;
+        let cursor = Some(offset + 1);
+        let request = wire::ListJobs { topic: topic.to_string(), partition, limit: 1, cursor, ..Default::default() };
+        let listed = partition_page(&self.router, request).await?.jobs.pop();
+        let Some(job) = listed.filter(|job| job.current_offset == offset && job.offset != offset) else {
+            return Ok(None);
+        };
+        let started_ms = job.result.and_then(|result| result.time_ms.checked_sub(result.run_us? / 1_000));
+        let handle = JobHandle::new(self.router.clone(), self.results.clone(), topic.clone(), partition, job.offset, 0);
+        let has_timed_out = match follow_up.headers.get(AFTER_TIMEOUT_HEADER).and_then(|ms| ms.parse::<u64>().ok()) {
+            Some(timeout_ms) => {
+                due_ms.saturating_sub(handle.written_ms(job.offset).await) + APPEND_LAG_MS >= timeout_ms
+            }
+            None => false,
+        };
+        Ok(Some(LiveRun { started_ms: started_ms.unwrap_or(0).max(due_ms), has_timed_out }))
+    }
+
+    /// The latest runs of these jobs; in a replay, among those that the live run could see.
+    async fn runs_of(&self, partition: u32, jobs: &BTreeSet<u64>) -> Result<BTreeMap<u64, u64>, Error> {
+        let first = self.job(partition, jobs.first().copied().unwrap_or_default());
+        let mut runs = first.latest_runs(jobs).await?;
+        let Some(live) = self.live_run else { return Ok(runs) };
+        for (job, run) in &mut runs {
+            while *run > *job && first.written_ms(*run).await > live.started_ms {
+                *run = self.job(partition, *run).describe().await?.retry_of.unwrap_or(*job);
+            }
+        }
+        Ok(runs)
+    }
+
+    /// Whether the live run of a replayed follow-up started without this outcome.
+    fn is_late(&self, outcome: &JobOutcome) -> bool {
+        // Without a timeout no result was late, whatever the nodes' clocks say.
+        let both = self.live_run.filter(|live| live.has_timed_out).zip(outcome.result());
+        both.is_some_and(|(live, result)| result.time_ms > live.started_ms)
+    }
+
     async fn load(&self) -> Result<VecDeque<JoinedOutcome>, Error> {
         let chunk = &self.joined.jobs[self.next_index..self.count().min(self.next_index + CHUNK_COUNT)];
         let mut offsets = BTreeMap::<u32, BTreeSet<u64>>::new();
@@ -110,8 +174,7 @@ impl JoinedOutcomes {
         let mut ended = BTreeMap::<u32, (BTreeMap<u64, u64>, BTreeMap<u64, JobOutcome>)>::new();
         if !is_deleted {
             let load = |(partition, offsets): (u32, BTreeSet<u64>)| async move {
-                let runs =
-                    self.job(partition, offsets.first().copied().unwrap_or_default()).latest_runs(&offsets).await?;
+                let runs = self.runs_of(partition, &offsets).await?;
                 let latest = offsets.iter().map(|job| *runs.get(job).unwrap_or(job)).collect();
                 Ok::<_, Error>((partition, (runs, self.ended_in(partition, latest).await?)))
             };
@@ -122,7 +185,7 @@ impl JoinedOutcomes {
             let known = ended.get(&partition);
             let run = *known.and_then(|(runs, _)| runs.get(&offset)).unwrap_or(&offset);
             let outcome = known.map_or(Some(JobOutcome::Gone), |(_, outcomes)| outcomes.get(&run).cloned());
-            JoinedOutcome { job: self.job(partition, run), outcome }
+            JoinedOutcome { job: self.job(partition, run), outcome: outcome.filter(|outcome| !self.is_late(outcome)) }
         };
         Ok(chunk.iter().map(with_outcome).collect())
     }

@@ -34,6 +34,13 @@ impl JobLog {
         Self { router, request, reports: VecDeque::new(), is_finished: false }
     }
 
+    /// Reads the job's attempts in the replay with this [id](crate::Replay::id) instead of the live ones.
+    #[must_use]
+    pub fn of_replay(self, id: impl Into<String>) -> Self {
+        let request = wire::ReadJobLog { replay_id: id.into(), cursor: 0, ..self.request };
+        Self { request, reports: VecDeque::new(), is_finished: false, router: self.router }
+    }
+
     /// Returns the next report, which has log output, progress or both. Returns `None` after the last stored report
     /// or, when following, once the job has ended. Cancel-safe.
     ///

@@ -26,6 +26,7 @@ use super::{
 use crate::{
     error::{Error, invalid_name},
     event::{Event, NewEvent},
+    job_scope::JobScope,
     jobs::handle::JobOutcome,
 };
 
@@ -74,6 +75,12 @@ pub struct Replay {
 }
 
 impl Replay {
+    /// The scope in which its jobs are handled.
+    #[must_use]
+    pub fn scope(&self) -> JobScope {
+        if self.effects { JobScope::ReplayWithEffects } else { JobScope::ReplayWithoutEffects }
+    }
+
     pub(crate) fn new(lease: wire::ReplayLease) -> Self {
         Self { id: lease.id, results_topic: lease.results_topic, effects: lease.effects }
     }
@@ -195,6 +202,12 @@ impl Job {
     #[must_use]
     pub fn has_effects(&self) -> bool {
         self.replay().is_none_or(|replay| replay.effects)
+    }
+
+    /// The scope for its handler: in `job.scope().run(handler)`, a replayed job cannot write to the bus by accident.
+    #[must_use]
+    pub fn scope(&self) -> JobScope {
+        self.replay().map_or(JobScope::Live, Replay::scope)
     }
 
     /// Records in the log that the job is about to use the hardware, and reserves `worst_case` from the queue's budget.

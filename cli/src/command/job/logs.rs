@@ -3,12 +3,13 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
+use arqon_admin::replay::Replay;
 use arqon_sdk::wire::JobReport;
 use serde_json::json;
 use tokio::{select, time::sleep};
 
 use super::{JobArgs, escaped, progress_document, progress_text};
-use crate::connect::Connect;
+use crate::connect::ConnectControl;
 use crate::time::format_time;
 use crate::{Failure, output};
 
@@ -23,8 +24,11 @@ pub struct LogsArgs {
     /// Keep printing until the job has ended
     #[arg(long, short)]
     follow: bool,
+    /// Print the job's attempts in this replay instead of the live ones; NAME@NUMBER also works for a deleted replay
+    #[arg(long, value_name = "NAME")]
+    replay: Option<String>,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectControl,
     /// Print one JSON document per report
     #[arg(long)]
     json: bool,
@@ -35,8 +39,11 @@ pub struct LogsArgs {
 /// # Errors
 /// There is no such job, or the cluster is unreachable or rejects the request.
 pub async fn logs(args: LogsArgs) -> Result<(), Failure> {
-    let (_, job) = args.job.open(&args.connect).await?;
+    let (_, job) = args.job.open(&args.connect.connect).await?;
     let mut log = job.log(args.follow).await?;
+    if let Some(name) = &args.replay {
+        log = log.of_replay(replay_id(&args.connect, name, job.location().0).await?);
+    }
     let mut delivery = None;
     loop {
         let next = select! {
@@ -61,6 +68,21 @@ pub async fn logs(args: LogsArgs) -> Result<(), Failure> {
             Err(error) => return Err(error.into()),
         }
     }
+}
+
+async fn replay_id(connect: &ConnectControl, name: &str, topic: &str) -> Result<String, Failure> {
+    if name.contains('@') {
+        return Ok(name.to_owned());
+    }
+    let mut control = connect.control().await?;
+    let replay = Replay::describe(&mut control, name).await?;
+    if replay.spec.source != topic {
+        return Err(Failure::failed(format!(
+            "--replay {name} runs the jobs of {}, not of {topic}",
+            replay.spec.source
+        )));
+    }
+    Ok(replay.id())
 }
 
 async fn print_text(report: JobReport) -> Result<(), Failure> {

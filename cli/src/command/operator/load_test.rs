@@ -194,7 +194,8 @@ async fn follow(
             reported_at = Instant::now();
         }
         sleep(POLL_INTERVAL).await;
-        let request = control.request(wire::DescribeReplayRequest { name: replay.spec.name.clone() });
+        let request =
+            control.request(wire::DescribeReplayRequest { name: replay.spec.name.clone(), with_labels: false });
         match control.client().describe_replay(request).await {
             Ok(response) => replay = response.into_inner().into(),
             Err(status) if matches!(status.code(), Code::NotFound | Code::PermissionDenied) => {

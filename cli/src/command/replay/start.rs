@@ -46,9 +46,9 @@ pub struct StartArgs {
     /// Allow external side effects, such as email, payments or hardware
     #[arg(long)]
     allow_effects: bool,
-    /// Also replay the jobs on the old version, and ignore fields that vary between its two runs [default: the other
-    /// running version]
-    #[arg(long, value_name = "VERSION")]
+    /// Also replay the jobs on the old version, to measure how much its results vary [default: the other running
+    /// version]
+    #[arg(long, value_name = "[NAME@]VERSION")]
     baseline: Option<Option<String>>,
     /// Wait for the replay to finish; exit with 1 if it is cancelled
     #[arg(long)]

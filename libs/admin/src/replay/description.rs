@@ -23,7 +23,7 @@ pub struct Replay {
 
 impl From<wire::Replay> for Replay {
     fn from(replay: wire::Replay) -> Self {
-        let wire::Replay { state, progress, operators, worker_count, trimmed } = replay;
+        let wire::Replay { state, progress, operators, worker_count, trimmed, .. } = replay;
         let state = state.unwrap_or_default();
         let spec = state.spec.clone().unwrap_or_default();
         Self { state, spec, progress, operators, worker_count, trimmed }
@@ -36,7 +36,7 @@ impl Replay {
     /// # Errors
     /// The replay does not exist, or the control plane is unreachable or rejects the request.
     pub async fn describe(control: &mut Control, name: &str) -> Result<Self, Error> {
-        let request = control.request(wire::DescribeReplayRequest { name: name.to_owned() });
+        let request = control.request(wire::DescribeReplayRequest { name: name.to_owned(), with_labels: false });
         Ok(control.client().describe_replay(request).await?.into_inner().into())
     }
 
@@ -125,9 +125,30 @@ impl Replay {
         self.state.parts.iter().any(|part| part.cut_short)
     }
 
-    /// Whether it replays every job in its range, without a filter, sample or limit.
-    pub(super) fn selects_all_jobs(&self) -> bool {
+    /// Whether it has no filter, sample or limit.
+    pub(super) fn is_unrestricted(&self) -> bool {
         self.spec.filter.is_empty() && self.spec.sample == 0 && self.spec.job_count_max == 0
+    }
+
+    /// Whether it replays every job in its range.
+    pub(super) fn selects_all_jobs(&self) -> bool {
+        self.is_unrestricted() && self.skips() == wire::ReplaySkips::default()
+    }
+
+    /// The sum over the partitions whose progress is known.
+    pub(super) fn skips(&self) -> wire::ReplaySkips {
+        let of_range = |range: &wire::ReplayRange| match self.finished_part(range.partition) {
+            Some(part) => part.skips.as_ref(),
+            None => self.progress_of(range.partition)?.skips.as_ref(),
+        };
+        let mut sum = wire::ReplaySkips::default();
+        self.spec.ranges.iter().filter_map(of_range).for_each(|skips| sum.include(skips));
+        sum
+    }
+
+    /// The needs of a job at which it waits, because no worker of its version meets them.
+    pub(super) fn waits_for(&self) -> Option<&str> {
+        self.progress.iter().map(|progress| &*progress.waits_for).find(|needs| !needs.is_empty())
     }
 
     fn finished_part(&self, partition: u32) -> Option<&wire::ReplayPart> {

@@ -70,6 +70,9 @@ pub fn waiting_reason(replay: &Replay, known: &[OperatorStatus]) -> Option<Strin
     if replay.operators.is_empty() {
         return Some(format!("no worker of {operator} is running{}", listed(known)));
     }
+    if let Some(needs) = replay.waits_for() {
+        return Some(format!("no worker of {operator} has the labels that its next job needs: {needs}"));
+    }
     (replay.worker_count == Some(0)).then(|| {
         format!(
             "{operator} is running, but none of its workers accepts replays of {source}; set replays = \"only\" \

@@ -2,7 +2,40 @@
 
 use std::collections::BTreeSet;
 
-use arqon_proto::wire::{OperatorRegistration, OperatorStatus, Promotion, RetiredOperator};
+use arqon_proto::wire::{self, OperatorRegistration, OperatorStatus, Promotion, RetiredOperator, WorkerLabels};
+
+use crate::{Control, Error};
+
+/// Why `promotion` would leave some jobs without a worker, if it would: retained jobs of the topic need labels that only
+/// a retired version has. `earlier` has the topic's promotions, oldest first.
+///
+/// # Errors
+/// The replay does not exist, or a partition of its source has no leader.
+pub(super) async fn unmet_needs(
+    control: &mut Control,
+    replay_name: &str,
+    promotion: &Promotion,
+    earlier: &[Promotion],
+) -> Result<Option<String>, Error> {
+    let request = control.request(wire::DescribeReplayRequest { name: replay_name.to_owned(), with_labels: true });
+    let wire::Replay { needs, labels, .. } = control.client().describe_replay(request).await?.into_inner();
+    let later = [earlier, std::slice::from_ref(promotion)].concat();
+    let serves = |worker: &WorkerLabels, promotions: &[Promotion]| {
+        let at_first = worker.replays() != wire::WorkReplays::Only;
+        Promotion::admit(promotions, &worker.operator_type, &worker.operator_id, &worker.version, at_first)
+    };
+    Ok(needs.iter().find_map(|needs| {
+        let able = || labels.iter().filter(|worker| worker.meet(needs));
+        let retired = able().find(|worker| serves(worker, earlier) && !serves(worker, &later))?;
+        (!able().any(|worker| worker.live && serves(worker, &later))).then(|| {
+            format!(
+                "some jobs of {} need {needs}, and only {}@{}, which would be retired, has such workers; start a \
+                 worker of version {} with these labels first",
+                promotion.topic, retired.operator_type, retired.version, promotion.version
+            )
+        })
+    }))
+}
 
 /// What is known about the old versions before `promotion` is submitted.
 pub(super) struct Retirement<'a> {

@@ -77,7 +77,8 @@ impl StartOptions {
         };
         let baseline = match self.baseline {
             Some(None) => Some(other_version(&known, &operator_type, &version)?),
-            named => named.flatten(),
+            Some(Some(named)) => Some(baseline_version(&named, &operator_type, &known)?),
+            None => None,
         };
         let spec = wire::ReplaySpec {
             name: self.name,
@@ -90,12 +91,26 @@ impl StartOptions {
             job_count_max: self.limit_jobs.unwrap_or(0),
             hold_bytes: self.hold_bytes,
             effects: self.allow_effects,
+            may_skip: true,
             ..Default::default()
         };
         let request =
             wire::StartReplayRequest { spec: Some(spec), from: self.from.map(Into::into), to: self.to.map(Into::into) };
         Ok((request, baseline))
     }
+}
+
+/// The version in `VERSION` or `NAME@VERSION`. A baseline runs on the replayed `operator`, so the name must be its own.
+fn baseline_version(named: &str, operator: &str, known: &[wire::OperatorStatus]) -> Result<String, Error> {
+    let (name, version) = named.split_once('@').unwrap_or((operator, named));
+    let mut known = known.iter().filter_map(|status| status.registration.as_ref());
+    let is_same = name == operator || known.any(|one| one.is_named(name) && one.is_named(operator));
+    if !is_same || version.is_empty() || named == operator {
+        return Err(Error::invalid_argument(format!(
+            "--baseline {named:?} must be a version of the replayed operator, such as 1 or {operator}@1"
+        )));
+    }
+    Ok(version.to_owned())
 }
 
 /// The only other version of an operator that has live workers.
@@ -126,9 +141,6 @@ pub async fn start<E: std::convert::From<Error>>(
     started(&replay)?;
     if let (Some(wire::replay_point::At::TimeMs(from_ms)), true) = (from, replay.trimmed.is_empty()) {
         warn_about_retention(connect, &replay, from_ms, progress).await;
-    }
-    if !replay.spec.filter.is_empty() {
-        warn_about_large_jobs(connect, &replay.spec, progress).await;
     }
     let Some(version) = baseline else { return Ok(vec![replay]) };
     let context = |error: Error| error.at(format!("replay {} started, but its baseline did not", replay.spec.name));
@@ -163,17 +175,6 @@ async fn start_one(
         progress(Progress::Notice(incomplete_range(connect, &replay).await));
     }
     Ok(replay)
-}
-
-/// This reads the whole range, so it is limited to queues that allow large payloads. A diff always checks.
-async fn warn_about_large_jobs(connect: &dyn Connector, spec: &wire::ReplaySpec, progress: ProgressFn<'_>) {
-    let Ok(client) = connect.client().await else { return };
-    if client.queue_settings(&spec.source).await.is_ok_and(|settings| settings.large_payloads) {
-        let unknown = |error| Some(format!("cannot count the large jobs that the filter skips: {error}"));
-        if let Some(skipped) = super::skipped_large_jobs(&client, spec).await.unwrap_or_else(unknown) {
-            progress(Progress::Notice(skipped));
-        }
-    }
 }
 
 /// Points out a `--from` that the topic will not be able to serve once retention removes its first jobs.
@@ -234,4 +235,20 @@ async fn offset(
         None => default,
     };
     Ok(client.list_offsets(topic, partition, from).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::operator::tests::status, *};
+
+    #[test]
+    fn a_baseline_is_a_version_of_the_replayed_operator() {
+        let known = [status("model", "generic", "1", true), status("other", "ranker", "1", true)];
+        for named in ["1", "generic@1", "model@1"] {
+            assert_eq!(baseline_version(named, "generic", &known).unwrap(), "1");
+        }
+        for named in ["other@1", "generic@", "@1", "generic", ""] {
+            assert!(baseline_version(named, "generic", &known).unwrap_err().to_string().contains("--baseline"));
+        }
+    }
 }

@@ -6,7 +6,7 @@ use arqon_proto::wire::{self, ReplayPhase};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::{Replay, until_done};
+use super::{Replay, until_done, waiting_reason};
 use crate::{Connector, Error, ProgressFn};
 
 /// How long a running replay is observed to measure its rate.
@@ -75,6 +75,7 @@ impl Throughput {
     pub fn seconds_left(self, replay: &Replay) -> Option<u64> {
         let is_advancing = replay.state.phase() == ReplayPhase::Running
             && replay.has_workers()
+            && replay.waits_for().is_none()
             && replay.unknown_partitions().is_empty();
         let left = || ((1.0 - replay.completion().1) / self.fraction_per_second).ceil() as u64;
         (is_advancing && self.fraction_per_second > 0.0).then(left)
@@ -86,6 +87,7 @@ pub fn status_document(replay: &Replay, current: Option<Throughput>) -> Value {
     let throughput = current.unwrap_or_else(|| Throughput::mean(replay, SystemTime::now()));
     let mut document = document(replay);
     document["jobs_per_second"] = json!(throughput.jobs_per_second);
+    document["waiting_reason"] = json!(waiting_reason(replay, &[]));
     document["seconds_left"] = json!(throughput.seconds_left(replay));
     document
 }
@@ -110,6 +112,8 @@ pub fn document(replay: &Replay) -> Value {
         "done": done,
         "unknown_partitions": replay.unknown_partitions(),
         "cut_short": replay.has_trimmed_jobs(),
+        "skipped": replay.skipped().map(|skipped| skipped.count),
+        "skipped_reason": replay.skipped().and_then(|skipped| skipped.reason),
         "created_ms": replay.state.created_ms,
         "ended_ms": replay.state.ended_ms,
         "live_operators": replay.worker_count.map_or(replay.operators.len(), |count| count as usize),

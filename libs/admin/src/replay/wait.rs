@@ -28,6 +28,9 @@ pub async fn until_done(
         if ended.state.phase() == wire::ReplayPhase::Cancelled {
             return Err(Error::failed(format!("replay {name} was cancelled")));
         }
+        if let Some(reason) = ended.skipped().and_then(|skipped| skipped.reason) {
+            progress(Progress::Warning(format!("replay {name} is incomplete: {reason}")));
+        }
         done.push(ended);
     }
     Ok(done)
@@ -38,7 +41,7 @@ async fn until_ended(connect: &dyn Connector, replay: &Replay, progress: Progres
     let mut control = connect.control().await?;
     let (mut is_new_connection, mut warn_at) = (true, Instant::now() + WARNING_INTERVAL);
     loop {
-        let request = control.request(wire::DescribeReplayRequest { name: name.clone() });
+        let request = control.request(wire::DescribeReplayRequest { name: name.clone(), with_labels: false });
         match control.client().describe_replay(request).await.map(|response| Replay::from(response.into_inner())) {
             Ok(now) if now.state.number != replay.state.number => {
                 return Err(Error::failed(format!("replay {name} was deleted, and another replay now has its name")));
