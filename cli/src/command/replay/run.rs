@@ -63,7 +63,8 @@ pub async fn run(args: RunArgs) -> Result<(), Failure> {
         confirm_effects(&manifest, args.yes)?;
     }
     let rules_origin = format!("the rules of {}", path.display());
-    let options = DiffOptions { rules: manifest.rules.clone(), rules_origin, group: manifest.group.clone() };
+    let options =
+        DiffOptions { rules: manifest.rules.clone(), rules_origin, group: manifest.group.clone(), score: None };
     // Reject invalid rules before any job is replayed.
     options.parse_rules()?;
     // The old version may no longer be running. The digests do not depend on a baseline.
