@@ -21,8 +21,9 @@ use crate::{
     identity::Identity,
 };
 
-/// Request timeout.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// The slowest request compiles a policy, which takes many times as long in a development build.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(if cfg!(debug_assertions) { 120 } else { 30 });
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum concurrent requests per connection.
 const REQUEST_COUNT_MAX: u32 = 64;
 const REQUEST_SIZE_MAX: usize = 1 << 20;
@@ -52,7 +53,7 @@ pub(crate) async fn serve(
     let router = Server::builder()
         .timeout(REQUEST_TIMEOUT)
         .max_concurrent_streams(REQUEST_COUNT_MAX)
-        .http2_keepalive_interval(Some(REQUEST_TIMEOUT))
+        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .add_service(control)
         .add_optional_service(reflection);
     let served = match certificates {
