@@ -152,7 +152,8 @@ impl ArtifactReader {
                 from: From::Offset(wanted),
                 partitions: Some(vec![self.partition]),
                 stop_at_end: true,
-                bytes_max: 4 << 20,
+                // Otherwise each small artifact would fetch many of its neighbours.
+                bytes_max: self.size.saturating_sub(self.read_size).clamp(4 << 10, 4 << 20) as u32,
                 ..Default::default()
             };
             let consumer = Consumer::open(self.router.clone(), &self.artifact.topic, options).await;
