@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::check_generated;
 use crate::archive;
 use crate::metrics::CIRCUIT;
-use crate::running::{Cluster, eventually, run, succeed};
+use crate::running::{Cluster, Role, eventually, run, succeed};
 
 /// Sends an HTTP request followed by `more`, and reads until the server closes the connection.
 fn exchange(address: &str, path: &str, headers: &str, more: &[u8]) -> String {
@@ -62,6 +62,9 @@ fn the_metrics_reference_is_current() {
     succeed(&mut cluster.arqon(&["topic", "create", "a.jobs"]), b"");
     succeed(&mut cluster.arqon(&["publish", "a.jobs"]), b"job\n");
     succeed(&mut cluster.arqon(&["work", "a.jobs", "--group", "g", "--limit", "1", "--exec", "cat"]), b"");
+    let command = |line: &str| cluster.arqon(&Vec::from_iter(line.split(' ')));
+    let work = "work a.jobs --group g --exec cat --replays also --replay-safe --operator";
+    let _workers = ["a@1", "a@2"].map(|operator| Role::spawn(&mut command(&format!("{work} {operator}"))));
     for (line, input) in [
         ("topic create in.events", &b""[..]),
         ("topic create out.events", b""),
@@ -69,10 +72,14 @@ fn the_metrics_reference_is_current() {
         ("publish out.events", b"event\n"),
         ("consume out.events --group g --from earliest --limit 1", b""),
         ("operator approve a@1 --stage staging --slo-success 99% --slo-latency 1s", b""),
+        ("replay start --source a.jobs --operator a@2 --name r --wait", b""),
         ("quota set --partitions 100", b""),
     ] {
-        succeed(&mut cluster.arqon(&Vec::from_iter(line.split(' '))), input);
+        succeed(&mut command(line), input);
     }
+    eventually("a canary starts", Duration::from_secs(60), || {
+        run(&mut command("replay promote r --canary 5% --canary-grace 1h"), b"").status.success()
+    });
     for server in [cluster.text("server"), format!("ws://{}", shield.listen)] {
         assert!(!run(&mut cluster.arqon(&["consume", "missing", "--server", &server]), b"").status.success());
     }
