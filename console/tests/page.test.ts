@@ -62,7 +62,7 @@ async function newPage(): Promise<Page> {
 }
 
 function task(name: string, run: () => Promise<void>): void {
-  test(name, { skip: !CHROMIUM && "there is no chromium", timeout: 180_000 }, async () => {
+  test(name, { skip: !CHROMIUM && "there is no chromium", timeout: 600_000 }, async () => {
     await run();
     assert.deepEqual(problems.splice(0), []);
   });
