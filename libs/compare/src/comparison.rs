@@ -275,7 +275,7 @@ impl<F: Read + Write + Seek> Comparison<F> {
     fn compare(&mut self, job: Job, payloads: &[Parsed<'_>; 2]) -> io::Result<(Option<Span>, Observations)> {
         let (old, new) = (payloads[0].outcome, payloads[1].outcome);
         self.pairs.iter_mut().try_for_each(|pairs| pairs.add(job, old, new))?;
-        let compared = payload::compare(&self.rules, job, payloads, self.baseline.observer(&old.schema));
+        let compared = payload::compare(&self.rules, job, payloads, self.baseline.observer(old, new));
         let mut record = None;
         if compared.differences.is_empty() && compared.tolerated.is_empty() {
             self.counts.add(Class::Equal);
@@ -307,7 +307,7 @@ impl<F: Read + Write + Seek> Comparison<F> {
         if let Some([old, _]) = parsed.filter(|[_, new]| new.outcome.layout.is_none() && baseline.layout.is_none()) {
             payloads[0] = old;
         }
-        let compared = payload::compare(&self.rules, job, &payloads, self.baseline.observer(&old.schema));
+        let compared = payload::compare(&self.rules, job, &payloads, self.baseline.observer(old, baseline));
         self.baseline.is_truncated |= compared.differences.is_truncated;
         self.noise.merge(compared.differences);
         Some(compared.observations)
@@ -362,6 +362,7 @@ impl<F: Read + Write + Seek> Comparison<F> {
             let message =
                 format!("over {PATH_COUNT_MAX} paths differ, too many to test; add rules for them, or a score");
             verdict.add(ReasonKind::TooManyPaths, message);
+            verdict.could_have_missed = None;
         }
         let mut examples = |class: Class| examples.remove(&class).unwrap_or_default().into_values().collect();
         let (paths, paths_left_out) = changed_paths(&differences, &noise, findings.paths);

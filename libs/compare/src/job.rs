@@ -31,6 +31,11 @@ pub struct Outcome {
     pub layout: Option<Layout>,
     /// The error, if the job failed. Schema and payload are then ignored.
     pub failure: Option<String>,
+    /// When the broker appended the result, in Unix milliseconds. If it is 0, any time that advances between runs is
+    /// taken for a timestamp.
+    pub appended_ms: u64,
+    /// When the replay that produced the result was created, in Unix milliseconds. Unused for an old result.
+    pub replay_created_ms: u64,
 }
 
 /// Describes a payload that is a raw array of numbers in C order.

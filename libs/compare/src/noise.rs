@@ -8,6 +8,7 @@
 
 mod deviation;
 mod labels;
+mod properties;
 mod series;
 mod shape;
 mod statistics;
@@ -24,7 +25,7 @@ use series::{Position, Row, Series};
 use shape::{Census, Maps};
 
 use crate::{
-    FAILURE_PATH, Job, PathStatus, PathVerdict,
+    FAILURE_PATH, Job, Outcome, PathStatus, PathVerdict,
     limits::{CHUNK_SIZE_MAX, MAP_SAMPLE_SIZE_MAX, PATH_COUNT_MAX, SAMPLE_COUNT_MAX},
     store::{Span, Store},
 };
@@ -135,8 +136,8 @@ impl Baseline {
     }
 
     /// `None` if there is no baseline.
-    pub(crate) fn observer(&self, schema: &str) -> Option<Observer<'_>> {
-        Some(Observer::new(self.maps.as_ref()?, &self.columns, schema))
+    pub(crate) fn observer<'a>(&'a self, old: &'a Outcome, run: &'a Outcome) -> Option<Observer<'a>> {
+        Some(Observer::new(self.maps.as_ref()?, &self.columns, [old, run]))
     }
 
     /// Adds whether a job failed in each run.
@@ -202,7 +203,13 @@ impl Baseline {
         for (key, column) in &noisy {
             let totals = if column.path == FAILURE_PATH { self.outcomes } else { self.results };
             let mut rows = column.rows(store)?;
-            findings.push(Series::new(**key, &mut rows, &column.positions, totals, &census).evaluate());
+            let series = Series::new(**key, &mut rows, &column.positions, totals, &census);
+            findings.push(if series.is_computed_time() {
+                rows.iter_mut().for_each(Row::subtract_run_times);
+                Series::new(**key, &mut rows, &[], totals, &census).evaluate()
+            } else {
+                series.evaluate()
+            });
         }
         let tested_count = findings.iter().filter(|finding| finding.is_tested()).count();
         let mut by_key: BTreeMap<_, _> = self.columns.keys().map(|key| (*key, PathStatus::Fail)).collect();

@@ -294,10 +294,14 @@ impl<'r, 'v> Walk<'r, 'v> {
                         }
                     }
                 }
-                match self.rule.reordering(&self.steps) {
+                let reordering = self.rule.reordering(&self.steps);
+                match reordering {
                     None => self.lists(one, other),
                     Some(Setting::Keyed(names)) => self.keyed(one, other, names),
                     Some(_) => self.unordered(one, other),
+                }
+                if let Some(observer) = &mut self.observer {
+                    observer.add_lists(&self.steps, [one, other], reordering.is_none());
                 }
             }
             (Value::String(one), Value::String(other)) if one != other => self.texts(old, new, [one, other]),

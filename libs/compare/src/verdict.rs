@@ -41,7 +41,7 @@ pub struct Verdict {
     /// Failures first.
     pub reasons: Vec<Reason>,
     /// A sentence such as "This sample could have missed a change in under 1.2% of jobs." `None` if no job was
-    /// compared, or if a noisy path failed.
+    /// compared, if a noisy path failed, or if there are too many paths.
     pub could_have_missed: Option<String>,
     /// The paths that vary in the baseline: [`FAILURE_PATH`], then the worst first. At most 100.
     pub paths: Vec<PathVerdict>,
@@ -265,7 +265,11 @@ fn could_have_missed(counts: &Counts, paths: &[PathVerdict]) -> Option<String> {
     let rate = paths.iter().filter_map(|path| path.missed_rate).fold(unsampled, f64::max);
     let mut missed = vec![format!("a change in under {} of jobs", percent_above(rate))];
     if paths.iter().any(|path| path.missed_rate.is_some()) {
-        missed.push("a change smaller than the noise".to_owned());
+        missed[0].push_str(" per path");
+        missed.push("a more frequent one up to about the size of the largest noise".to_owned());
+    }
+    if paths.iter().any(|path| path.status == PathStatus::Ignored) {
+        missed.push("a wrong but plausible timestamp or UUID".to_owned());
     }
     if paths.iter().any(|path| path.status == PathStatus::Unjudgeable) {
         missed.push("any change in free text or binary data".to_owned());

@@ -20,7 +20,12 @@ pub(super) async fn load(client: &Client, event: &Event) -> Result<Option<Outcom
 
 /// Converts a result without loading anything.
 pub(super) fn outcome_of(event: &Event) -> Outcome {
-    Outcome { schema: event.schema.to_string(), failure: event.job_error(), ..payload_of(event) }
+    Outcome {
+        schema: event.schema.to_string(),
+        failure: event.job_error(),
+        appended_ms: event.time_ms,
+        ..payload_of(event)
+    }
 }
 
 async fn download(client: &Client, event: &Event) -> Result<Outcome, Error> {

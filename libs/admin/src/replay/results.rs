@@ -54,7 +54,9 @@ pub(super) async fn add_replayed(
             }
             replayed.success_count += u64::from(outcome.is_some_and(|outcome| outcome.failure.is_none()));
             insert_name(&mut replayed.operators, &cause.operator_id);
-            let put = match (side, outcome) {
+            let replay_created_ms = replay.state.created_ms;
+            let outcome = outcome.map(|outcome| Outcome { replay_created_ms, ..outcome.clone() });
+            let put = match (side, &outcome) {
                 (Side::New, Some(outcome)) => comparison.put_new(job, outcome),
                 (Side::New, None) => {
                     comparison.put_unreadable(job);

@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    Column,
+    Column, properties,
     shape::{Maps, PathId},
-    volatile,
+    volatile::{self, Time},
 };
 use crate::{
-    FAILURE_PATH,
+    FAILURE_PATH, Outcome,
     json::Value,
     limits::{PATH_COUNT_MAX, POSITION_COUNT_MAX},
     path::Step,
@@ -99,8 +99,10 @@ pub(super) struct Deviation {
     pub(super) size: f64,
     /// The largest distance.
     pub(super) peak: f64,
+    /// The largest distance relative to its old number. It is at most 1, so noise near zero is no outlier.
+    pub(super) relative_peak: f64,
     /// The sum of the old magnitudes.
-    scale: f64,
+    pub(super) scale: f64,
     /// The sum of the signed differences; for labels, of their lengths.
     pub(super) shift: f64,
     /// The sum of each signed difference times the old number.
@@ -112,6 +114,10 @@ pub(super) struct Deviation {
     pub(super) value: u64,
     /// Each value could be a later reading of a clock.
     pub(super) is_time: bool,
+    /// Set if each value is a time, and it is known when both results were appended.
+    pub(super) time: Option<Time>,
+    /// The [`properties`] of the old values and of this run's.
+    pub(super) properties: [u64; 2],
 }
 
 impl Deviation {
@@ -127,8 +133,22 @@ impl Deviation {
         let size = distance.unwrap_or((new - old).abs()).clamp(f64::MIN_POSITIVE, NUMBER_MAX);
         let (shift, bounded) = (size.copysign(new - old), old.clamp(-NUMBER_MAX, NUMBER_MAX));
         let (scale, stretch, is_time) = (bounded.abs(), shift * bounded, volatile::is_later_time(old, new));
+        let (relative_peak, properties) = (size / (scale + size), [old, new].map(properties::of_number));
         let (old, value) = (bounded.to_bits(), new.to_bits());
-        Self { count: 1, size, peak: size, scale, shift, stretch, old, value, is_time }
+        Self {
+            count: 1,
+            size,
+            peak: size,
+            relative_peak,
+            scale,
+            shift,
+            stretch,
+            old,
+            value,
+            is_time,
+            time: None,
+            properties,
+        }
     }
 
     fn of_labels(old: &[u8], new: &[u8]) -> Self {
@@ -144,10 +164,17 @@ impl Deviation {
         self.count += 1;
         self.size += other.size;
         self.peak = self.peak.max(other.peak);
+        self.relative_peak = self.relative_peak.max(other.relative_peak);
         self.scale += other.scale;
         self.shift += other.shift;
         self.stretch += other.stretch;
         self.is_time &= other.is_time;
+        self.time = self.time.zip(other.time).map(|(one, other)| one.join(other));
+        self.add_properties(other.properties);
+    }
+
+    fn add_properties(&mut self, [old, new]: [u64; 2]) {
+        self.properties = [self.properties[0] | old, self.properties[1] | new];
     }
 }
 
@@ -181,7 +208,8 @@ fn of_texts(old: &[u8], new: &[u8], is_payload: bool) -> (Aspect, Deviation) {
 
 /// `is_member`: the values are elements of an array, or have a dynamic key.
 fn measure(values: Values<'_>, distance: Option<f64>, is_member: bool) -> (Aspect, Deviation) {
-    let length = |added: f64| (Aspect::Length, Deviation::of_numbers(0.0, added, None));
+    let length =
+        |added: f64| (Aspect::Length, Deviation { properties: [0; 2], ..Deviation::of_numbers(0.0, added, None) });
     match values {
         Values::Json(None, _) if is_member => length(1.0),
         Values::Json(_, None) if is_member => length(-1.0),
@@ -247,19 +275,24 @@ pub(crate) struct Observer<'a> {
     maps: &'a Maps,
     columns: &'a BTreeMap<Key, Column>,
     root: PathId,
+    /// The old result and this run's.
+    outcomes: [&'a Outcome; 2],
     pub(crate) observations: Observations,
 }
 
 impl<'a> Observer<'a> {
-    pub(super) fn new(maps: &'a Maps, columns: &'a BTreeMap<Key, Column>, schema: &str) -> Self {
-        Self { maps, columns, root: PathId::root(schema), observations: Observations::default() }
+    pub(super) fn new(maps: &'a Maps, columns: &'a BTreeMap<Key, Column>, outcomes: [&'a Outcome; 2]) -> Self {
+        Self { maps, columns, root: PathId::root(&outcomes[0].schema), outcomes, observations: Observations::default() }
     }
 
     /// Adds a difference in the payload. `distance` is that of two numbers, if it is known exactly.
     pub(crate) fn add(&mut self, steps: &[Step<'_>], values: Values<'_>, distance: Option<f64>) -> Key {
         let (maps, root) = (self.maps, self.root);
         let (path, is_member) = steps.iter().fold((root, false), |(path, _), step| maps.child(path, *step));
-        let (aspect, deviation) = measure(values, distance, is_member);
+        let (aspect, mut deviation) = measure(values, distance, is_member);
+        if aspect == Aspect::Number {
+            deviation.time = Time::of([deviation.old, deviation.value].map(f64::from_bits), self.outcomes);
+        }
         let key = Key { depth: steps.len(), path, aspect };
         let index = steps.iter().rev().find_map(|step| if let Step::Index(index) = step { Some(index) } else { None });
         if let Some(observed) = self.join(key, deviation, || maps.text(root, steps))
@@ -270,6 +303,36 @@ impl<'a> Observer<'a> {
             observed.positions[position][1] += deviation.shift;
         }
         key
+    }
+
+    /// Adds the properties of two lists, after their differences. Each field of a list of objects is a list too.
+    pub(crate) fn add_lists(&mut self, steps: &[Step<'_>], lists: [&[Value<'_>]; 2], is_ordered: bool) {
+        let names = match lists[0].first() {
+            Some(Value::Object(fields)) => {
+                fields.iter().take(POSITION_COUNT_MAX).map(|field| Some(&*field.0)).collect()
+            }
+            _ => vec![None],
+        };
+        for name in names {
+            let items = || lists.map(|list| list.iter().filter_map(|one| properties::item(one, name)).collect());
+            self.add_items(steps, name, is_ordered, items);
+        }
+    }
+
+    /// As [`Self::add_lists`], for the elements of two lists or for their field `name`.
+    pub(crate) fn add_items(
+        &mut self,
+        steps: &[Step<'_>],
+        name: Option<&str>,
+        is_ordered: bool,
+        items: impl Fn() -> [Vec<f64>; 2],
+    ) {
+        let child = |path, step: Step<'_>| self.maps.child(path, step).0;
+        let element = child(steps.iter().copied().fold(self.root, child), Step::Element);
+        let paths = [element, name.map_or(element, |name| child(element, Step::Field(name)))];
+        for (_, observed) in self.observations.all.iter_mut().filter(|(key, _)| paths.contains(&key.path)) {
+            observed.deviation.add_properties(items().map(|list| properties::of_list(list, is_ordered)));
+        }
     }
 
     /// Adds a difference at a pseudo-path, such as `(schema)`.

@@ -9,8 +9,9 @@ use super::{
     Totals,
     deviation::{Aspect, Deviation, Key},
     labels::Labels,
+    properties::DIFFERENT_PROPERTIES,
     shape::{Census, Occurrences},
-    statistics::{Proportion, Ranks, Signs, Z, lowest},
+    statistics::{Proportion, Ranks, Signs, Z, is_smaller, lowest},
 };
 use crate::{
     PathStatus, PathVerdict,
@@ -132,7 +133,7 @@ pub(super) struct Series<'a> {
     pub(super) aspect: Aspect,
     /// At least one of them deviates in the baseline.
     pub(super) paired: &'a [Row],
-    outside: &'a [Row],
+    pub(super) outside: &'a [Row],
     positions: &'a [Position],
     pub(super) occurrences: &'a Occurrences,
     /// The jobs that have the path, estimated from the census.
@@ -288,7 +289,9 @@ impl<'a> Series<'a> {
         let test = self.test([size, shift], centre, labels.as_ref(), self.outside_p_value(&sizes, threshold));
         let is_scalar = is_number && threshold > 0.0 && self.element_count() <= 1.0;
         let wrong_count = self.wrong_count_bound(is_wrong, if is_scalar { visible_share(&old, is_wrong) } else { 1.0 });
-        let doubt = self.outliers(&sizes).or_else(|| labels?.doubt());
+        let is_sparse = is_number && !is_class && rate < 0.5;
+        let wrong_count = wrong_count.max(if is_sparse { self.possibly_doubled_count(&sizes) } else { 0.0 });
+        let doubt = self.outliers(&sizes).or_else(|| labels?.doubt()).or_else(|| self.property_doubt());
         let doubt = doubt.or_else(|| self.hidden_wrong_jobs(wrong_count));
         let doubt = doubt.or_else(|| self.hidden_shift(&sizes, [size, shift]).filter(|_| !is_class));
         let finding = match doubt {
@@ -330,10 +333,12 @@ impl<'a> Series<'a> {
         let words = if is_number { ["lower", "higher"] } else { ["shorter", "longer"] };
         let direction = format!("is {} than in the baseline", words[usize::from(shift.z > 0.0)]);
         let size = Some(size).filter(|_| self.has_distance() || is_list);
-        let peak = (is_number && is_list).then(|| self.ranks(|run| run.peak));
+        let peak = is_number.then(|| self.ranks(|run| run.peak));
+        let relative = is_number.then(|| self.ranks(|run| run.relative_peak));
         let stretch = is_number.then(|| self.ranks(|run| run.stretch - centre * run.shift));
-        let tail = lowest([size, peak].map(|ranks| ranks?.tail_p_value));
+        let tail = lowest([size, peak, relative].map(|ranks| ranks?.tail_p_value));
         let positions = lowest(self.positions.iter().flat_map(|position| position.0.map(Signs::p_value)));
+        let property = self.property_doubt().unwrap_or_else(|| DIFFERENT_PROPERTIES.to_owned());
         let tests = [
             (self.signs(Deviation::is_changed).p_value(), &*often),
             (size.and_then(Ranks::p_value), &*much),
@@ -342,6 +347,7 @@ impl<'a> Series<'a> {
             (stretch.and_then(Ranks::p_value), "has another scale than in the baseline"),
             (positions, "differs from the baseline at one index"),
             (labels.and_then(Labels::p_value), "has one value more or less often than in the baseline"),
+            (self.properties_p_value(), &*property),
             (outside, "changes differently in the jobs that the baseline did not run"),
         ];
         let p_value = lowest(tests.map(|(p_value, _)| p_value))?;
@@ -388,6 +394,16 @@ impl<'a> Series<'a> {
         bound.clamp(0.0, paired_count + outside_count)
     }
 
+    /// Noise in few jobs rarely affects both runs of one job, so pairs say little about its size. Returns the number of
+    /// jobs that only the new run changes, unless those changes are shown to be less than twice the baseline's.
+    fn possibly_doubled_count(&self, sizes: &Sizes) -> f64 {
+        let rows = || self.paired.iter();
+        let new: Vec<_> =
+            rows().filter(|row| !row.baseline.is_changed()).map(|row| (sizes.measure)(&row.new)).collect();
+        let doubled = rows().filter(|row| !row.new.is_changed()).map(|row| 2.0 * (sizes.measure)(&row.baseline));
+        if is_smaller(&new, doubled.collect()) { 0.0 } else { new.len() as f64 * self.jobs_per_pair() }
+    }
+
     /// A clear regression, as a share of the jobs that have the path: 5% of all jobs, or 10% of these.
     fn wrong_rate_max(&self) -> f64 {
         WRONG_RATE * (self.job_count / (self.having.paired + self.having.outside) as f64).min(2.0)
@@ -413,8 +429,9 @@ impl<'a> Series<'a> {
 
     /// Ranks cannot show that a few jobs changed, however large the changes are.
     fn outliers(&self, sizes: &Sizes) -> Option<String> {
-        let peaks = (self.element_count() > 1.0).then(|| self.sizes(|run| run.peak));
-        let counts = peaks.iter().chain([sizes]).map(|sizes| {
+        let is_number = self.aspect == Aspect::Number;
+        let peaks = is_number.then(|| [self.sizes(|run| run.peak), self.sizes(|run| run.relative_peak)]);
+        let counts = peaks.iter().flatten().chain([sizes]).map(|sizes| {
             let threshold = sizes.outlier_threshold(self.jobs_per_pair());
             self.new_changes().filter(|run| (sizes.measure)(run) > threshold).count() as u64
         });

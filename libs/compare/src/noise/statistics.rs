@@ -144,6 +144,14 @@ impl Proportion {
     }
 }
 
+/// Whether `values` tend to be below `others`: a one-sided Mann-Whitney test at [`Z`], which ties make stricter.
+pub(super) fn is_smaller(values: &[f64], mut others: Vec<f64>) -> bool {
+    others.sort_unstable_by(f64::total_cmp);
+    let not_smaller: usize = values.iter().map(|value| others.partition_point(|other| other <= value)).sum();
+    let (pairs, count) = (values.len() as f64 * others.len() as f64, (values.len() + others.len()) as f64);
+    pairs / 2.0 - not_smaller as f64 > Z * (pairs * (count + 1.0) / 12.0).sqrt()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,16 +1,69 @@
 //! Recognises timestamps and UUIDs by their format and by how they change in the baseline.
 
+use serde::{Deserialize, Serialize};
+
 use super::{
     deviation::{Aspect, Deviation},
     series::{Row, Series},
 };
-use crate::{PathStatus, display::counted, limits::NEARLY_ALL};
+use crate::{Outcome, PathStatus, display::counted, limits::NEARLY_ALL};
 
 const DAY_SECONDS: f64 = 86_400.0;
 /// How far the clock of one worker may be behind that of another.
 const SKEW_SECONDS_MAX: f64 = 60.0;
+/// How far the clock of a worker may be from that of the broker.
+const BROKER_SKEW_SECONDS_MAX: f64 = 300.0;
 /// Fewer values than this can be distinct or ordered by chance.
 const EVIDENCE_COUNT_MIN: usize = 8;
+
+/// A time in a result, relative to when the broker appended that result.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Time {
+    /// Seconds from the append time to the value, in the old result.
+    old_offset: f64,
+    /// How much greater that offset is in this run.
+    drift: f64,
+    /// A clock could have shown the value between the start of the replay and the end of the job.
+    is_during_run: bool,
+}
+
+impl Time {
+    pub(super) fn of([old, new]: [f64; 2], [original, run]: [&Outcome; 2]) -> Option<Self> {
+        let is_known = original.appended_ms > 0 && run.appended_ms > 0;
+        let unit = epoch_unit(old).filter(|unit| is_known && epoch_unit(new) == Some(*unit))?;
+        let (old, new) = (old / unit, new / unit);
+        let [old_end, start, end] =
+            [original.appended_ms, run.replay_created_ms, run.appended_ms].map(|ms| ms as f64 / 1e3);
+        let tick = [DAY_SECONDS, 3600.0].into_iter().find(|tick| old % tick == 0.0 && new % tick == 0.0);
+        let window = start - tick.unwrap_or(0.0) - BROKER_SKEW_SECONDS_MAX..end + BROKER_SKEW_SECONDS_MAX;
+        let old_offset = old - old_end;
+        Some(Self { old_offset, drift: new - end - old_offset, is_during_run: window.contains(&new) })
+    }
+
+    pub(super) fn join(self, other: Self) -> Self {
+        let larger = if other.drift.abs() > self.drift.abs() { other } else { self };
+        Self { is_during_run: self.is_during_run && other.is_during_run, ..larger }
+    }
+}
+
+fn drift(run: &Deviation) -> f64 {
+    run.time.map_or(0.0, |time| time.drift)
+}
+
+fn is_during_run(run: &Deviation) -> bool {
+    run.time.is_some_and(|time| time.is_during_run)
+}
+
+impl Row {
+    /// Replaces times with their offsets from the append times.
+    pub(super) fn subtract_run_times(&mut self) {
+        for run in [&mut self.new, &mut self.baseline] {
+            if let Some(Time { old_offset, drift, .. }) = run.time {
+                *run = Deviation { is_time: false, ..Deviation::of_numbers(old_offset, old_offset + drift, None) };
+            }
+        }
+    }
+}
 
 /// The units per second in which `number` is a Unix time between 2001 and 2100.
 pub(super) fn epoch_unit(number: f64) -> Option<f64> {
@@ -95,8 +148,29 @@ impl Series<'_> {
         })
     }
 
+    /// Whether a time advances with the clock, but is neither the time of the run nor at its usual offset from it.
+    pub(super) fn is_computed_time(&self) -> bool {
+        if !self.is_clock() || self.clock_problem().is_some() {
+            return false;
+        }
+        let is_plain = self.baseline_changes().all(is_during_run);
+        let drift_max = self.baseline_changes().map(|run| drift(run).abs()).fold(0.0, f64::max);
+        !self.paired.iter().chain(self.outside).all(|Row { is_paired, new, baseline }| {
+            let limit = SKEW_SECONDS_MAX + if *is_paired { 0.0 } else { drift_max };
+            let is_steady = drift(new).abs().min((drift(new) - drift(baseline)).abs()) <= limit;
+            is_steady || (is_plain && is_during_run(new)) || new.shift.to_bits() == baseline.shift.to_bits()
+        })
+    }
+
     /// A clock moves forward, whereas noise in a date that is an answer goes both ways.
     fn is_clock(&self) -> bool {
+        let is_frequent = self.baseline_rate() >= NEARLY_ALL;
+        if self
+            .baseline_changes()
+            .all(|run| is_during_run(run) && (is_frequent || drift(run).abs() <= SKEW_SECONDS_MAX))
+        {
+            return true;
+        }
         let changed = self.baseline_changes().count();
         let later = self.baseline_changes().filter(|run| run.shift > 0.0).count();
         if !self.baseline_changes().all(|run| run.is_time) || (later as f64) < NEARLY_ALL * changed as f64 {
@@ -105,11 +179,11 @@ impl Series<'_> {
         // A coarse clock has not advanced since the last jobs, but no old time is after any time of the rerun.
         let start = self.baseline_changes().map(|run| f64::from_bits(run.value)).fold(f64::MAX, f64::min);
         let is_after_all = self.paired.iter().all(|row| f64::from_bits(row.old()) <= start);
-        self.baseline_rate() >= NEARLY_ALL || (changed >= EVIDENCE_COUNT_MIN && is_after_all)
+        is_frequent || (changed >= EVIDENCE_COUNT_MIN && is_after_all)
     }
 
     fn clock_problem(&self) -> Option<String> {
-        if let wrong @ 1.. = self.new_changes().filter(|run| !run.is_time).count() {
+        if let wrong @ 1.. = self.new_changes().filter(|run| !run.is_time && run.time.is_none()).count() {
             return Some(format!("has an earlier time or another number in {}", counted(wrong as u64, "job")));
         }
         let first = self.new_changes().next()?.value;
@@ -119,6 +193,9 @@ impl Series<'_> {
         // A short run can fit into one tick of a coarse clock.
         let times = distinct(self.baseline_changes().map(|run| run.value));
         let (time, last) = (f64::from_bits(first), f64::from_bits(*times.last()?));
+        if time % epoch_unit(time)? == 0.0 && self.new_changes().all(is_during_run) {
+            return None;
+        }
         let is_far = (time - last).abs() > 30.0 * DAY_SECONDS * epoch_unit(time)?;
         (is_far || times.len() >= EVIDENCE_COUNT_MIN).then(|| "has the same time in every job".to_owned())
     }

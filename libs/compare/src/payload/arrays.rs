@@ -37,6 +37,10 @@ impl Walk<'_, '_> {
             self.arrays(old.row(index), new.row(index));
             self.steps.pop();
         }
+        if let Some(observer) = &mut self.observer {
+            let items = || [old, new].map(|view| view.elements().map(|element| element.parts().iter().sum()).collect());
+            observer.add_items(&self.steps, None, true, items);
+        }
     }
 
     fn elements(&mut self, old: Element, new: Element) {

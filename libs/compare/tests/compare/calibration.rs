@@ -61,7 +61,8 @@ fn one_seed_passes_unchanged_versions_and_no_regression() {
 fn two_hundred_seeds_give_the_error_rates_in_the_guide() {
     let run = |family: &Family, version| -> Vec<_> {
         let applies = version == Version::Same || family.regressions.contains(&version);
-        (0..200).filter(|_| applies).map(|seed| decide(family, version, seed)).collect()
+        // The thresholds were chosen on seeds below 200.
+        (1000..1200).filter(|_| applies).map(|seed| decide(family, version, seed)).collect()
     };
     let row = |name: &str, jobs: &str, same: &[Decision], clear: &[Vec<Decision>; 4]| {
         let clear = clear.each_ref().map(|decisions| cell(decisions, Decision::Pass)).join(" | ");

@@ -110,6 +110,31 @@ fn timestamps_and_uuids_are_ignored_while_they_stay_valid() {
 }
 
 #[test]
+fn times_are_compared_by_their_offset_from_the_run() {
+    // Seconds from the append time in the old, new and baseline result. Each replay began 2,000 seconds earlier.
+    for (offsets, passes) in [
+        ([0, -40, -10], true),
+        ([-900, -1900, -5], true),
+        ([200, 250, -250], true),
+        ([32_400, 32_380, 32_400], true),
+        ([3600, 7200, 7200], true),
+        ([0, 32_400, 0], false),
+        ([0, -3600, 0], false),
+        ([900, 1000, 900], false),
+        ([86_400, 0, 86_400], false),
+    ] {
+        for job_count in [1, 10, 200] {
+            let summary = replayed(job_count, |number, run| {
+                let appended_ms = 1_750_000_000_000 + 100_000 * run + 7 * number;
+                let time = appended_ms.saturating_add_signed(1000 * offsets[run as usize]) - random(number, run) % 50;
+                Outcome { appended_ms, replay_created_ms: appended_ms - 2_000_000, ..result(time) }
+            });
+            assert_eq!(summary.verdict.decision == Decision::Pass, passes, "{offsets:?}: {:?}", summary.verdict);
+        }
+    }
+}
+
+#[test]
 fn intermittent_failures_are_counted_and_tested() {
     let flaky = |job_count, extra| {
         replayed(job_count, |number, run| {

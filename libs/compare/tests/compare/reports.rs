@@ -236,7 +236,7 @@ fn reports_say_when_no_job_succeeded() {
 #[test]
 fn every_report_shows_the_verdict_and_what_it_could_have_missed() {
     let result = |job: u32, run: u32| {
-        let (id, weight) = (format!("{job:08x}-{run:04x}-4000-8000-000000000000"), (job + run) % 3);
+        let (id, weight) = (format!("{job:08x}-{run:04x}-4000-8000-000000000000"), (job + run.min(1)) % 3);
         Some(succeeded(&format!(r#"{{"trace":"{id}","essay":"draft {run} of job {job}","weight":{weight}.5}}"#)))
     };
     let jobs: Vec<_> = (0..300).map(|job| (result(job, 0), result(job, 1), result(job, 2))).collect();

@@ -86,6 +86,11 @@ impl Run {
         self.number(Random::normal, 0.01)
     }
 
+    fn mostly_exact_score(&mut self) -> f64 {
+        let deviation = if self.noise.uniform() < 0.1 { 0.01 } else { 0.0 };
+        self.number(Random::normal, deviation)
+    }
+
     fn vector(&mut self, length: u64) -> Vec<f64> {
         (0..length).map(|_| self.score()).collect()
     }
@@ -114,6 +119,20 @@ impl Run {
     fn tags(&mut self) -> Vec<String> {
         let length = 3 + self.input.below(4) + u64::from(self.noise.uniform() < 0.2);
         (0..length).map(|_| format!("t{}", (self.truth() * 50.0) as u64)).collect()
+    }
+
+    /// The five best of eight ids, by noisy scores.
+    fn top_ids(&mut self) -> Vec<usize> {
+        let mut scored: Vec<_> = (0..8).map(|id| (self.number(Random::normal, 0.03), id)).collect();
+        scored.sort_by(|one, other| one.0.total_cmp(&other.0));
+        scored[..5].iter().map(|(_, id)| *id).collect()
+    }
+
+    /// The time of the run plus `usual` seconds, or plus `regressed` in the version [`Other`].
+    fn time_after(&mut self, usual: f64, regressed: f64) -> Outcome {
+        let time = self.time as f64 - self.noise.uniform() + if self.version == Other { regressed } else { usual };
+        let result = succeeded(&format!(r#"{{"same":1,"at":{time}}}"#));
+        Outcome { appended_ms: 1000 * self.time, replay_created_ms: 1000 * (self.time - self.offset), ..result }
     }
 
     /// The result of `make`, to which the version [`Other`] applies `regression`.
@@ -173,6 +192,7 @@ pub const FAMILIES: &[Family] = &[
     family("Scores", NUMBERS, |run| field(run.score())),
     family("Scores with large noise", NUMBERS, |run| field(run.number(Random::normal, 0.05))),
     family("Rounded scores", NUMBERS, |run| succeeded(&rounded(run.score(), 100.0).to_string())),
+    family("Scores, 10% of them noisy", &[Spread, Wrong], |run| field(run.mostly_exact_score())).jobs(1000, 1000),
     family("Scores, a third in the baseline", NUMBERS, |run| field(run.score())).jobs(1200, 400),
     family("Heavy tails (Student)", NUMBERS, |run| field(run.number(Random::student, 0.01))),
     family("Heavy tails (Cauchy)", NUMBERS, |run| field(run.number(Random::cauchy, 0.001))),
@@ -242,5 +262,32 @@ pub const OTHERS: &[Family] = &[
     }),
     other("A date that rarely varies is a day late", |run| {
         field(format!("2026-03-{:02}", 1 + run.input.below(20) + u64::from(run.version == Other || run.flips(0.01))))
+    }),
+    other("The 2% of numbers that are tiny become ten times larger", |run| {
+        let tiny = if run.version == Other { 1e-3 } else { 1e-4 };
+        field((1.0 + run.score()) * if run.offset % 50 == 0 { tiny } else { 100.0 })
+    }),
+    other("The 10% of numbers that are tiny become zero", |run| {
+        let tiny = if run.version == Other { 0.0 } else { 1e-4 };
+        field((1.0 + run.score()) * if run.offset % 10 == 0 { tiny } else { 100.0 })
+    }),
+    other("2% of scores are no longer clamped at zero", |run| {
+        let score = run.number(Random::normal, 0.03) - 0.02;
+        field(if run.version == Other { score } else { score.max(0.0) })
+    }),
+    other("2% of rankings repeat an id", |run| {
+        run.planted(Run::top_ids, |run, x| x[4] = x[4 - usize::from(run.offset % 50 == 0)])
+    }),
+    other("6% of lists of detections lose one class", |run| {
+        let count = 8 - u64::from(run.version == Other && run.offset % 8 == 0);
+        let found = run.vector(count).into_iter().enumerate().filter(|(_, score)| *score > 0.5);
+        let found: Vec<_> = found.map(|(class, score)| format!(r#"{{"c":{class},"s":{score}}}"#)).collect();
+        succeeded(&format!("[{}]", found.join(",")))
+    }),
+    other("An expiry time moves from one hour to two", |run| run.time_after(3600.0, 7200.0)),
+    other("A timestamp is in the wrong time zone", |run| run.time_after(0.0, -3600.0)),
+    other("A noisy arrival time is 10% further away", |run| {
+        let duration = 86_400.0 * run.score();
+        run.time_after(duration, 1.1 * duration)
     }),
 ];
