@@ -26,7 +26,7 @@ use crate::{
 /// one. Then add the old version's outcomes, which are compared immediately. The order within each of the three sets
 /// does not affect the summary.
 ///
-/// Memory holds 100 to 200 bytes per job, statistics for at most 1,000 paths, and the payloads being compared. All other
+/// Memory holds 100 to 300 bytes per job, statistics for at most 1,000 paths, and the payloads being compared. All other
 /// payloads are spooled to the file.
 #[derive(Debug)]
 pub struct Comparison<F = File> {
