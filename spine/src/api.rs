@@ -42,6 +42,7 @@ use std::sync::Arc;
 use crate::{
     audit::AuditLog,
     backup::Backups,
+    canaries::CanaryMonitor,
     cluster::{Health, Reports},
     identity::Identity,
     operators::Operators,
@@ -112,6 +113,7 @@ impl Api {
             strict_permissions,
             require_approval,
         } = dependencies;
+        let log = Arc::new(AuditLog::new(router.clone(), health.clone()));
         let approvals = Arc::new(approvals::Approvals::new(router.metadata.clone(), require_approval));
         let access = Arc::new(access::WorkerAccess::new(router.clone(), identity.clone(), strict_permissions));
         Self {
@@ -158,6 +160,7 @@ impl Api {
                 health: health.clone(),
             },
             operators: operators::OperatorApi {
+                canaries: Arc::new(CanaryMonitor::new(router.clone(), health.clone(), log.clone(), require_approval)),
                 stops,
                 approvals: approvals.clone(),
                 router: router.clone(),
@@ -178,10 +181,7 @@ impl Api {
                 approvals: approvals.clone(),
             },
             quotas: quotas::QuotaApi { router: router.clone(), quotas },
-            audit: audit::AuditApi {
-                router: router.clone(),
-                log: Arc::new(AuditLog::new(router.clone(), health.clone())),
-            },
+            audit: audit::AuditApi { router: router.clone(), log },
             archive: Arc::new(ArchiveApi {
                 router: router.clone(),
                 statuses,

@@ -12,7 +12,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use arqon_proto::wire::{self, metadata_command::Command};
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    sync::Mutex,
+    time::{Instant, sleep, timeout},
+};
 
 pub(crate) use self::watch::add_pools;
 use self::{
@@ -22,28 +25,64 @@ use self::{
 use crate::{
     audit::AuditLog,
     cluster::Health,
-    routing::{Router, leader_requests::ObserveCanary},
+    error::{Error, ErrorKind, error, invalid},
+    peer::{
+        call,
+        requests::{FailedResults, ReviewCanary},
+    },
+    routing::{
+        Router,
+        leader_requests::{LeaderRequest, ObserveCanary, RelayFailedResults},
+    },
 };
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 const OBSERVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often changed counts are stored. A new metadata leader continues from there.
 const STORE_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a request tries to get a canary's current figures.
+const REVIEW_ATTEMPT_COUNT: u32 = 4;
+
+async fn ask<R: LeaderRequest>(
+    router: &Router,
+    placement: &wire::PartitionPlacement,
+    request: &R::Request,
+) -> Option<R::Outcome> {
+    timeout(OBSERVE_TIMEOUT, router.call_at_leader::<R>(placement, request)).await.ok()?.ok()
+}
+
+/// Has a jobs partition count the failures in its results partition.
+async fn relay_failures(
+    router: &Router,
+    canary_id: u64,
+    results: &wire::PartitionPlacement,
+    jobs: &wire::PartitionPlacement,
+) -> Option<()> {
+    let request = FailedResults { group: results.group, canary_id, ..Default::default() };
+    let failed = ask::<RelayFailedResults>(router, results, &request).await?;
+    if !failed.is_empty() {
+        ask::<RelayFailedResults>(router, jobs, &FailedResults { group: jobs.group, failed, ..request }).await?;
+    }
+    Some(())
+}
 
 /// Asks the partition leaders about a canary. Its `id` is 0 before its start.
 pub(crate) async fn observe(router: &Router, tenant: &str, id: u64, promotion: &wire::Promotion) -> Observed {
     let published = router.metadata.published();
     let jobs = published.state.topic(tenant, &promotion.topic);
     let results = jobs.and_then(|jobs| published.state.topic(tenant, &jobs.config.results_topic));
-    let mut calls = Vec::new();
-    for placement in jobs.into_iter().chain(results).flat_map(|topic| &topic.partitions) {
+    let (mut relays, mut calls) = (Vec::new(), Vec::new());
+    for (index, placement) in jobs.into_iter().flat_map(|topic| &topic.partitions).enumerate() {
+        if let Some(results) = results.and_then(|topic| topic.partitions.get(index)) {
+            relays.push(relay_failures(router, id, results, placement));
+        }
         let request = wire::ObserveCanaryRequest { group: placement.group, id, promotion: Some(promotion.clone()) };
-        calls.push(async move {
-            timeout(OBSERVE_TIMEOUT, router.call_at_leader::<ObserveCanary>(placement, &request)).await.ok()?.ok()
-        });
+        calls.push(async move { ask::<ObserveCanary>(router, placement, &request).await });
     }
+    let is_relayed = join_all(relays).await.iter().all(Option::is_some);
     let responses = join_all(calls).await;
-    let mut observed = Observed { is_complete: responses.iter().all(Option::is_some), ..Default::default() };
+    let mut observed =
+        Observed { is_complete: is_relayed && responses.iter().all(Option::is_some), ..Default::default() };
     for response in responses.into_iter().flatten() {
         observed.finished.add(&Counts::from(response.finished));
         observed.running.add(&Counts::from(response.running));
@@ -58,39 +97,94 @@ pub(crate) async fn observe(router: &Router, tenant: &str, id: u64, promotion: &
 
 /// The background task that rolls back bad canaries.
 pub(crate) struct CanaryMonitor {
-    pub router: Arc<Router>,
-    pub health: Arc<Health>,
-    pub audit: Arc<AuditLog>,
-    pub require_approval: bool,
+    router: Arc<Router>,
+    health: Arc<Health>,
+    audit: Arc<AuditLog>,
+    require_approval: bool,
+    /// By term and canary id. Locked for a whole round, so that no collected counts are in transit.
+    watched: Mutex<BTreeMap<(u64, u64), Watched>>,
 }
 
 /// One running canary, in one term of the metadata leader.
 struct Watched {
     watch: Watch,
     observed_at: Instant,
-    stored_at: Instant,
+    /// `None` if changes are to be stored at once.
+    stored_at: Option<Instant>,
+}
+
+impl Watched {
+    fn new(canary: &wire::Canary) -> Self {
+        Self { watch: Watch::new(canary), observed_at: Instant::now(), stored_at: Some(Instant::now()) }
+    }
 }
 
 impl CanaryMonitor {
-    pub(crate) async fn run(self) {
-        let (mut by_id, mut term) = (BTreeMap::<u64, Watched>::new(), None);
+    pub(crate) fn new(router: Arc<Router>, health: Arc<Health>, audit: Arc<AuditLog>, require_approval: bool) -> Self {
+        Self { router, health, audit, require_approval, watched: Mutex::default() }
+    }
+
+    pub(crate) async fn run(self: Arc<Self>) {
         loop {
             sleep(ROUND_INTERVAL).await;
-            if term != self.leading_term() {
-                term = self.leading_term();
-                by_id.clear();
-            }
-            let (published, now, mut rounds) = (self.router.metadata.published(), Instant::now(), Vec::new());
-            for canary in published.state.canaries().iter().filter(|canary| term.is_some() && canary.is_running()) {
-                let new = || Watched { watch: Watch::new(canary), observed_at: now, stored_at: now };
-                let (mut watched, monitor) = (by_id.remove(&canary.id).unwrap_or_else(new), &self);
+            let mut all = self.watched.lock().await;
+            let Some(term) = self.leading_term() else {
+                all.clear();
+                continue;
+            };
+            let (published, monitor, mut rounds) = (self.router.metadata.published(), &self, Vec::new());
+            for canary in published.state.canaries().iter().filter(|canary| canary.is_running()) {
+                let mut watched = all.remove(&(term, canary.id)).unwrap_or_else(|| Watched::new(canary));
                 rounds.push(async move {
                     monitor.check(canary, &mut watched, term).await;
-                    (canary.id, watched)
+                    ((term, canary.id), watched)
                 });
             }
-            by_id = join_all(rounds).await.into_iter().collect();
+            *all = join_all(rounds).await.into_iter().collect();
         }
+    }
+
+    /// Checks that a canary may get more jobs.
+    ///
+    /// # Errors
+    /// VALIDATION_ERROR: its current figures are over one of `canary.limits`. OVERLOADED: they are unavailable.
+    pub(crate) async fn require_within_limits(&self, canary: &wire::Canary) -> Result<(), Error> {
+        let (router, operator) = (&self.router, canary.promotion().operator());
+        for _ in 0..REVIEW_ATTEMPT_COUNT {
+            let leader = router.metadata.group().status().leader.filter(|leader| *leader != router.node);
+            let objection = match leader {
+                Some(leader) => call::<ReviewCanary>(&router.host, leader, canary).await.ok(),
+                None => self.review_here(canary).await.ok(),
+            };
+            match objection {
+                Some(objection) if objection.is_empty() => return Ok(()),
+                Some(objection) => {
+                    let message = format!(
+                        "the canary of {operator} is over a limit: {objection}; wait for more jobs, undo it, or pass a \
+                         higher limit together with --canary"
+                    );
+                    return Err(invalid("promotion", message));
+                }
+                None => sleep(ROUND_INTERVAL).await,
+            }
+        }
+        Err(error(ErrorKind::Overloaded, format!("cannot get the current figures of {operator}; retry shortly")))
+    }
+
+    /// Serves [`ReviewCanary`] with an extra round.
+    pub(crate) async fn review_here(&self, asked: &wire::Canary) -> Result<String, &'static str> {
+        let mut all = self.watched.lock().await;
+        let term = self.leading_term().ok_or("this node does not lead the metadata")?;
+        let published = self.router.metadata.published();
+        let stored = published.state.canaries().iter().find(|it| it.id == asked.id).ok_or("the canary is unknown")?;
+        if !stored.is_running() {
+            // The state machine gives the better reason.
+            return Ok(String::new());
+        }
+        let canary = wire::Canary { limits: asked.limits, ..(**stored).clone() };
+        let watched = all.entry((term, canary.id)).or_insert_with(|| Watched::new(&canary));
+        watched.stored_at = None;
+        self.check(&canary, watched, term).await.ok_or("some partition leaders did not respond")
     }
 
     fn leading_term(&self) -> Option<u64> {
@@ -98,7 +192,8 @@ impl CanaryMonitor {
         status.ready.then_some(status.term.0)
     }
 
-    async fn check(&self, canary: &wire::Canary, watched: &mut Watched, term: Option<u64>) {
+    /// Runs one round. Returns why the canary must not get more jobs: empty if it may, `None` if that is unknown.
+    async fn check(&self, canary: &wire::Canary, watched: &mut Watched, term: u64) -> Option<String> {
         let (tenant, promotion) = (&canary.tenant, canary.promotion());
         let observed = observe(&self.router, tenant, canary.id, promotion).await;
         // Time in which this node was stalled says nothing about the workers.
@@ -106,26 +201,41 @@ impl CanaryMonitor {
         let rollback = watched.watch.update(&canary.limits.unwrap_or_default(), &observed, elapsed);
         let rollback = self.lost_approval(canary).or(rollback);
         let (pools, counts) = (watched.watch.pools.clone(), Some(watched.watch.total.to_wire()));
-        let is_due = counts != canary.counts && watched.stored_at.elapsed() >= STORE_INTERVAL;
-        if (rollback.is_none() && pools == canary.pools && !is_due) || self.leading_term() != term {
-            return;
+        let objection = watched.watch.objection(&canary.limits.unwrap_or_default(), &observed.running);
+        let reason = objection.clone().unwrap_or_default();
+        let verdict = objection.or_else(|| observed.is_complete.then(String::new));
+        let is_due = (counts != canary.counts || reason != canary.reason)
+            && watched.stored_at.is_none_or(|at| at.elapsed() >= STORE_INTERVAL);
+        if self.leading_term() != Some(term) {
+            return None;
+        }
+        if rollback.is_none() && pools == canary.pools && !is_due {
+            return verdict;
         }
         let (id, time_ms) = (canary.id, self.health.now_ms());
-        let mut update =
-            wire::UpdateCanaryCommand { tenant: tenant.clone(), id, pools, counts, time_ms, ..Default::default() };
+        let mut update = wire::UpdateCanaryCommand {
+            tenant: tenant.clone(),
+            id,
+            pools,
+            counts,
+            reason,
+            time_ms,
+            ..Default::default()
+        };
         if let Some(Rollback { reason, is_hung }) = &rollback {
             update.set_phase(wire::CanaryPhase::RolledBack);
             (update.reason, update.hung) = (reason.clone(), *is_hung);
         }
         match (self.router.metadata.submit_once(Command::UpdateCanary(update)).await, rollback) {
             (Err(error), _) => tracing::debug!(error = error.message, "cannot update a canary"),
-            (Ok(()), None) => watched.stored_at = Instant::now(),
+            (Ok(()), None) => watched.stored_at = Some(Instant::now()),
             (Ok(()), Some(Rollback { reason, .. })) => {
                 let (topic, operator) = (&promotion.topic, promotion.operator());
                 tracing::warn!(tenant, topic, operator, reason, "canary rolled back");
                 self.audit.record_rollback(canary, &reason).await;
             }
         }
+        verdict
     }
 
     /// Approvals name a type. A canary that names an operator id is rolled back for having no approved workers.

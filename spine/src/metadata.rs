@@ -32,6 +32,7 @@ mod state;
 
 #[cfg(test)]
 pub(crate) use canaries::CANARY_LIMITS_DEFAULT;
+pub(crate) use canaries::complete_limits;
 pub(crate) use circuits::{current, failed_topic, is_broker_edge};
 pub(crate) use group::{LocalReplica, MetadataGroup, MetadataReader, Published};
 pub use members::{metadata_replica, replica_on, wanted_replicas};

@@ -59,7 +59,7 @@ use tokio::{sync::watch, task::JoinHandle};
 pub(crate) use self::canary::add_run_time;
 pub(crate) use self::{
     backlog::{Backlog, ConsumerOffsets, EdgeCondition},
-    canary::run_time_ms,
+    canary::{RUN_TIME_COUNT_MIN, hang_limit_ms, latency_ratio, quantile_ms, run_time_count, run_time_ms},
     circuits::{JobOptions, LANGUAGE},
     depths::QueueDepth,
     metrics::{RUN_TIME_BOUNDS_MS, VersionCounters, VersionLabels},
@@ -85,6 +85,7 @@ use self::{
 use crate::{
     error::Error,
     operators::DeadInstance,
+    peer::requests::{FailedJobs, FailedResults},
     state::{PartitionMachine, Predecessor},
 };
 
@@ -513,7 +514,31 @@ impl Partition {
             TopicClass::Jobs => self.parts.queue.observe_canary(request.promotion.clone().unwrap_or_default()).await?,
             _ => wire::CanaryObservation::default(),
         };
-        Ok(wire::CanaryObservation { finished: replica.canary_counters.take(request.id), ..observed })
+        Ok(wire::CanaryObservation { finished: Some(replica.canary_counters.take(request.id).counts), ..observed })
+    }
+
+    /// A results partition returns a canary's failed results. A jobs partition, which knows their needs, counts them.
+    pub(crate) fn relay_failed_results(&self, request: &FailedResults) -> Result<Vec<FailedJobs>, Error> {
+        let replica = self.replica();
+        replica.require_leader()?;
+        if replica.class != TopicClass::Jobs {
+            return Ok(replica.canary_counters.take(request.canary_id).failed);
+        }
+        let replays = replica.replays.borrow().clone();
+        if let Some(canary) = replays.canaries.iter().find(|canary| canary.id == request.canary_id)
+            && replica.canary_counters.is_new_relay(canary, &request.failed)
+        {
+            for FailedJobs { group, is_canary, offsets } in &request.failed {
+                let count = canary::comparable_count(
+                    canary,
+                    group,
+                    replica.machine.lock().state.jobs(),
+                    offsets.iter().copied(),
+                );
+                replica.canary_counters.record(canary, *is_canary, |counts| counts.failures += count);
+            }
+        }
+        Ok(Vec::new())
     }
 
     /// Requeues the jobs that were prefetched over a connection that has closed.

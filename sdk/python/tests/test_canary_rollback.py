@@ -10,10 +10,11 @@ from typing import Any
 
 import pytest
 
-from arqonbus import BusClient, BusError, Retry
+from arqonbus import BusClient, BusError, JobFailed, Retry
 from arqonbus.testing import LocalBus
 
 TIMEOUT = 120
+NO_LIMITS = ["--max-extra-failures", "100%", "--max-latency-ratio", "1000000"]
 KEYS = [f"key-{number}" for number in range(24)]
 
 
@@ -106,8 +107,43 @@ def test_a_failing_canary_is_rolled_back_and_stays_so_until_it_is_retried(trial:
     wait_until(lambda: "RollBackCanary" in trial.cluster.run("audit"))
     trial.fault = lambda: None
     trial.promote("--canary", "50%", "--retry", "--canary-grace", "1h", "--canary-min-jobs", "9999")
-    trial.promote("--canary", "100%")
+    trial.promote("--canary", "100%", *NO_LIMITS)
     wait_until(lambda: set(trial.versions(KEYS)) == {"2"})
+
+
+def test_a_canary_over_a_limit_gets_no_more_jobs_and_routed_jobs_do_not_count(trial: Trial) -> None:
+    trial.promote("--canary", "50%", "--canary-grace", "1h", "--canary-min-jobs", "9999")
+    trial.fault = lambda: {"error": "broken"}
+    with pytest.raises(JobFailed):
+        trial.versions(["routed"], needs=["v2"])
+    assert "new: 0 jobs" in trial.promote("--canary", "60%")
+    wait_until(
+        lambda: trial.bus.submit(trial.jobs, {}) and "over a limit: it failed" in trial.promote("--canary", "60%")
+    )
+    for options in ["--canary", "70%"], ["--canary", "100%"], ["--retire", "1"]:
+        with pytest.raises(BusError, match=r"over a limit: it failed \d+ of"):
+            trial.promote(*options)
+    trial.promote("--canary", "10%")
+    trial.promote("--canary", "100%", *NO_LIMITS)
+    assert f"{trial.name}@2; {trial.jobs} is served by version 1 again" in trial.promote("--undo")
+
+
+@pytest.mark.full
+def test_a_job_that_hangs_on_an_undone_canary_reaches_the_old_version(trial: Trial) -> None:
+    trial.promote("--canary", "50%", "--canary-grace", "15s")
+    key = KEYS[trial.versions(KEYS).index("2")]
+    started, released = threading.Event(), threading.Event()
+    trial.stack.callback(released.set)
+
+    def hang() -> None:
+        started.set()
+        released.wait()
+
+    trial.fault = hang
+    job = trial.bus.submit(trial.jobs, {}, key=key)
+    assert started.wait(TIMEOUT)
+    trial.promote("--undo")
+    assert job.result(5 * TIMEOUT).operator_version == "1"
 
 
 @pytest.mark.full

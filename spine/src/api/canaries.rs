@@ -10,6 +10,7 @@ use super::{authorize, operators::OperatorApi};
 use crate::{
     canaries::{add_pools, observe},
     error::{Error, ErrorKind, error, invalid, not_found},
+    metadata::complete_limits,
     peer::{call_all, requests::RefreshMetadata},
     state::truncated,
 };
@@ -23,8 +24,8 @@ impl OperatorApi {
     /// Returns the canary after the change.
     ///
     /// # Errors
-    /// VALIDATION_ERROR: a limit is invalid, the version was rolled back or lacks workers or an approval, the queue is
-    /// exclusive or has another canary; TARGET_NOT_FOUND; UPGRADE_UNFINISHED.
+    /// VALIDATION_ERROR: a limit is invalid or exceeded, the version was rolled back or lacks workers or an approval,
+    /// the queue is exclusive or has another canary; TARGET_NOT_FOUND; UPGRADE_UNFINISHED.
     pub(crate) async fn change_canary(
         &self,
         session: &Session,
@@ -43,6 +44,11 @@ impl OperatorApi {
         let published = metadata.published();
         published.state.require_format(FORMAT_CANARIES)?;
         promotion.time_ms = self.health.now_ms();
+        if let Some(running) = published.state.canary(&tenant, &promotion).filter(|it| undo && it.is_running()) {
+            // The stored run times decide how long it may keep its jobs. An undo does not depend on getting them.
+            let _ = tokio::time::timeout(PROPAGATION_TIMEOUT, self.canaries.require_within_limits(running)).await;
+        }
+        let published = metadata.published();
         let command = match (published.state.canary(&tenant, &promotion), undo) {
             (None, true) => return Err(not_found("canary", &promotion.operator())),
             (Some(known), true) if known.is_aborted() => return Ok((**known).clone()),
@@ -56,7 +62,15 @@ impl OperatorApi {
             }),
             (known, false) => {
                 let pools = match known.filter(|known| known.is_running()) {
-                    Some(running) => running.pools.clone(),
+                    Some(running) => {
+                        if share > running.share {
+                            let limits = Some(complete_limits(limits, running.limits)?);
+                            self.canaries
+                                .require_within_limits(&wire::Canary { limits, ..(**running).clone() })
+                                .await?;
+                        }
+                        running.pools.clone()
+                    }
                     None => {
                         published.state.check_canary_start(&tenant, &promotion, retry_of)?;
                         self.check_workers(session, &mut promotion)?;

@@ -7,6 +7,7 @@ use wire::metadata_command::Command;
 
 use super::{Listing, approvals::Approvals, authorize};
 use crate::{
+    canaries::CanaryMonitor,
     cluster::Health,
     error::{Error, ErrorKind, error, invalid},
     metadata::has_same_topic_and_operator,
@@ -17,6 +18,7 @@ use crate::{
 
 /// Serves client requests for operators and their promotions.
 pub(crate) struct OperatorApi {
+    pub canaries: Arc<CanaryMonitor>,
     pub(super) stops: Arc<Stops>,
     pub(super) router: Arc<Router>,
     pub(super) statuses: PartitionStatuses,
@@ -60,6 +62,9 @@ impl OperatorApi {
         let last = of_tenant.filter(|known| has_same_topic_and_operator(known, &promotion)).last().cloned();
         if !undo {
             self.check_workers(session, &mut promotion)?;
+            if let Some(running) = published.state.canary(&session.tenant, &promotion).filter(|it| it.is_running()) {
+                self.canaries.require_within_limits(running).await?;
+            }
         }
         if let Some(undone) = last.as_ref().filter(|last| undo && !last.matches_id) {
             // The versions that take over again need approval as well. One is enough to serve the queue.

@@ -2,16 +2,23 @@
 
 use arqon_proto::wire::{AttemptCounts, CanaryCounts, CanaryLimits};
 
-use crate::partition::run_time_ms;
+use crate::partition::{RUN_TIME_COUNT_MIN, latency_ratio, quantile_ms, run_time_count, run_time_ms};
 
 /// The likelihood ratio that a rollback needs. It is high because the test is repeated every second.
 const LIKELIHOOD_RATIO_MIN: f64 = 10_000.0;
 /// Good jobs that the old version is credited with, so that a canary can fail while it gets all the traffic.
 const PRIOR_JOB_COUNT: f64 = 5.0;
-/// Run times of the old version that a comparison needs.
-pub(super) const RUN_TIME_COUNT_MIN: u64 = 5;
 /// Run times include two commits, so smaller differences say little about the workers.
 const LATENCY_SLACK_MS: f64 = 50.0;
+
+/// What it takes to be over a limit.
+#[derive(Clone, Copy)]
+pub(super) enum Evidence {
+    /// The figures so far, however few. This keeps a canary from getting more jobs.
+    Any,
+    /// An excess that is unlikely to be chance. This rolls it back.
+    Significant,
+}
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Counts {
@@ -44,13 +51,18 @@ impl Counts {
         CanaryCounts { old, canary }
     }
 
-    /// The reason for a rollback, if the canary fails too often.
-    pub(super) fn excess_failures(&self, limits: &CanaryLimits) -> Option<String> {
+    /// The figures, if the canary fails too often.
+    pub(super) fn excess_failures(&self, limits: &CanaryLimits, evidence: Evidence) -> Option<String> {
         let [(failed, jobs), (old_failed, old_jobs)] =
             [&self.canary, &self.old].map(|it| (failure_count(it) as f64, it.jobs as f64));
         let points = f64::from(limits.extra_failures()) / 1e4;
-        let is_over = self.canary.jobs >= limits.min_jobs()
-            && exceeds((failed, jobs), (old_failed, old_jobs + PRIOR_JOB_COUNT), points / 100.0);
+        let is_over = match evidence {
+            Evidence::Any => failed / jobs.max(1.0) > old_failed / old_jobs.max(1.0) + points / 100.0,
+            Evidence::Significant => {
+                self.canary.jobs >= limits.min_jobs()
+                    && exceeds((failed, jobs), (old_failed, old_jobs + PRIOR_JOB_COUNT), points / 100.0)
+            }
+        };
         is_over.then(|| {
             format!(
                 "it failed {failed} of {jobs} jobs and the old version {old_failed} of {old_jobs}, the limit is \
@@ -65,15 +77,19 @@ impl Counts {
         (old_ms * latency_ratio(limits)).max(old_ms + LATENCY_SLACK_MS)
     }
 
-    /// The reason for a rollback, if more than a tenth of the canary's jobs are over the latency limit.
-    pub(super) fn excess_latency(&self, limits: &CanaryLimits) -> Option<String> {
+    /// The figures, if more than a tenth of the canary's jobs are over the latency limit.
+    pub(super) fn excess_latency(&self, limits: &CanaryLimits, evidence: Evidence) -> Option<String> {
         let (count, old_count, limit_ms) =
             (run_time_count(&self.canary), run_time_count(&self.old), self.latency_limit_ms(limits));
-        let buckets = self.canary.run_times.iter().enumerate();
-        let slow_count: u64 = buckets.filter(|(bucket, _)| run_time_ms(*bucket) > limit_ms).map(|(_, n)| n).sum();
-        let is_over = count >= limits.min_jobs()
-            && old_count >= RUN_TIME_COUNT_MIN
-            && exceeds((slow_count as f64, count as f64), (old_count as f64 / 10.0, old_count as f64), 0.0);
+        let slow_count = count_slower_than(&self.canary, limit_ms);
+        let is_over = match evidence {
+            Evidence::Any => old_count > 0 && slow_count * 10 > count,
+            Evidence::Significant => {
+                count >= limits.min_jobs()
+                    && old_count >= RUN_TIME_COUNT_MIN
+                    && exceeds((slow_count as f64, count as f64), (old_count as f64 / 10.0, old_count as f64), 0.0)
+            }
+        };
         let (ms, old_ms) = (quantile_ms(&self.canary, 0.9), quantile_ms(&self.old, 0.9));
         is_over.then(|| {
             format!(
@@ -84,27 +100,13 @@ impl Counts {
     }
 }
 
-pub(super) fn latency_ratio(limits: &CanaryLimits) -> f64 {
-    f64::from(limits.latency_percent()) / 100.0
+pub(super) fn count_slower_than(counts: &AttemptCounts, limit_ms: f64) -> u64 {
+    counts.run_times.iter().enumerate().filter(|(bucket, _)| run_time_ms(*bucket) > limit_ms).map(|(_, n)| n).sum()
 }
 
 /// A failed result is counted before the ack of its job.
 fn failure_count(counts: &AttemptCounts) -> u64 {
     counts.failures.min(counts.jobs)
-}
-
-pub(super) fn run_time_count(counts: &AttemptCounts) -> u64 {
-    counts.run_times.iter().sum()
-}
-
-/// 0 without run times.
-pub(super) fn quantile_ms(counts: &AttemptCounts, quantile: f64) -> f64 {
-    let (rank, mut sum) = (run_time_count(counts) as f64 * quantile, 0);
-    let bucket = counts.run_times.iter().position(|count| {
-        sum += count;
-        sum as f64 >= rank
-    });
-    bucket.map_or(0.0, run_time_ms)
 }
 
 /// A likelihood-ratio test of whether the `new` proportion is more than `margin` above the `old` one. Each is given as

@@ -7,7 +7,8 @@ use std::{
 
 use arqon_proto::wire::{Canary, CanaryLimits, WorkerPool};
 
-use super::counts::{Counts, RUN_TIME_COUNT_MIN, latency_ratio, quantile_ms, run_time_count};
+use super::counts::{Counts, Evidence, count_slower_than};
+use crate::partition::{hang_limit_ms, quantile_ms};
 
 /// Label sets that are stored for each version in a group.
 const POOL_COUNT_MAX: usize = 64;
@@ -17,10 +18,10 @@ const SLOW_WINDOW_COUNT: u32 = 3;
 const SHORT_WINDOW: (Duration, u64) = (Duration::from_secs(5), 3);
 /// Each long window is tested by itself, so that a good past does not hide a canary that has turned bad.
 const LONG_WINDOW: (Duration, u64) = (Duration::from_secs(60), 30);
-/// A canary hangs after this many times the run time that the latency ratio allows for the old version's slowest jobs.
-const HANG_FACTOR: f64 = 5.0;
-/// While the old version's run times are unknown, it gets this many grace periods.
-const HANG_GRACE_COUNT: f64 = 20.0;
+/// A refusal costs less than a rollback, so the grace period of a running attempt is this many times shorter for it.
+const REFUSAL_GRACE_DIVISOR: u64 = 10;
+/// The tests take jobs to be independent, which those of one key are not.
+const KEY_HINT: &str = "if jobs have keys, a few bad keys can cause this, because each key stays with one version";
 
 /// What the partition leaders have reported in one round.
 #[derive(Default)]
@@ -102,12 +103,37 @@ impl Watch {
 
     /// Adds a round that was observed `elapsed` after the previous one.
     pub(super) fn update(&mut self, limits: &CanaryLimits, observed: &Observed, elapsed: Duration) -> Option<Rollback> {
-        let exceeded = self.check_counts(limits, &observed.finished, elapsed);
+        let exceeded = self.check_counts(limits, observed, elapsed);
         let absent = self.check_workers(Duration::from_millis(limits.grace_ms()), &observed.pools, elapsed);
         self.check_progress(limits, observed, elapsed).or(exceeded.or(absent).map(Rollback::new))
     }
 
-    fn check_counts(&mut self, limits: &CanaryLimits, finished: &Counts, elapsed: Duration) -> Option<String> {
+    /// Why the canary must not get more jobs, with the option that overrides it.
+    pub(super) fn objection(&self, limits: &CanaryLimits, running: &Counts) -> Option<String> {
+        let strict = CanaryLimits { grace_ms: Some(limits.grace_ms() / REFUSAL_GRACE_DIVISOR), ..*limits };
+        let excesses = [
+            (self.total.excess_failures(limits, Evidence::Any), "--max-extra-failures"),
+            (self.total.excess_latency(limits, Evidence::Any), "--max-latency-ratio"),
+            (self.overdue(&strict, running).map(|(_, text)| text), "--canary-grace"),
+        ];
+        let texts = excesses.into_iter().filter_map(|(text, option)| Some(format!("{} ({option})", text?)));
+        texts.reduce(|all, text| format!("{all}; {text}"))
+    }
+
+    fn hang_limit_ms(&self, limits: &CanaryLimits, running: &Counts) -> f64 {
+        hang_limit_ms(limits, &self.total.old, quantile_ms(&running.old, 1.0))
+    }
+
+    /// The number of the canary's attempts that run far beyond the old version's times, and the same in words.
+    fn overdue(&self, limits: &CanaryLimits, running: &Counts) -> Option<(u64, String)> {
+        let limit_ms = self.hang_limit_ms(limits, running);
+        let count = count_slower_than(&running.canary, limit_ms);
+        (count > 0)
+            .then(|| (count, format!("it has been running {count} of its jobs for over {:.0} s", limit_ms / 1e3)))
+    }
+
+    fn check_counts(&mut self, limits: &CanaryLimits, observed: &Observed, elapsed: Duration) -> Option<String> {
+        let finished = &observed.finished;
         self.total.add(finished);
         if let Some(window) = self.short.add(finished, elapsed, SHORT_WINDOW) {
             let limit_ms = window.latency_limit_ms(limits).max(self.total.latency_limit_ms(limits));
@@ -116,8 +142,17 @@ impl Watch {
         }
         let window = self.long.add(finished, elapsed, (LONG_WINDOW.0, LONG_WINDOW.1.max(limits.min_jobs())));
         let stays_slow = self.slow_window_count >= SLOW_WINDOW_COUNT;
-        let check = |it: &Counts| it.excess_failures(limits).or(it.excess_latency(limits).filter(|_| stays_slow));
-        check(&self.total).or_else(|| check(&window?).map(|reason| format!("recently {reason}")))
+        let failures = |it: &Counts| it.excess_failures(limits, Evidence::Significant);
+        let check =
+            |it: &Counts| failures(it).or(it.excess_latency(limits, Evidence::Significant).filter(|_| stays_slow));
+        let with_overdue = || {
+            let ((count, text), mut counts) = (self.overdue(limits, &observed.running)?, self.total.clone());
+            counts.canary.jobs += count;
+            counts.canary.failures += count;
+            Some(format!("it hung: {text}; with those, {}", failures(&counts)?))
+        };
+        let reason = check(&self.total).or_else(|| check(&window?).map(|reason| format!("recently {reason}")));
+        reason.or_else(with_overdue).map(|reason| format!("{reason} ({KEY_HINT})"))
     }
 
     fn check_workers(&mut self, grace: Duration, seen: &[WorkerPool], elapsed: Duration) -> Option<String> {
@@ -148,9 +183,7 @@ impl Watch {
         } else if observed.is_complete {
             self.idle += elapsed;
         }
-        let old_ms = quantile_ms(&self.total.old, 0.99).max(quantile_ms(&observed.running.old, 1.0));
-        let grace_count = if run_time_count(&self.total.old) < RUN_TIME_COUNT_MIN { HANG_GRACE_COUNT } else { 1.0 };
-        let limit_ms = (old_ms * latency_ratio(limits) * HANG_FACTOR).max(limits.grace_ms() as f64 * grace_count);
+        let limit_ms = self.hang_limit_ms(limits, &observed.running);
         let stuck_ms = quantile_ms(&observed.running.canary, 1.0).min(self.idle.as_secs_f64() * 1e3);
         let reason = || format!("it hung: it had jobs but finished none for {:.0} s", limit_ms / 1e3);
         (stuck_ms >= limit_ms).then(|| Rollback { reason: reason(), is_hung: true })
@@ -209,6 +242,33 @@ mod tests {
         let late = |at| round(jobs(9, 0, 9), if at <= 60 { jobs(1_000, 0, 9) } else { jobs(1, 1, 9) });
         assert!(rollback(late).unwrap().1.starts_with("recently it failed 60 of 60"));
         assert_eq!(rollback(|_| round(jobs(19, 19, 9), jobs(1, 1, 9))), None);
+    }
+
+    #[test]
+    fn an_excess_that_is_too_small_for_a_rollback_is_an_objection_until_the_limit_is_raised() {
+        let higher =
+            CanaryLimits { extra_failures: Some(1_000_000), latency_percent: Some(20_000), ..CANARY_LIMITS_DEFAULT };
+        for (finished, running_ms, text) in
+            [(jobs(7, 7, 9), 9, "failed 7 of 7"), (jobs(2, 0, 900), 9, "p90"), (jobs(26, 0, 9), 5_000, "3 of its jobs")]
+        {
+            let running = Counts { canary: jobs(3, 0, running_ms), ..Default::default() };
+            let (mut watch, observed) = (Watch::default(), Observed { running, ..round(jobs(17, 0, 9), finished) });
+            assert!(watch.update(&CANARY_LIMITS_DEFAULT, &observed, Duration::ZERO).is_none());
+            assert!(watch.objection(&CANARY_LIMITS_DEFAULT, &observed.running).unwrap().contains(text));
+            assert_eq!(watch.objection(&higher, &observed.running), None);
+        }
+    }
+
+    #[test]
+    fn attempts_that_hang_count_as_failures_while_other_jobs_finish() {
+        let hanging = |old_count| {
+            rollback(|at| {
+                let running = Counts { old: jobs(old_count, 0, 60_000), canary: jobs(at, 0, 60_000) };
+                Observed { running, ..round(jobs(3, 0, 9), jobs(2, 0, 9)) }
+            })
+        };
+        assert!(hanging(0).unwrap().1.starts_with("it hung"));
+        assert_eq!(hanging(9), None);
     }
 
     #[test]

@@ -27,7 +27,7 @@ pub(crate) const CANARY_LIMITS_DEFAULT: CanaryLimits = CanaryLimits {
 };
 
 /// The `given` limits, with the absent ones from `known`.
-fn complete_limits(given: Option<CanaryLimits>, known: Option<CanaryLimits>) -> Result<CanaryLimits, Error> {
+pub(crate) fn complete_limits(given: Option<CanaryLimits>, known: Option<CanaryLimits>) -> Result<CanaryLimits, Error> {
     let (given, known) = (given.unwrap_or_default(), known.unwrap_or(CANARY_LIMITS_DEFAULT));
     let limits = CanaryLimits {
         extra_failures: given.extra_failures.or(known.extra_failures),
@@ -138,8 +138,10 @@ impl MetadataState {
                 canary.pools = pools;
             }
             (canary.counts, canary.phase) = (counts.or(canary.counts.take()), phase);
+            // While it runs, this is why its share cannot be raised.
+            canary.reason = reason;
             if !canary.is_running() {
-                (canary.reason, canary.hung, canary.ended_ms) = (reason, hung, time_ms);
+                (canary.hung, canary.ended_ms) = (hung, time_ms);
             }
         });
         Ok(())

@@ -1,6 +1,6 @@
 //! Builds the components of a node, and starts their background tasks.
 
-use crate::{archive::NodeArchive, backup::Backups, canaries::CanaryMonitor};
+use crate::{archive::NodeArchive, backup::Backups};
 use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{Verifier, wire};
@@ -128,6 +128,7 @@ impl Components {
             stops,
             quotas: quotas.clone(),
             archive: api.archive.clone(),
+            canaries: api.operators.canaries.clone(),
             joins: JoinHandler { metadata: metadata.clone() },
             reports: reports.clone(),
             monitor: Arc::new(HealthMonitor {
@@ -195,7 +196,7 @@ impl Components {
     pub(super) fn start_tasks(&self, read_ahead: ReadAhead) -> Vec<JoinHandle<()>> {
         let Self { resources, router, reports, health, operators, policies, identity, .. } = self;
         let Resources { config, configured, host, store, metadata, certificates, stopping, .. } = resources;
-        let PeerPort { monitor, balancer, .. } = &*self.peer_port;
+        let PeerPort { monitor, balancer, canaries, .. } = &*self.peer_port;
         let services = Arc::new(NodeServices {
             router: Arc::downgrade(router),
             tracer: self.tracer.clone(),
@@ -217,12 +218,6 @@ impl Components {
         let verdict_log = {
             let (policies, router) = (policies.clone(), router.clone());
             async move { policies.verdicts.run(&router).await }
-        };
-        let canaries = CanaryMonitor {
-            router: router.clone(),
-            health: health.clone(),
-            audit: self.api.audit.log.clone(),
-            require_approval: config.auth.require_approval,
         };
         let supervisor = host.supervisor();
         let mut tasks = vec![
@@ -251,7 +246,7 @@ impl Components {
             supervisor.spawn("identity", identity.clone().follow(metadata.clone())),
             supervisor.spawn("identity providers", key_fetcher.run()),
             supervisor.spawn("operator registry", tracker.clone().follow()),
-            supervisor.spawn("canary monitor", canaries.run()),
+            supervisor.spawn("canary monitor", canaries.clone().run()),
             supervisor.spawn("operator expiry", tracker.expire()),
         ];
         tasks.extend(self.backups.clone().map(|backups| supervisor.spawn("backups", backups.run())));

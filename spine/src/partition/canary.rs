@@ -8,11 +8,21 @@ use std::{
 
 use arqon_proto::{
     key_hash, labels_in,
-    wire::{AttemptCounts, Canary, CanaryCounts, Promotion},
+    wire::{AttemptCounts, Canary, CanaryCounts, CanaryLimits, Promotion, StampSource},
 };
+
+use crate::{peer::requests::FailedJobs, state::Jobs};
 
 /// Buckets of the run time histogram for each doubling.
 const BUCKETS_PER_DOUBLING: f64 = 8.0;
+/// Run times of the old version that a comparison needs.
+pub(crate) const RUN_TIME_COUNT_MIN: u64 = 5;
+/// An attempt hangs after this many times the run time that the latency ratio allows for the old version's p99.
+const HANG_FACTOR: f64 = 5.0;
+/// While the old version's run times are unknown, it gets this many grace periods.
+const HANG_GRACE_COUNT: f64 = 20.0;
+/// Limit on the failed results of one version and group that wait for the monitor.
+const FAILED_COUNT_MAX: usize = 100_000;
 
 /// Whether `promotion` promotes the worker whose leases name this `TYPE@VERSION` and operator id.
 pub(super) fn is_promoted(promotion: &Promotion, operator: &str, operator_id: &str) -> bool {
@@ -34,12 +44,21 @@ pub(super) fn is_in_share(canary: &Canary, key: Option<u64>, partition: u32, off
     ((hash >> 32) * u64::from(Canary::SHARE_ALL)) >> 32 < u64::from(canary.share)
 }
 
+fn meets_needs(canary: &Canary, group: &str, needs: &str, is_canary: bool) -> bool {
+    let mut pools = canary.pools.iter().filter(|pool| pool.group == group && pool.canary == is_canary);
+    pools.any(|pool| labels_in(needs).all(|need| pool.labels.iter().any(|label| label == need)))
+}
+
+/// How many of these jobs either version could have got. Only those compare the versions.
+pub(super) fn comparable_count(canary: &Canary, group: &str, jobs: &Jobs, offsets: impl Iterator<Item = u64>) -> u64 {
+    let needs = offsets.map(|offset| jobs.lanes().needs_of(offset));
+    needs.filter(|needs| meets_needs(canary, group, needs, true) && meets_needs(canary, group, needs, false)).count()
+        as u64
+}
+
 /// Whether a job goes to the canary. `is_preferred` decides, unless only one version meets the job's needs.
 pub(super) fn gets_job(canary: &Canary, group: &str, needs: &str, is_preferred: bool) -> bool {
-    let meets = |is_canary: bool| {
-        let mut pools = canary.pools.iter().filter(|pool| pool.group == group && pool.canary == is_canary);
-        pools.any(|pool| labels_in(needs).all(|need| pool.labels.iter().any(|label| label == need)))
-    };
+    let meets = |is_canary| meets_needs(canary, group, needs, is_canary);
     if !meets(is_preferred) && meets(!is_preferred) { !is_preferred } else { is_preferred }
 }
 
@@ -60,36 +79,111 @@ pub(crate) fn run_time_ms(bucket: usize) -> f64 {
     (bucket as f64 / BUCKETS_PER_DOUBLING).exp2()
 }
 
-/// What the monitor has not collected yet, by jobs topic, with the id of its canary. Topics can share their results topic.
+pub(crate) fn run_time_count(counts: &AttemptCounts) -> u64 {
+    counts.run_times.iter().sum()
+}
+
+/// 0 without run times.
+pub(crate) fn quantile_ms(counts: &AttemptCounts, quantile: f64) -> f64 {
+    let (rank, mut sum) = (run_time_count(counts) as f64 * quantile, 0);
+    let bucket = counts.run_times.iter().position(|count| {
+        sum += count;
+        sum as f64 >= rank
+    });
+    bucket.map_or(0.0, run_time_ms)
+}
+
+pub(crate) fn latency_ratio(limits: &CanaryLimits) -> f64 {
+    f64::from(limits.latency_percent()) / 100.0
+}
+
+/// The run time from which an attempt hangs, given the `old` version's jobs and another time that counts as normal.
+pub(crate) fn hang_limit_ms(limits: &CanaryLimits, old: &AttemptCounts, normal_ms: f64) -> f64 {
+    let slowest_ms = (quantile_ms(old, 0.99).max(normal_ms) * HANG_FACTOR).max(quantile_ms(old, 1.0));
+    let grace_count = if run_time_count(old) < RUN_TIME_COUNT_MIN { HANG_GRACE_COUNT } else { 1.0 };
+    (slowest_ms * latency_ratio(limits)).max(limits.grace_ms() as f64 * grace_count)
+}
+
+/// The run time at which an aborted canary loses a job. It is well above those that either version has needed.
+pub(super) fn revocation_limit_ms(canary: &Canary) -> f64 {
+    if canary.hung {
+        return 0.0;
+    }
+    let counts = canary.counts.clone().unwrap_or_default();
+    let own_ms = quantile_ms(&counts.canary.unwrap_or_default(), 0.99);
+    hang_limit_ms(&canary.limits.unwrap_or_default(), &counts.old.unwrap_or_default(), own_ms)
+}
+
+/// What the monitor has not collected yet of one canary.
 #[derive(Default)]
-pub(crate) struct CanaryCounters(Mutex<BTreeMap<String, (u64, CanaryCounts)>>);
+pub(super) struct Uncollected {
+    id: u64,
+    /// On a jobs partition.
+    pub counts: CanaryCounts,
+    /// On a results partition. A jobs partition has those that it counted last.
+    pub failed: Vec<FailedJobs>,
+}
+
+/// By jobs topic, because topics can share their results topic.
+#[derive(Default)]
+pub(crate) struct CanaryCounters(Mutex<BTreeMap<String, Uncollected>>);
 
 impl CanaryCounters {
-    /// Changes the counts of the version that this `TYPE@VERSION` and operator id belong to.
-    pub(super) fn record(
-        &self,
-        canary: &Canary,
-        operator: &str,
-        operator_id: &str,
-        change: impl FnOnce(&mut AttemptCounts),
-    ) {
+    fn change<T>(&self, canary: &Canary, change: impl FnOnce(&mut Uncollected) -> T) -> T {
         let mut by_topic = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (id, counts) = by_topic.entry(canary.promotion().topic.clone()).or_default();
-        if *id != canary.id {
-            (*id, *counts) = (canary.id, CanaryCounts::default());
+        let known = by_topic.entry(canary.promotion().topic.clone()).or_default();
+        if known.id != canary.id {
+            *known = Uncollected { id: canary.id, ..Default::default() };
         }
-        change(side_of(counts, is_promoted(canary.promotion(), operator, operator_id)));
+        change(known)
     }
 
-    pub(super) fn take(&self, id: u64) -> Option<CanaryCounts> {
+    /// Changes the counts of the canary, or of the old version.
+    pub(super) fn record(&self, canary: &Canary, is_canary: bool, change: impl FnOnce(&mut AttemptCounts)) {
+        self.change(canary, |known| change(side_of(&mut known.counts, is_canary)));
+    }
+
+    /// Remembers jobs with a failed result.
+    pub(super) fn record_failed(&self, canary: &Canary, source: &StampSource, offsets: impl Iterator<Item = u64>) {
+        let is_canary = is_promoted(canary.promotion(), &source.operator, &source.operator_id);
+        self.change(canary, |known| {
+            match known.failed.iter_mut().find(|it| it.group == source.group && it.is_canary == is_canary) {
+                Some(jobs) if jobs.offsets.len() >= FAILED_COUNT_MAX => {}
+                Some(jobs) => jobs.offsets.extend(offsets),
+                None => {
+                    known.failed.push(FailedJobs { group: source.group.clone(), is_canary, offsets: offsets.collect() })
+                }
+            }
+        });
+    }
+
+    /// Remembers relayed failures. Returns `false` for a request that was delivered twice.
+    pub(super) fn is_new_relay(&self, canary: &Canary, failed: &[FailedJobs]) -> bool {
+        self.change(canary, |known| std::mem::replace(&mut known.failed, failed.to_vec()) != failed)
+    }
+
+    pub(super) fn take(&self, id: u64) -> Uncollected {
         let mut by_topic = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        by_topic.extract_if(.., |_, (known, _)| *known == id).next().map(|(_, (_, counts))| counts)
+        by_topic.extract_if(.., |_, known| known.id == id).next().map(|(_, known)| known).unwrap_or_default()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_aborted_canary_keeps_a_job_for_longer_than_either_version_has_needed() {
+        let limit_s = |old_ms, new_ms| {
+            let mut counts = CanaryCounts::default();
+            add_run_time(side_of(&mut counts, false), Duration::from_millis(old_ms), 9);
+            add_run_time(side_of(&mut counts, true), Duration::from_millis(new_ms), 9);
+            let limits =
+                Some(CanaryLimits { latency_percent: Some(200), grace_ms: Some(30_000), ..Default::default() });
+            revocation_limit_ms(&Canary { counts: Some(counts), limits, ..Default::default() }) as u64 / 1_000
+        };
+        assert_eq!([limit_s(9, 9), limit_s(65_000, 9), limit_s(9, 65_000)], [30, 655, 655]);
+    }
 
     #[test]
     fn a_share_is_met_in_each_partition_and_keeps_its_jobs_when_raised() {

@@ -62,6 +62,8 @@ requests! {
     HasSeenToken = "has-seen-token": wire::Revocation => bool;
     /// Announces an operator stop, and returns the gateways that have confirmed it to the node.
     AnnounceStop = "announce-stop": wire::OperatorStop => wire::StopStatus;
+    /// Has the metadata leader update a canary's counts. Returns which of the given limits they exceed; empty if none.
+    ReviewCanary = "review-canary": wire::Canary => String;
     /// Forwards a produce request (tenant, request, batch) to a partition leader and returns its client response.
     RoutedProduce = "produce": Opaque => Opaque;
     /// Sends the outputs of a circuit edge to the leader of the target partition.
@@ -105,6 +107,31 @@ pub(crate) struct ArchiveReport {
     /// What fails there, one line each.
     #[prost(string, repeated, tag = "2")]
     pub problems: Vec<String>,
+}
+
+/// Failed results on their way from a results partition to its jobs partition, as a request or a response.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct FailedResults {
+    /// The Raft group that gets the request.
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(uint64, tag = "2")]
+    pub canary_id: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub failed: Vec<FailedJobs>,
+    #[prost(message, optional, tag = "4")]
+    pub error: Option<wire::Error>,
+}
+
+/// The jobs of one worker group and version whose first attempt had a failed result.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct FailedJobs {
+    #[prost(string, tag = "1")]
+    pub group: String,
+    #[prost(bool, tag = "2")]
+    pub is_canary: bool,
+    #[prost(uint64, repeated, tag = "3")]
+    pub offsets: Vec<u64>,
 }
 
 /// What a node has lost.

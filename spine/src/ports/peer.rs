@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use crate::{
     audit::read::FetchAudit,
+    canaries::CanaryMonitor,
     cluster::{Balancer, HealthMonitor, JoinHandler, Reports, transfer_leadership},
     identity::Identity,
     operators::Operators,
@@ -15,8 +16,8 @@ use crate::{
         Body, Rpc,
         requests::{
             AnnounceStop, Derive, GetCommitted, GetHealth, GetReplicaStatus, GetReport, GetStatus, GetUsage,
-            HasSeenToken, LookUpNode, LookUpNodeOnLeader, RefetchKeys, RefreshMetadata, Rejoin, RoutedProduce,
-            SubmitCommand, TransferLeader,
+            HasSeenToken, LookUpNode, LookUpNodeOnLeader, RefetchKeys, RefreshMetadata, Rejoin, ReviewCanary,
+            RoutedProduce, SubmitCommand, TransferLeader,
         },
     },
     quotas::Quotas,
@@ -25,7 +26,7 @@ use crate::{
         forward::{derive_here, produce_here},
         leader_requests::{
             ChangeConsumers, DeadLetters, DeleteGroup, FindOffset, LeaderRequest, ListConsumers, ObserveCanary,
-            PauseQueue, ReadRig, SyncConsumer, Trim,
+            PauseQueue, ReadRig, RelayFailedResults, SyncConsumer, Trim,
         },
         statuses::PartitionStatuses,
     },
@@ -41,6 +42,7 @@ pub(crate) struct PeerPort {
     pub stops: Arc<Stops>,
     pub quotas: Arc<Quotas>,
     pub archive: Arc<ArchiveApi>,
+    pub canaries: Arc<CanaryMonitor>,
     pub joins: JoinHandler,
     pub reports: Arc<Reports>,
     pub monitor: Arc<HealthMonitor>,
@@ -107,6 +109,8 @@ impl PeerPort {
             GetArchiveReport::KIND => GetArchiveReport::reply(Ok::<_, String>(self.archive.report())),
             ReadBackup::KIND => self.handle_as_leader::<ReadBackup>(request).await,
             ObserveCanary::KIND => self.handle_as_leader::<ObserveCanary>(request).await,
+            RelayFailedResults::KIND => self.handle_as_leader::<RelayFailedResults>(request).await,
+            ReviewCanary::KIND => ReviewCanary::reply(self.canaries.review_here(&ReviewCanary::read(request)?).await),
             ReadRig::KIND => self.handle_as_leader::<ReadRig>(request).await,
             Trim::KIND => self.handle_as_leader::<Trim>(request).await,
             DeleteGroup::KIND => self.handle_as_leader::<DeleteGroup>(request).await,

@@ -28,7 +28,10 @@ pub(super) fn replays_by_topic(state: &MetadataState) -> HashMap<u64, Arc<Replay
         let Some(jobs) = state.topic(&canary.tenant, &canary.promotion().topic) else { continue };
         let results = state.topic(&canary.tenant, &jobs.config.results_topic);
         // New counts are no change for a partition.
-        let canary = Arc::new(wire::Canary { counts: None, ..(**canary).clone() });
+        let canary = match canary.is_running() {
+            true => Arc::new(wire::Canary { counts: None, reason: String::new(), ..(**canary).clone() }),
+            false => canary.clone(),
+        };
         for topic in results.into_iter().chain([jobs]) {
             by_topic.entry(topic.id).or_default().canaries.push(canary.clone());
         }

@@ -9,7 +9,10 @@ use wire::{dead_letters_answer::Answer as DeadLettersAnswer, trim_request};
 use crate::{
     error::{Error, invalid},
     partition::{Partition, TrimBefore},
-    peer::Rpc,
+    peer::{
+        Rpc,
+        requests::{FailedJobs, FailedResults},
+    },
 };
 
 /// An RPC served by a partition leader. It may be delivered twice, so it must be idempotent.
@@ -28,6 +31,41 @@ pub(crate) trait LeaderRequest: Rpc<Request: Sync> {
 
     /// Returns `None` if the response has neither an outcome nor an error.
     fn from_response(response: Self::Response) -> Option<Result<Self::Outcome, wire::Error>>;
+}
+
+/// See [`Partition::relay_failed_results`].
+pub(crate) enum RelayFailedResults {}
+
+impl Rpc for RelayFailedResults {
+    const KIND: &'static str = "relay-failed-results";
+    type Request = FailedResults;
+    type Response = FailedResults;
+}
+
+impl LeaderRequest for RelayFailedResults {
+    type Outcome = Vec<FailedJobs>;
+
+    fn group(request: &Self::Request) -> GroupId {
+        GroupId(request.group)
+    }
+
+    fn execute<'a>(
+        partition: &'a Partition,
+        request: &'a Self::Request,
+    ) -> BoxFuture<'a, Result<Self::Outcome, Error>> {
+        Box::pin(std::future::ready(partition.relay_failed_results(request)))
+    }
+
+    fn to_response(outcome: Result<Self::Outcome, wire::Error>) -> Self::Response {
+        match outcome {
+            Ok(failed) => FailedResults { failed, ..Default::default() },
+            Err(error) => FailedResults { error: Some(error), ..Default::default() },
+        }
+    }
+
+    fn from_response(response: Self::Response) -> Option<Result<Self::Outcome, wire::Error>> {
+        Some(response.error.map_or(Ok(response.failed), Err))
+    }
 }
 
 /// Defines requests whose response is either one variant that holds the outcome, or an error.

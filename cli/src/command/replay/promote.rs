@@ -5,6 +5,7 @@ use std::time::Duration;
 use arqon_admin::replay::{
     self, CanaryOptions, PromoteOptions, Promoted, canary_document, canary_text, promotion_document,
 };
+use arqon_proto::wire;
 
 use super::compare::CompareArgs;
 use super::list::promotion_text;
@@ -89,8 +90,9 @@ pub async fn promote(args: PromoteArgs) -> Result<(), Failure> {
         if args.json {
             return output::json(&promotion_document(&promotion));
         }
-        let (topic, versions) = (&promotion.topic, promotion.retires.join(", "));
-        return output::line(format_args!("promotion undone: {topic} is served by version {versions} again"));
+        let request = control.request(wire::ListPromotionsRequest { topic: promotion.topic.clone() });
+        let remaining = control.client().list_promotions(request).await?.into_inner().promotions;
+        return output::line(undo_text(promotion, &remaining));
     }
     let diff = args.compare.options()?;
     let options = PromoteOptions {
@@ -111,4 +113,14 @@ pub async fn promote(args: PromoteArgs) -> Result<(), Failure> {
     }
     let text = canary.filter(|it| it.is_running()).map_or_else(|| promotion_text(&promotion), |it| canary_text(&it));
     if is_new { output::line(text) } else { change::unchanged(text) }
+}
+
+/// Names the undone version, and those of its retired versions that no `remaining` promotion retires.
+fn undo_text(mut undone: wire::Promotion, remaining: &[wire::Promotion]) -> String {
+    undone.retires.retain(|version| wire::Promotion::admit(remaining, &undone.operator_type, "", version, true));
+    let served = match undone.retires.as_slice() {
+        [] => "as before".to_owned(),
+        versions => format!("by version {} again", versions.join(", ")),
+    };
+    format!("promotion undone: {}; {} is served {served}", undone.operator(), undone.topic)
 }

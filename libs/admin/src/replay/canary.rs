@@ -27,8 +27,8 @@ pub struct CanaryOptions {
 }
 
 impl CanaryOptions {
-    /// The request without its promotion, or `None` for all jobs. `last` is the version's last canary.
-    pub(super) fn request(&self, last: Option<&Canary>) -> Result<Option<wire::ChangeCanaryRequest>, Error> {
+    /// The request without its promotion. `last` is the version's last canary.
+    pub(super) fn request(&self, last: Option<&Canary>) -> Result<wire::ChangeCanaryRequest, Error> {
         let scaled = |name: &str, value: f64, (min, max): (f64, f64), scale: f64| match (min..=max).contains(&value) {
             true => Ok((value * scale).round() as u32),
             false => Err(Error::invalid_argument(format!("{name} is {value}, but must be from {min} to {max}"))),
@@ -43,12 +43,7 @@ impl CanaryOptions {
             grace_ms: self.grace.map(|grace| grace.as_millis().try_into().unwrap_or(u64::MAX)),
         });
         let retry_of = last.filter(|last| self.retry && last.is_aborted()).map_or(0, |last| last.id);
-        Ok((share < Canary::SHARE_ALL).then(|| wire::ChangeCanaryRequest {
-            share,
-            limits,
-            retry_of,
-            ..Default::default()
-        }))
+        Ok(wire::ChangeCanaryRequest { share, limits, retry_of, ..Default::default() })
     }
 }
 
@@ -74,12 +69,12 @@ pub(super) async fn change(
     Ok(control.client().change_canary(request).await?.into_inner())
 }
 
-/// Changes a running canary as `request` says, or completes it without one. Its replay was compared at its start.
+/// Changes or completes a running canary. Its replay was compared at its start.
 pub(super) async fn advance(
     control: &mut Control,
     name: &str,
     running: &Canary,
-    request: Option<wire::ChangeCanaryRequest>,
+    request: wire::ChangeCanaryRequest,
     options: &PromoteOptions,
     progress: ProgressFn<'_>,
 ) -> Result<Promoted, Error> {
@@ -92,7 +87,7 @@ pub(super) async fn advance(
     if options.condition.is_some() || options.min_jobs.is_some() || options.diff.score.is_some() {
         progress(Progress::Warning("the canary is already running, so its replay is not compared again".to_owned()));
     }
-    if let Some(request) = request {
+    if request.share < Canary::SHARE_ALL {
         let changed = change(control, promotion.clone(), request).await?;
         let is_new = (changed.share, changed.limits) != (running.share, running.limits);
         return Ok(Promoted { promotion, is_new, canary: Some(changed), rule_warnings: Vec::new() });
@@ -105,15 +100,20 @@ pub(super) async fn advance(
     if let Some(reason) = blocker {
         return Err(Error::failed(format!("cannot promote {operator}: {reason}")));
     }
-    let ([_, new], min_jobs) = (counts(running), running.limits.unwrap_or_default().min_jobs());
+    if request.limits.is_some_and(|limits| limits != wire::CanaryLimits::default()) {
+        change(control, promotion.clone(), wire::ChangeCanaryRequest { share: running.share, ..request }).await?;
+    }
+    let promotion = submit(control, promotion, false).await?;
+    let canary = last_canary(control, &promotion).await?;
+    let completed = canary.as_ref().unwrap_or(running);
+    let ([_, new], min_jobs) = (counts(completed), completed.limits.unwrap_or_default().min_jobs());
     if new.jobs < min_jobs {
         progress(Progress::Warning(format!(
             "the canary has counted {} jobs, and its limits need {min_jobs}",
             new.jobs
         )));
     }
-    let promotion = submit(control, promotion, false).await?;
-    Ok(Promoted { canary: last_canary(control, &promotion).await?, promotion, is_new: true, rule_warnings: Vec::new() })
+    Ok(Promoted { canary, promotion, is_new: true, rule_warnings: Vec::new() })
 }
 
 /// Without its replay the jobs' needs are unknown, so the canary must have all the labels of the old version.
@@ -134,7 +134,8 @@ fn counts(canary: &Canary) -> [AttemptCounts; 2] {
 pub fn canary_text(canary: &Canary) -> String {
     let (percent, limits) = (f64::from(canary.share) / 1e4, canary.limits.unwrap_or_default());
     let state = match canary.phase() {
-        CanaryPhase::Running => format!("gets {percent}% of the live jobs"),
+        CanaryPhase::Running if canary.reason.is_empty() => format!("gets {percent}% of the live jobs"),
+        CanaryPhase::Running => format!("gets {percent}% of the live jobs, and is over a limit: {}", canary.reason),
         CanaryPhase::Completed => "is completed".to_owned(),
         CanaryPhase::RolledBack | CanaryPhase::Undone => format!("was rolled back at {percent}%: {}", canary.reason),
     };

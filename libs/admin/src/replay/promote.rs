@@ -61,13 +61,14 @@ pub async fn promote(
     let target = find_promotion(control, name).await?;
     let wire::ListPromotionsResponse { promotions, canaries } = list_promotions(control, &target.topic).await?;
     let known_canary = canaries.into_iter().find(|canary| canary.is_for(&target));
-    let trial = options.canary.as_ref().map(|canary| canary.request(known_canary.as_ref())).transpose()?.flatten();
+    let request = options.canary.as_ref().map(|canary| canary.request(known_canary.as_ref())).transpose()?;
+    let trial = request.clone().filter(|request| request.share < wire::Canary::SHARE_ALL);
     match &known_canary {
         Some(known) if known.is_aborted() && trial.as_ref().is_none_or(|trial| trial.retry_of == 0) => {
             return Err(Error::failed(known.refusal()));
         }
         Some(known) if known.is_running() && options.canary.is_some() => {
-            return canary::advance(control, name, known, trial, &options, progress).await;
+            return canary::advance(control, name, known, request.unwrap_or_default(), &options, progress).await;
         }
         _ if options.canary.is_some() => {
             let last = promotions.into_iter().rfind(|other| other.operator_type == target.operator_type);
@@ -97,7 +98,12 @@ pub async fn promote(
     let last = earlier.iter().rfind(|other| other.operator_type == promotion.operator_type);
 
     if options.canary.is_some() && promotion.retires.is_empty() {
-        let produced = producers.iter().filter(|(id, _)| !id.is_empty()).map(|(_, version)| version);
+        let is_active =
+            |id: &str, version: &str| wire::Promotion::admit(&earlier, &promotion.operator_type, id, version, true);
+        let produced = producers
+            .iter()
+            .filter(|(id, version)| !id.is_empty() && is_active(id, version))
+            .map(|(_, version)| version);
         let old: BTreeSet<_> = produced.chain(last.map(|last| &last.version)).cloned().collect();
         promotion.retires = old.into_iter().filter(|version| *version != promotion.version).collect();
     }

@@ -16,22 +16,20 @@ pub(super) fn count_failed_results(replica: &Replica, batch: &Batch, stamps: &St
         if let Some(stamp) = stamps.stamps.get(index as usize)
             && !Outcome::of(stamp.outcome(), record.schema, record.payload).is_success()
         {
-            failed_sources.push((stamp.source, stamp.attempt == 1));
+            failed_sources.push((stamp.source, stamp.attempt == 1, stamp.offset));
         }
         Ok::<_, DecodeError>(())
     });
     let tenant = &replica.topic.tenant;
-    for failed in failed_sources.chunk_by(PartialEq::eq) {
-        let (source, is_first_attempt) = failed[0];
+    for failed in failed_sources.chunk_by(|a, b| (a.0, a.1) == (b.0, b.1)) {
+        let (source, is_first_attempt, _) = failed[0];
         let Some(source) = stamps.sources.get(source as usize) else { continue };
         let labels = VersionLabels::of(&source.operator, !source.replay_id.is_empty());
         let counters = replica.metrics.versions.get(tenant, labels, Instant::now());
         counters.failed_count.fetch_add(failed.len() as u64, Relaxed);
         if is_first_attempt && let Some(canary) = replica.replays.borrow().running_canary(&source.topic, &source.group)
         {
-            replica
-                .canary_counters
-                .record(canary, &source.operator, &source.operator_id, |counts| counts.failures += failed.len() as u64);
+            replica.canary_counters.record_failed(canary, source, failed.iter().map(|(.., offset)| *offset));
         }
     }
 }

@@ -382,7 +382,7 @@ impl QueueLeader<'_> {
         }
         self.reports.add_to(self.replica, &mut entry);
         self.settlements.add_to(&mut entry, &mut self.timers, &mut self.rig, now);
-        self.timers.revoke_hung_canary(now);
+        self.runs.revoke_hung(&mut self.timers, now);
         self.timers.add_expired(&mut entry, now);
         self.rig.iter_mut().for_each(|rig| rig.add_to(&mut entry, now));
         self.finalizer.add_to(&mut entry, &self.timers);

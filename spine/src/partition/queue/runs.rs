@@ -22,7 +22,7 @@ use super::{
 use crate::{
     partition::{
         Replica,
-        canary::{add_run_time, is_promoted, side_of},
+        canary::{add_run_time, comparable_count, gets_job, is_promoted, revocation_limit_ms, side_of},
         metrics::{VersionCounters, VersionLabels},
     },
     state::{LeaseOwner, REPLAY_GROUP, Ranges},
@@ -52,11 +52,13 @@ pub(super) struct RunTracker<'a> {
     replica: &'a Replica,
     by_group: BTreeMap<String, Ranges<Run>>,
     term_started_at: Instant,
+    /// The id of the last aborted canary that has no leases left.
+    drained_canary: u64,
 }
 
 impl<'a> RunTracker<'a> {
     pub(super) fn new(replica: &'a Replica) -> Self {
-        Self { replica, by_group: BTreeMap::new(), term_started_at: Instant::now() }
+        Self { replica, by_group: BTreeMap::new(), term_started_at: Instant::now(), drained_canary: 0 }
     }
 
     /// Takes over the leased and pending jobs of earlier terms. Retry delays restart, as they do in the timers.
@@ -140,22 +142,53 @@ impl<'a> RunTracker<'a> {
     pub(super) fn running(&self, promotion: &Promotion) -> CanaryCounts {
         let (replays, mut counts) = (self.replica.replays.borrow().clone(), CanaryCounts::default());
         let shared = self.replica.machine.lock();
-        for (group, runs) in
-            self.by_group.iter().filter(|(group, _)| replays.running_canary(&promotion.topic, group).is_some())
-        {
+        for (group, runs) in &self.by_group {
+            let Some(canary) = replays.running_canary(&promotion.topic, group) else { continue };
             let leases = shared.state.queue(group).into_iter().flat_map(|queue| queue.leases().iter());
             for (first, end, run) in leases.flat_map(|(first, end, _)| runs.within(first, end)) {
                 let Some(owner) = &run.first_owner else { continue };
                 let side = side_of(&mut counts, is_promoted(promotion, &owner.operator, &owner.operator_id));
-                add_run_time(side, run.started_at.unwrap_or(self.term_started_at).elapsed(), end - first);
+                let count = comparable_count(canary, group, shared.state.jobs(), first..end);
+                add_run_time(side, run.started_at.unwrap_or(self.term_started_at).elapsed(), count);
             }
         }
         counts
     }
 
+    /// Expires the leases that hang on an aborted canary, if the old version can take the jobs. This needs no timer:
+    /// a lease either expires by itself, or its renewal leads here.
+    pub(super) fn revoke_hung(&mut self, timers: &mut Timers<'_>, now: Instant) {
+        let replays = self.replica.replays.borrow().clone();
+        let Some(last) = replays.canaries.iter().rfind(|it| it.is_aborted() && it.id > self.drained_canary) else {
+            return;
+        };
+        let (shared, mut limits_ms) = (self.replica.machine.lock(), BTreeMap::new());
+        for (group, queue) in shared.state.queues() {
+            let (Some(runs), Some(timers)) = (self.by_group.get(group), timers.by_group.get_mut(group)) else {
+                continue;
+            };
+            for (first, end, lease) in queue.leases().iter() {
+                let Some(canary) = replays.canary_of(group, &lease.owner).filter(|it| it.is_aborted()) else {
+                    continue;
+                };
+                let limit_ms = *limits_ms.entry(canary.id).or_insert_with(|| revocation_limit_ms(canary));
+                for (offset, run) in runs.each_within(first, end) {
+                    if (now - run.started_at.unwrap_or(self.term_started_at)).as_secs_f64() * 1e3 >= limit_ms
+                        && !gets_job(canary, group, &shared.state.jobs().lanes().needs_of(offset), false)
+                    {
+                        timers.leases.set(offset, offset + 1, now);
+                    }
+                }
+            }
+        }
+        if limits_ms.is_empty() {
+            self.drained_canary = last.id;
+        }
+    }
+
     fn count_for_canary(&self, group: &str, command: &Command, ranges: &[OffsetRange], now: Instant) {
-        let replays = self.replica.replays.borrow();
-        let Some(canary) = replays.running_canary(&self.replica.topic.name, group) else { return };
+        let canary = self.replica.replays.borrow().running_canary(&self.replica.topic.name, group).cloned();
+        let Some(canary) = canary else { return };
         let Some(runs) = self.by_group.get(group) else { return };
         for (first, end, run) in ranges.iter().map(bounds).flat_map(|(first, end)| runs.within(first, end)) {
             let has_failed = match command {
@@ -166,12 +199,14 @@ impl<'a> RunTracker<'a> {
                 _ => continue,
             };
             let Some(owner) = &run.first_owner else { continue };
-            self.replica.canary_counters.record(canary, &owner.operator, &owner.operator_id, |counts| {
-                counts.jobs += end - first;
+            let count = comparable_count(&canary, group, self.replica.machine.lock().state.jobs(), first..end);
+            let is_canary = is_promoted(canary.promotion(), &owner.operator, &owner.operator_id);
+            self.replica.canary_counters.record(&canary, is_canary, |counts| {
+                counts.jobs += count;
                 if has_failed {
-                    counts.failures += end - first;
+                    counts.failures += count;
                 } else if let Some(started_at) = run.started_at {
-                    add_run_time(counts, now - started_at, end - first);
+                    add_run_time(counts, now - started_at, count);
                 }
             });
         }

@@ -28,13 +28,11 @@ use crate::{
 pub(super) struct Timers<'a> {
     replica: &'a Replica,
     pub by_group: BTreeMap<String, GroupTimers>,
-    /// The id of the last hung canary that has no leases left.
-    revoked_canary: u64,
 }
 
 impl<'a> Timers<'a> {
     pub(super) fn new(replica: &'a Replica) -> Self {
-        Self { replica, by_group: BTreeMap::new(), revoked_canary: 0 }
+        Self { replica, by_group: BTreeMap::new() }
     }
 
     /// Gives each outstanding lease and delay its full length from now.
@@ -82,25 +80,6 @@ impl<'a> Timers<'a> {
             let own =
                 queue.leases().iter().filter(|(.., lease)| dead.held(&lease.owner.operator_id, &lease.owner.worker));
             own.for_each(|(first, end, _)| group_timers.leases.set(first, end, now));
-        }
-    }
-
-    /// Expires the leases of a canary that was rolled back because it hung. Its workers may renew them forever.
-    pub(super) fn revoke_hung_canary(&mut self, now: Instant) {
-        let replays = self.replica.replays.borrow().clone();
-        let Some(hung) = replays.canaries.iter().rfind(|it| it.hung && it.id > self.revoked_canary) else { return };
-        let mut has_leases = false;
-        for (group, queue) in self.replica.machine.lock().state.queues() {
-            let Some(group_timers) = self.by_group.get_mut(group) else { continue };
-            for (first, end, lease) in queue.leases().iter() {
-                if replays.canary_of(group, &lease.owner).is_some_and(|canary| canary.hung) {
-                    group_timers.leases.set(first, end, now);
-                    has_leases = true;
-                }
-            }
-        }
-        if !has_leases {
-            self.revoked_canary = hung.id;
         }
     }
 
