@@ -554,9 +554,13 @@ class OperatorMixin(OperatorBase):
             run_blocking(self._operator.close(blocking))
 
     def _run_handlers(self, run: Run) -> None:
+        def work(loop: WorkerLoop) -> None:
+            # The coroutine is created here, since a signal handler that raises can keep the thread from starting.
+            run_blocking(loop.work())
+
         for loop in self._loops(run) * run.job_count_max:
             # Daemon threads, because the interpreter would wait for an executor's threads at exit.
-            threading.Thread(target=run_blocking, args=(loop.work(),), name="arqonbus-job", daemon=True).start()
+            threading.Thread(target=work, args=(loop,), name="arqonbus-job", daemon=True).start()
         run.shutdown.wait().wait()
         if (fatal_error := run.shutdown.fatal_error) is not None:
             run.fail(fatal_error)
