@@ -225,8 +225,9 @@ fn summary(host: &Host, group: GroupId) -> DamageSummary {
 async fn repaired(host: &Host, group: GroupId, count: u64) {
     let done = async {
         loop {
-            let summary = summary(host, group);
-            if summary.repaired_count == count && summary.damaged.is_empty() {
+            // A log is not listed between its first repair and the count of it.
+            let is_done = |it: &DamageSummary| it.group == group && it.repaired_count == count && it.damaged.is_empty();
+            if host.damage_summary().iter().any(is_done) {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
