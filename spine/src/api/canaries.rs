@@ -11,14 +11,13 @@ use crate::{
     canaries::{add_pools, observe},
     error::{Error, ErrorKind, error, invalid, not_found},
     metadata::complete_limits,
-    peer::{call_all, requests::RefreshMetadata},
     state::truncated,
 };
 
 /// Limit on the stored promotion of a canary, in bytes.
 const PROMOTION_SIZE_MAX: usize = 16 << 10;
-/// How long a change waits for the other nodes to apply it.
-const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long an undo waits for the current figures.
+const REVIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl OperatorApi {
     /// Returns the canary after the change.
@@ -46,7 +45,7 @@ impl OperatorApi {
         promotion.time_ms = self.health.now_ms();
         if let Some(running) = published.state.canary(&tenant, &promotion).filter(|it| undo && it.is_running()) {
             // The stored run times decide how long it may keep its jobs. An undo does not depend on getting them.
-            let _ = tokio::time::timeout(PROPAGATION_TIMEOUT, self.canaries.require_within_limits(running)).await;
+            let _ = tokio::time::timeout(REVIEW_TIMEOUT, self.canaries.require_within_limits(running)).await;
         }
         let published = metadata.published();
         let command = match (published.state.canary(&tenant, &promotion), undo) {
@@ -89,8 +88,7 @@ impl OperatorApi {
             }
         };
         metadata.submit(command).await?;
-        metadata.refresh().await;
-        call_all::<RefreshMetadata>(PROPAGATION_TIMEOUT, &self.router.host, self.router.others(), &()).await;
+        self.router.propagate_metadata().await;
         let changed = metadata.published().state.canary(&session.tenant, &promotion).map(|it| (**it).clone());
         changed
             .ok_or_else(|| error(ErrorKind::UnknownOutcome, "the canary is not visible yet; see `arqon replay list`"))
