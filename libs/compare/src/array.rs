@@ -127,9 +127,10 @@ impl Element {
         let ([a, b], [c, d]) = (self.parts(), other.parts());
         let absolute = match (self, other) {
             (Self::Integer(one), Self::Integer(other)) => one.abs_diff(other) as f64,
-            _ => (a - c).hypot(b - d),
+            _ => libm::hypot(a - c, b - d),
         };
-        let largest = a.hypot(b).max(c.hypot(d));
+        // `f64::hypot` would make the binary need glibc 2.35.
+        let largest = libm::hypot(a, b).max(libm::hypot(c, d));
         (self.is_finite() && other.is_finite()).then_some((absolute.min(f64::MAX), largest.min(f64::MAX)))
     }
 }

@@ -12,7 +12,9 @@ const DAY_SECONDS: f64 = 86_400.0;
 /// How far the clock of one worker may be behind that of another.
 const SKEW_SECONDS_MAX: f64 = 60.0;
 /// How far the clock of a worker may be from that of the broker.
-const BROKER_SKEW_SECONDS_MAX: f64 = 300.0;
+const BROKER_SKEW_SECONDS_MAX: f64 = 5.0;
+/// The share by which a steady offset may vary, between those two limits.
+const OFFSET_TOLERANCE: f64 = 0.01;
 /// Fewer values than this can be distinct or ordered by chance.
 const EVIDENCE_COUNT_MIN: usize = 8;
 
@@ -34,7 +36,7 @@ impl Time {
         let (old, new) = (old / unit, new / unit);
         let [old_end, start, end] =
             [original.appended_ms, run.replay_created_ms, run.appended_ms].map(|ms| ms as f64 / 1e3);
-        let tick = [DAY_SECONDS, 3600.0].into_iter().find(|tick| old % tick == 0.0 && new % tick == 0.0);
+        let tick = [DAY_SECONDS, 3600.0, 60.0].into_iter().find(|tick| old % tick == 0.0 && new % tick == 0.0);
         let window = start - tick.unwrap_or(0.0) - BROKER_SKEW_SECONDS_MAX..end + BROKER_SKEW_SECONDS_MAX;
         let old_offset = old - old_end;
         Some(Self { old_offset, drift: new - end - old_offset, is_during_run: window.contains(&new) })
@@ -156,7 +158,9 @@ impl Series<'_> {
         let is_plain = self.baseline_changes().all(is_during_run);
         let drift_max = self.baseline_changes().map(|run| drift(run).abs()).fold(0.0, f64::max);
         !self.paired.iter().chain(self.outside).all(|Row { is_paired, new, baseline }| {
-            let limit = SKEW_SECONDS_MAX + if *is_paired { 0.0 } else { drift_max };
+            let tolerance = new.time.map_or(0.0, |time| OFFSET_TOLERANCE * time.old_offset.abs());
+            let limit =
+                tolerance.clamp(BROKER_SKEW_SECONDS_MAX, SKEW_SECONDS_MAX) + if *is_paired { 0.0 } else { drift_max };
             let is_steady = drift(new).abs().min((drift(new) - drift(baseline)).abs()) <= limit;
             is_steady || (is_plain && is_during_run(new)) || new.shift.to_bits() == baseline.shift.to_bits()
         })

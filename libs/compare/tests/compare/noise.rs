@@ -115,12 +115,16 @@ fn times_are_compared_by_their_offset_from_the_run() {
     for (offsets, passes) in [
         ([0, -40, -10], true),
         ([-900, -1900, -5], true),
-        ([200, 250, -250], true),
+        ([2, 4, -250], true),
+        ([60, 58, 60], true),
         ([32_400, 32_380, 32_400], true),
         ([3600, 7200, 7200], true),
         ([0, 32_400, 0], false),
         ([0, -3600, 0], false),
         ([900, 1000, 900], false),
+        ([60, 240, 60], false),
+        ([30, 0, 30], false),
+        ([0, 30, 0], false),
         ([86_400, 0, 86_400], false),
     ] {
         for job_count in [1, 10, 200] {
