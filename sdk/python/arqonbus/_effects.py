@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from contextvars import ContextVar
 
 from .errors import Invalid
@@ -10,13 +11,19 @@ from .errors import Invalid
 current_replay: ContextVar[tuple[str, str, bool] | None] = ContextVar("arqonbus_replay", default=None)
 """The replay whose job is handled in this context, as in `Replay`."""
 
+loop_replay: ContextVar[tuple[tuple[str, str, bool] | None, Callable[[], object]] | None] = ContextVar(
+    "arqonbus_loop_replay", default=None
+)
+"""The same for the body of `for job in worker`, with a weak reference to its iterator, which a `break` clears."""
+
 _PROCESS_HAS_EFFECTS = os.environ.get("ARQON_JOB_EFFECTS") != "0"
 """`arqon work` sets the variable for its command."""
 
 
 def replay_of(client: object) -> tuple[str, str, bool] | None:
     """The caller's replay. The client that a handler is given knows it in other threads too."""
-    return getattr(client, "_replay", None) or current_replay.get()
+    loop = loop_replay.get()
+    return getattr(client, "_replay", None) or current_replay.get() or (loop[0] if loop and loop[1]() else None)
 
 
 def require_effects(action: str, client: object = None) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import os
+import weakref
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Iterable, Sequence
 from datetime import datetime
@@ -13,7 +14,7 @@ from typing import Any, Generic, Literal, Self, Unpack, overload
 
 from . import _core, arrays, artifacts
 from ._core import Client, Event, NewEvent, Pending, Producer, Receipt, Topic
-from ._effects import require_effects
+from ._effects import loop_replay, require_effects
 from .artifacts import Content, read_in_thread
 from .client import WEEK
 from .connection import CLOSE_SECONDS, Connection, Token, connecting, logger
@@ -206,6 +207,18 @@ class AsyncWorker(AsyncSource[AsyncJob]):
         self._core = core
         connection.resources.add(self)
 
+    def __aiter__(self) -> AsyncIterator[AsyncJob]:
+        async def jobs() -> AsyncIterator[AsyncJob]:
+            while (job := await self.next()) is not None:
+                loop_replay.set((job.replay, reference))
+                yield job
+                loop_replay.set(None)
+                del job
+
+        iterator = jobs()
+        reference = weakref.ref(iterator)
+        return iterator
+
     async def _next(self) -> AsyncJob | None:
         while (job := self._core.take()) is None:
             if not await outcome(self._core.ready()):
@@ -274,12 +287,13 @@ class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, Asyn
         results: str | None = None,
         local_retention: Seconds | None = None,
         local_retention_size: int | None = None,
+        keep_key_order: bool = False,
     ) -> Topic:
         require_effects("create a topic", self)
         retention_seconds = None if retention is None else seconds(retention)
-        local = None if local_retention is None else seconds(local_retention), local_retention_size
+        rest = None if local_retention is None else seconds(local_retention), local_retention_size, keep_key_order
         pending = self._core.create_topic(
-            topic, partitions, replication, retention_seconds, retention_size, attempts_max, exclusive, results, *local
+            topic, partitions, replication, retention_seconds, retention_size, attempts_max, exclusive, results, *rest
         )
         return await outcome(pending)
 

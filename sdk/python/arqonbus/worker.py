@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple, TypeVar, Unpack, overload
 
 from . import _core
-from ._effects import current_replay
+from ._effects import current_replay, loop_replay
 from .connection import Connection
 from .consumer import Remaining, Source
 from .errors import Invalid
@@ -77,11 +78,12 @@ class JobBase(Reporting):
     @contextmanager
     def scope(self) -> Iterator[None]:
         """In `with job.scope():`, writes to the bus raise `Invalid` unless the job `has_effects`, as in a handler."""
-        scope = current_replay.set(self._core.replay)
+        scope, loop = current_replay.set(self._core.replay), loop_replay.set(None)
         try:
             yield
         finally:
             current_replay.reset(scope)
+            loop_replay.reset(loop)
 
     @property
     def is_lost(self) -> bool:
@@ -152,6 +154,20 @@ class Worker(Source[Job]):
         super().__init__()
         self._core = core
         connection.resources.add(self)
+
+    def __iter__(self) -> Iterator[Job]:
+        """The body of the loop runs in the `scope` of its job."""
+
+        def jobs() -> Iterator[Job]:
+            while (job := self.next()) is not None:
+                loop_replay.set((job.replay, reference))
+                yield job
+                loop_replay.set(None)
+                del job
+
+        iterator = jobs()
+        reference = weakref.ref(iterator)
+        return iterator
 
     def _next(self, remaining: Remaining) -> Job | None:
         while (job := self._core.take()) is None:

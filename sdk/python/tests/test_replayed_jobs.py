@@ -125,6 +125,29 @@ def test_a_job_s_scope_follows_its_replay(bus: BusClient, jobs: str, topic: str,
     assert len(list(bus.consume(topic, stop_at_end=True))) == 1 + effects
 
 
+def test_a_loop_over_a_worker_cannot_write_until_it_ends(local_bus: LocalBus, bus: BusClient, jobs: str) -> None:
+    async def loop() -> None:
+        async with await AsyncBusClient.connect(local_bus.url, token=local_bus.token) as client:
+            await client.register_operator(jobs, jobs, version="2")
+            worker = await client.worker(jobs, operator_id=jobs, replays="only")
+            bus.replays.start(jobs, f"{jobs}@2")
+            async for _ in worker:
+                with pytest.raises(Invalid, match="allows no effects"):
+                    await client.submit(jobs, {})
+                break
+            await client.submit(jobs, {})
+
+    bus.submit(jobs, {})
+    asyncio.run(loop())
+    bus.register_operator(jobs, jobs, version="2")
+    for job in bus.worker(jobs, operator_id=jobs, replays="only"):
+        job.complete({})
+        with pytest.raises(Invalid, match="allows no effects"):
+            bus.submit(jobs, {})
+        break
+    assert bus.submit(jobs, {})
+
+
 def test_a_command_cannot_write(local_bus: LocalBus, bus: BusClient, jobs: str, topic: str, tmp_path: Path) -> None:
     (tmp_path / "file").write_text("kept")
     job = "/".join(map(str, bus.submit(jobs, {}).location))
