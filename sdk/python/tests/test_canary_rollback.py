@@ -63,8 +63,11 @@ class Trial:
         jobs = [self.bus.submit(self.jobs, {}, key=key, **options) for key in keys]
         return [cause.operator_version for job in jobs if (cause := job.result(TIMEOUT).cause)]
 
+    def status(self) -> Any:
+        return json.loads(self.cluster.run("replay", "status", self.name, "--json"))["canary"]
+
     def reason(self) -> Any:
-        return json.loads(self.cluster.run("replay", "status", self.name, "--json"))["canary"]["reason"]
+        return self.status()["reason"]
 
 
 @pytest.fixture
@@ -132,6 +135,7 @@ def test_a_canary_over_a_limit_gets_no_more_jobs_and_routed_jobs_do_not_count(tr
 def test_a_job_that_hangs_on_an_undone_canary_reaches_the_old_version(trial: Trial) -> None:
     trial.promote("--canary", "50%", "--canary-grace", "15s")
     key = KEYS[trial.versions(KEYS).index("2")]
+    wait_until(lambda: trial.status()["old"]["jobs"] >= 5)
     started, released = threading.Event(), threading.Event()
     trial.stack.callback(released.set)
 
@@ -143,7 +147,7 @@ def test_a_job_that_hangs_on_an_undone_canary_reaches_the_old_version(trial: Tri
     job = trial.bus.submit(trial.jobs, {}, key=key)
     assert started.wait(TIMEOUT)
     trial.promote("--undo")
-    assert job.result(5 * TIMEOUT).operator_version == "1"
+    assert job.result(2 * TIMEOUT).operator_version == "1"
 
 
 @pytest.mark.full

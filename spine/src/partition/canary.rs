@@ -106,12 +106,13 @@ pub(crate) fn hang_limit_ms(limits: &CanaryLimits, old: &AttemptCounts, normal_m
 
 /// The run time at which an aborted canary loses a job. It is well above those that either version has needed.
 pub(super) fn revocation_limit_ms(canary: &Canary) -> f64 {
-    if canary.hung {
-        return 0.0;
-    }
     let counts = canary.counts.clone().unwrap_or_default();
-    let own_ms = quantile_ms(&counts.canary.unwrap_or_default(), 0.99);
-    hang_limit_ms(&canary.limits.unwrap_or_default(), &counts.old.unwrap_or_default(), own_ms)
+    let [old, own] = [counts.old, counts.canary].map(Option::unwrap_or_default);
+    // Without run times to compare with, the job may only be long, and revoking it would run it twice.
+    if run_time_count(&old) < RUN_TIME_COUNT_MIN {
+        return f64::INFINITY;
+    }
+    if canary.hung { 0.0 } else { hang_limit_ms(&canary.limits.unwrap_or_default(), &old, quantile_ms(&own, 0.99)) }
 }
 
 /// What the monitor has not collected yet of one canary.
@@ -183,6 +184,9 @@ mod tests {
             revocation_limit_ms(&Canary { counts: Some(counts), limits, ..Default::default() }) as u64 / 1_000
         };
         assert_eq!([limit_s(9, 9), limit_s(65_000, 9), limit_s(9, 65_000)], [30, 655, 655]);
+        for hung in [false, true] {
+            assert!(revocation_limit_ms(&Canary { hung, ..Default::default() }).is_infinite());
+        }
     }
 
     #[test]
