@@ -12,7 +12,7 @@ use arqon_sdk::{Client, Event};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 
-use self::expected::Expected;
+use self::expected::{Expected, respell};
 use self::expression::ExpressionScorer;
 use super::inputs::Inputs;
 use super::results::payload_of;
@@ -91,6 +91,9 @@ impl Scoring {
             let mut sample = json!({ "id": ids[0], "expected": row });
             sample["input"] = value;
             let group = self.settings.by.as_ref().and_then(|field| group_of(&sample, field));
+            if self.expected.is_some() {
+                respell(&mut sample["expected"], &results.iter().filter_map(|result| result.to_json().ok()).collect());
+            }
             match self.score_both(sample, &results, &mut timeout_count).await {
                 Ok(scores) => {
                     let (id, group) = (event.job_id(), group.as_deref());

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use csv::{ReaderBuilder, StringRecord, Trim};
+use icu_normalizer::ComposingNormalizerBorrowed;
 use ring::digest::{SHA256, digest};
 use serde_json::{Map, Value};
 
@@ -33,6 +34,32 @@ impl Expected {
     /// The values of a job, without its id.
     pub(super) fn row(&self, id: &str) -> Option<Value> {
         serde_json::from_str(self.rows.get(id)?).ok()
+    }
+}
+
+/// Spells the texts of `expected` as one of `results` does, where they differ only in surrounding spaces or Unicode
+/// normalisation. Both versions get the same spelling, so a version that changes its own still loses.
+pub(super) fn respell(expected: &mut Value, results: &Value) {
+    match expected {
+        Value::String(text) if find_text(results, &|other| other == text.as_str()).is_none() => {
+            let nfc = ComposingNormalizerBorrowed::new_nfc();
+            let wanted = nfc.normalize(text.trim()).into_owned();
+            if let Some(spelling) = find_text(results, &|other| nfc.normalize(other.trim()) == wanted) {
+                spelling.clone_into(text);
+            }
+        }
+        Value::Array(values) => values.iter_mut().for_each(|value| respell(value, results)),
+        Value::Object(fields) => fields.values_mut().for_each(|value| respell(value, results)),
+        _ => {}
+    }
+}
+
+fn find_text<'a>(value: &'a Value, matches: &dyn Fn(&str) -> bool) -> Option<&'a str> {
+    match value {
+        Value::String(text) => matches(text).then_some(text),
+        Value::Array(values) => values.iter().find_map(|value| find_text(value, matches)),
+        Value::Object(fields) => fields.values().find_map(|value| find_text(value, matches)),
+        _ => None,
     }
 }
 
@@ -172,6 +199,20 @@ mod tests {
             assert_eq!(parse(file), Ok([("7".to_owned(), r#"{"label":"é","p":0.5}"#.into())].into()));
         }
         assert_eq!(&*parse(b"id,a,b\n01,7,TRUE\n02,007,False").unwrap()["01"], r#"{"a":"7","b":true}"#);
+    }
+
+    #[test]
+    fn a_label_is_spelled_as_in_the_results() {
+        for (label, results, spelled) in [
+            ("e\u{301} ", ["x", "é"], "é"),
+            ("é", ["e\u{301}", "x"], "e\u{301}"),
+            ("a", ["a ", "a"], "a"),
+            ("a", ["A", "b"], "a"),
+        ] {
+            let mut row = serde_json::json!({ "labels": [label] });
+            respell(&mut row, &results.into());
+            assert_eq!(row["labels"][0], spelled);
+        }
     }
 
     #[test]
