@@ -220,10 +220,6 @@ pub(crate) fn console_cluster(
 #[derive(Clone, Debug)]
 pub struct Control {
     current: arqon_admin::Control,
-    /// What [`Control::reconnect`] needs.
-    addresses: String,
-    ca: Option<Vec<u8>>,
-    token: String,
 }
 
 impl Deref for Control {
@@ -253,14 +249,7 @@ impl Control {
     // Uses TLS if there is a `ca`.
     async fn connect_with_ca(ca: Option<Vec<u8>>, addresses: &str, token: &str) -> Result<Self, Failure> {
         let current = arqon_admin::Control::connect(addresses, ca.as_deref(), token, &warn).await?;
-        Ok(Self { current, addresses: addresses.to_owned(), ca, token: token.to_owned() })
-    }
-
-    /// Switches to the first node that responds now. Keeps the current one if none does.
-    pub(crate) async fn reconnect(&mut self) {
-        if let Ok(control) = Self::connect_with_ca(self.ca.clone(), &self.addresses, &self.token).await {
-            *self = control;
-        }
+        Ok(Self { current })
     }
 }
 

@@ -1,18 +1,14 @@
 //! The connections to the nodes: one control channel for each node, and one SDK client for each token in use.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use arqon_admin::Control;
-use arqon_proto::wire;
+use arqon_admin::{Control, ControlNodes};
 use arqon_sdk::{Client, Options, Producer, ProducerOptions};
-use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::Instant;
 use tonic::metadata::{Ascii, MetadataValue};
-use tonic::transport::{Channel, Endpoint};
 
 use crate::config::{Cluster, StartError};
 use crate::error::Error;
@@ -24,18 +20,12 @@ const CLIENT_COUNT_MAX: usize = 256;
 const PRODUCER_COUNT_MAX: usize = 32;
 /// Long enough for a leader election, and short enough for a person who is waiting.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// A node may wait 3 s for a new key from an identity provider.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// If a node has not responded within this time, the next one is tried in parallel.
-const PROBE_NEXT_DELAY: Duration = Duration::from_millis(500);
 /// Comparisons of replays that run at once. Each needs memory and temporary files in proportion to its jobs.
 const COMPARISON_COUNT_MAX: usize = 2;
 
 pub(crate) struct Nodes {
     options: Options,
-    control: Vec<(String, Channel)>,
-    /// The index of the node that responded last.
-    preferred: AtomicUsize,
+    control: Arc<ControlNodes>,
     connections: Mutex<HashMap<String, (Arc<Connection>, Instant)>>,
     pub comparisons: Semaphore,
 }
@@ -58,12 +48,9 @@ impl Nodes {
         (options.ca, options.request_timeout) = (ca, REQUEST_TIMEOUT);
         let trial = Client::lazy(Options { token: "-".to_owned(), ..options.clone() });
         trial.map_err(|error| StartError::Config(format!("--server: {error}")))?;
-        let open =
-            |at: &Endpoint| (at.uri().authority().map(ToString::to_string).unwrap_or_default(), at.connect_lazy());
         Ok(Self {
             options,
-            control: control.iter().map(open).collect(),
-            preferred: AtomicUsize::new(0),
+            control: ControlNodes::new(&control),
             connections: Mutex::default(),
             comparisons: Semaphore::new(COMPARISON_COUNT_MAX),
         })
@@ -74,30 +61,14 @@ impl Nodes {
         let authorization = format!("Bearer {token}").parse::<MetadataValue<Ascii>>();
         let authorization = authorization
             .map_err(|_| Error::with_code("AUTHENTICATION_FAILED", "the token must be one line of ASCII"))?;
-        let (count, first) = (self.control.len(), self.preferred.load(Relaxed));
-        let mut untried = (first..first + count).map(|index| index % count).peekable();
-        let (mut probes, mut problems, mut rejection) = (FuturesUnordered::new(), Vec::new(), None);
-        loop {
-            if let Some(index) = untried.next() {
-                let control = Control::new(self.control[index].1.clone(), authorization.clone());
-                probes.push(async move { (index, probe(control).await) });
-            }
-            let probed = tokio::select! {
-                probed = probes.next() => probed,
-                () = sleep(PROBE_NEXT_DELAY), if untried.peek().is_some() => continue,
-            };
-            match probed {
-                Some((index, Ok(control))) => {
-                    self.preferred.store(index, Relaxed);
-                    return Ok(control);
-                }
-                Some((_, Err(status))) if status.code() == tonic::Code::Unauthenticated => rejection = Some(status),
-                Some((index, Err(status))) => problems.push(format!("{} ({})", self.control[index].0, cause(&status))),
-                None => break,
+        let mut search = self.control.search(&authorization).await;
+        match (search.found, search.rejections.pop()) {
+            (Some(_), _) => Ok(Control::with_failover(self.control.clone(), authorization)),
+            (None, Some((_, rejection))) => Err(rejection.into()),
+            (None, None) => {
+                Err(Error::with_code("UNREACHABLE", format!("cannot reach any node: {}", search.problems.join(", "))))
             }
         }
-        let unreachable = || Error::with_code("UNREACHABLE", format!("cannot reach any node: {}", problems.join(", ")));
-        Err(rejection.map_or_else(unreachable, Error::from))
     }
 
     /// The client of a token that has been authenticated. It connects with its first request.
@@ -120,26 +91,6 @@ impl Nodes {
     pub(crate) fn close_idle_clients(&self) {
         lock(&self.connections).retain(|_, (_, used)| used.elapsed() < CLIENT_IDLE_TIME);
     }
-}
-
-/// The request names no topic and fails, but the node checks the token first.
-async fn probe(mut control: Control) -> Result<Control, tonic::Status> {
-    let request = control.request(wire::DescribeTopic::default());
-    match timeout(PROBE_TIMEOUT, control.client().describe_topic(request)).await {
-        Err(_) => Err(tonic::Status::unavailable("no response")),
-        // Only transport errors have a source.
-        Ok(Err(status))
-            if status.code() == tonic::Code::Unauthenticated || std::error::Error::source(&status).is_some() =>
-        {
-            Err(status)
-        }
-        Ok(_) => Ok(control),
-    }
-}
-
-fn cause(status: &tonic::Status) -> String {
-    let sources = std::iter::successors(std::error::Error::source(status), |error| error.source());
-    sources.last().map_or_else(|| status.message().to_owned(), ToString::to_string)
 }
 
 impl Connection {

@@ -1,6 +1,6 @@
 //! Decoding errors, and the names of wire error codes.
 
-use crate::wire;
+use crate::{limits, wire};
 
 const SCHEMA_RULE: &str = ", or does not end in a version, as in arqonbus.nvm.job.v1";
 
@@ -52,7 +52,7 @@ pub enum DecodeError {
         value: u64,
     },
     /// A field is over its limit.
-    #[error("{field} has {size} {}, the limit is {limit}{}", unit(field), advice(field))]
+    #[error("{}", too_large(field, *size, *limit))]
     TooLarge {
         /// Which field.
         field: &'static str,
@@ -79,6 +79,24 @@ pub enum DecodeError {
         /// Which message.
         what: &'static str,
     },
+}
+
+fn too_large(field: &str, size: usize, limit: usize) -> String {
+    match other_protocol(size).filter(|_| field == "frame" && size > limits::FRAME_SIZE_MAX) {
+        Some(protocol) => format!("the other end speaks {protocol}, not the ArqonBus protocol"),
+        None => format!("{field} has {size} {}, the limit is {limit}{}", unit(field), advice(field)),
+    }
+}
+
+/// The protocol whose first four bytes, read as a length prefix, give a frame of `size` bytes.
+fn other_protocol(size: usize) -> Option<&'static str> {
+    match &u32::try_from(size.checked_sub(4)?).ok()?.to_le_bytes() {
+        b"HTTP" | b"GET " | b"HEAD" | b"POST" | b"PUT " => Some("HTTP"),
+        // The HTTP/2 preface of a client, or the SETTINGS frame of a server.
+        b"PRI " | [0, 0, _, 4] => Some("gRPC"),
+        [0x16, 3, _, _] => Some("TLS"),
+        _ => None,
+    }
 }
 
 fn unit(field: &str) -> &'static str {

@@ -158,6 +158,14 @@ mod tests {
     }
 
     #[test]
+    fn another_protocol_is_named() {
+        for (prefix, protocol) in [(b"HTTP", "speaks HTTP"), (b"PRI ", "speaks gRPC"), (b"\0\0\x18\x04", "speaks gRPC")]
+        {
+            assert!(frame_size(prefix).unwrap_err().to_string().contains(protocol), "{protocol}");
+        }
+    }
+
+    #[test]
     fn sizes_over_the_limit_are_refused_before_anything_is_allocated() {
         assert!(frame_size(&u32::MAX.to_le_bytes()).is_err());
         assert!(frame_size(&0u32.to_le_bytes()).is_err());

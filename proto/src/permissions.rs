@@ -139,7 +139,9 @@ needs! {
     MovePartitionRequest(_request) => Need::Cluster,
     TransferLeaderRequest(_request) => Need::Cluster,
     FinishUpgradeRequest(_request) => Need::Cluster,
+    ReleaseRetentionRequest(_request) => Need::Cluster,
     ArchiveStatusRequest(_request) => Need::Cluster,
+    RepairArchiveRequest(_request) => Need::Cluster,
     DisableArchiveRequest(_request) => Need::Cluster,
     BackUpMetadataRequest(_request) => Need::Cluster,
     ReadBackupRequest(_request) => Need::Cluster,
@@ -225,6 +227,7 @@ impl<'a> Need<'a> {
             Body::WatchIdentity(request) => request.need(),
             Body::ReportRefusal(request) => request.need(),
             Body::Hello(_) | Body::Credit(_) | Body::Ping(_) | Body::Pong(_) | Body::Detach(_) => return None,
+            Body::CheckNode(_) | Body::NodeChecked(_) => return None,
             Body::Welcome(_)
             | Body::Error(_)
             | Body::Produced(_)
@@ -310,8 +313,8 @@ impl<'a> Need<'a> {
             Self::Results(_) => format!("the token does not allow publish:{topic}"),
             Self::AnyOfTopic(_) => {
                 format!(
-                    "the token does not allow subscribe:{topic} or publish:{topic} or admin:{topic} or read:{topic}; \
-                     it has no permission on this topic"
+                    "the token does not allow subscribe:{topic} or read:{topic} (to read), or publish:{topic} (to \
+                     publish); it has no permission on this topic"
                 )
             }
             Self::Cluster => "the token does not have the permission admin:cluster".to_owned(),
@@ -331,12 +334,14 @@ mod tests {
     const CONTROL: &str = include_str!("../proto/arqonbus/v1/control.proto");
 
     /// Connection-level frames, which need no permission, and responses.
-    const OTHERS: [&str; 28] = [
+    const OTHERS: [&str; 30] = [
         "Detach",
         "Hello",
         "Credit",
         "Ping",
         "Pong",
+        "CheckNode",
+        "NodeChecked",
         "Welcome",
         "Error",
         "Produced",
@@ -376,7 +381,7 @@ mod tests {
     #[test]
     fn every_request_of_a_frame_is_in_the_table() {
         let bodies = bodies();
-        assert_eq!(bodies.len(), 62);
+        assert_eq!(bodies.len(), 64);
         for (message, number) in bodies {
             // An empty message in the field of that number.
             let tag = (u32::from(number) << 3) | 2;
@@ -394,7 +399,7 @@ mod tests {
     fn every_call_of_the_control_plane_is_in_the_table() {
         let calls = CONTROL.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split(['(', ')']).nth(1));
         let calls: BTreeSet<_> = calls.map(|call| call.trim_start_matches(".arqonbus.v1.")).collect();
-        assert_eq!(calls.len(), 51);
+        assert_eq!(calls.len(), 53);
         for call in calls {
             assert!(MESSAGES.contains(&call), "{call}");
         }

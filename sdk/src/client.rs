@@ -101,7 +101,7 @@ impl Client {
         Ok(Self::with_router(Router::new(options, credentials, None)?))
     }
 
-    fn with_router(router: Router) -> Self {
+    fn with_router(router: Arc<Router>) -> Self {
         Self { session: Session::new(router, |router, event| Box::pin(large_payload::resolve(router, event))) }
     }
 

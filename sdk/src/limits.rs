@@ -37,6 +37,8 @@ pub const HOLD_COUNT_MIN: usize = 32;
 pub const HOLD_TIME_MAX: Duration = Duration::from_secs(1);
 /// Connect timeout when asking one of several servers for fresher leader metadata.
 pub const FALLBACK_CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// After this long without a response from a server, another one is asked as well.
+pub const SLOW_SERVER_TIME: Duration = Duration::from_millis(250);
 /// Interval for checking batch timeouts.
 pub const TICK_MAX: Duration = Duration::from_millis(250);
 /// Longest linger of a producer.

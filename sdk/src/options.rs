@@ -25,11 +25,13 @@ pub struct Options {
     pub connect_timeout: Duration,
     /// Timeout for one response. The request is then retried if that is safe.
     pub attempt_timeout: Duration,
-    /// Initial retry backoff. Doubles with each retry, with jitter.
+    /// Initial retry backoff. Doubles with each retry, with jitter. After a lost connection or leader, retries start at
+    /// a tenth of it and grow more slowly.
     pub backoff_min: Duration,
     /// Maximum retry backoff. Short, because most retries wait for a leader election, which takes up to two seconds.
     pub backoff_max: Duration,
-    /// An idle connection is pinged after this interval, and closed after three intervals of silence.
+    /// An idle connection is pinged after this interval, and closed after three intervals of silence. A node that the
+    /// other nodes report as failed is left sooner.
     pub keepalive: Duration,
 }
 

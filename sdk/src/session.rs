@@ -29,15 +29,9 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    pub(crate) fn new(router: Router, resolve_payload: ResolvePayload) -> Self {
+    pub(crate) fn new(router: Arc<Router>, resolve_payload: ResolvePayload) -> Self {
         let results = Arc::new(Results::new(resolve_payload));
-        Self {
-            router: Arc::new(router),
-            interlocks: Arc::default(),
-            silencers: Arc::default(),
-            lanes: Arc::default(),
-            results,
-        }
+        Self { router, interlocks: Arc::default(), silencers: Arc::default(), lanes: Arc::default(), results }
     }
 
     pub(crate) fn payload_loader(&self) -> Arc<PayloadLoader> {

@@ -18,6 +18,7 @@ mod no_websocket;
 pub(crate) mod retry;
 pub(crate) mod router;
 pub(crate) mod socket;
+mod staggered;
 mod tls;
 #[cfg(feature = "websocket")]
 mod websocket;

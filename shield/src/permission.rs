@@ -75,7 +75,7 @@ mod tests {
         assert!(allowed(&[], &Body::Produce(token)));
         assert!(allowed(&["execute:x"], &describe) && allowed(&["publish:x.jobs"], &describe));
         let error = check(&session(&[]), &describe).unwrap_err();
-        assert!(error.message.contains("subscribe:x.jobs or publish:x.jobs or admin:x.jobs or read:x.jobs"));
+        assert!(error.message.contains("subscribe:x.jobs or read:x.jobs (to read), or publish:x.jobs (to publish)"));
         assert!(check(&session(&["subscribe:*"]), &Body::Welcome(wire::Welcome::default())).is_err());
         for request in [Body::CreateTopic(Default::default()), Body::PauseQueue(Default::default())] {
             assert_eq!(check(&session(&["admin:*"]), &request).unwrap_err().code(), ErrorCode::AuthorizationDenied);

@@ -7,6 +7,7 @@
 //! ```
 
 pub(crate) mod forward;
+pub(crate) mod growth;
 pub(crate) mod halted;
 pub(crate) mod leader_requests;
 pub(crate) mod statuses;
@@ -19,7 +20,10 @@ use std::{
 
 use arqon_proto::{GroupId, NodeId, OPERATOR_TOPIC, SYSTEM_TENANT, Session, wire};
 use arqon_raft::Host;
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep},
+};
 
 use self::{halted::HaltedReplicas, leader_requests::LeaderRequest};
 use crate::{
@@ -36,7 +40,9 @@ const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for finding a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-const LEADER_RETRY_DELAY: Duration = Duration::from_millis(50);
+const LEADER_RETRY_DELAY: Duration = Duration::from_millis(20);
+/// How long a node counts as shutting down after it last announced that.
+const SHUTDOWN_NOTICE_LIFETIME: Duration = Duration::from_secs(1);
 
 /// Maximum concurrent requests to a topic's partition leaders.
 pub(crate) const PARTITION_COUNT_MAX: usize = 16;
@@ -50,11 +56,24 @@ pub(crate) struct Router {
     pub halted: HaltedReplicas,
     /// Leaders of groups with no local replica, as reported by other nodes.
     remote_leaders: Mutex<HashMap<GroupId, NodeId>>,
+    /// Wakes the task that polls for `remote_leaders`.
+    pub remote_leaders_stale: Notify,
+    /// When each node last announced that it is shutting down.
+    shutdowns: Mutex<HashMap<NodeId, Instant>>,
 }
 
 impl Router {
     pub(crate) fn new(node: NodeId, host: Host, metadata: MetadataGroup, replicas: Arc<Replicas>) -> Self {
-        Self { node, host, metadata, replicas, halted: HaltedReplicas::default(), remote_leaders: Mutex::default() }
+        Self {
+            node,
+            host,
+            metadata,
+            replicas,
+            halted: HaltedReplicas::default(),
+            remote_leaders: Mutex::default(),
+            remote_leaders_stale: Notify::new(),
+            shutdowns: Mutex::default(),
+        }
     }
 
     /// Looks up the topic `name` for `session`.
@@ -140,7 +159,21 @@ impl Router {
         {
             return Some(NodeId(only.node));
         }
-        self.remote_leaders.lock().unwrap_or_else(PoisonError::into_inner).get(&group).copied()
+        let leader = self.remote_leaders.lock().unwrap_or_else(PoisonError::into_inner).get(&group).copied();
+        if !leader.is_some_and(|leader| self.host.peer_reachable(leader)) {
+            self.remote_leaders_stale.notify_one();
+        }
+        leader
+    }
+
+    pub(crate) fn record_shutdown(&self, node: NodeId) {
+        self.shutdowns.lock().unwrap_or_else(PoisonError::into_inner).insert(node, Instant::now());
+    }
+
+    /// Whether `node` has announced that it is shutting down.
+    pub(crate) fn is_shutting_down(&self, node: NodeId) -> bool {
+        let shutdowns = self.shutdowns.lock().unwrap_or_else(PoisonError::into_inner);
+        shutdowns.get(&node).is_some_and(|at| at.elapsed() < SHUTDOWN_NOTICE_LIFETIME)
     }
 
     pub(crate) fn set_remote_leaders(&self, leaders: HashMap<GroupId, NodeId>) {
@@ -155,6 +188,11 @@ impl Router {
     /// All cluster nodes except this one.
     pub(crate) fn others(&self) -> Vec<NodeId> {
         self.nodes().iter().map(|info| NodeId(info.node)).filter(|node| *node != self.node).collect()
+    }
+
+    /// Whether this node does not hear from a majority of the nodes.
+    pub(crate) fn is_isolated(&self) -> bool {
+        !is_majority(self.nodes().iter().map(|info| NodeId(info.node)), |node| self.host.peer_reachable(node))
     }
 
     /// `host:port` of a node's client port.

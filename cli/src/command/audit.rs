@@ -82,7 +82,6 @@ async fn print_records(args: &AuditArgs) -> Result<(), Failure> {
                     eprintln!("arqon: warning: {}; retrying", Failure::from(status));
                 }
                 tokio::time::sleep(RETRY_DELAY).await;
-                control.reconnect().await;
                 continue;
             }
             Err(status) => return Err(status.into()),

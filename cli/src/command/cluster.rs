@@ -10,6 +10,7 @@ mod finish_upgrade;
 mod init;
 mod r#move;
 mod recover;
+mod release_retention;
 mod remove_node;
 pub(super) mod restore;
 mod status;
@@ -87,6 +88,10 @@ pub enum ClusterCommand {
     #[command(after_help = "Example: arqon cluster restore --from s3://bus/production --config node.toml\n\n\
         The node's data directory must be empty. The backup is read with the credentials of its [archive] section.")]
     Restore(restore::RestoreArgs),
+    /// After a restore, let events expire by age again
+    #[command(after_help = "Example: arqon cluster release-retention --yes\n\n\
+        First raise the retention of the topics whose old events you want to keep.")]
+    ReleaseRetention(release_retention::ReleaseArgs),
 }
 
 /// The connection and output flags of these subcommands.
@@ -136,6 +141,7 @@ pub async fn cluster(command: ClusterCommand) -> Result<(), Failure> {
         ClusterCommand::TransferLeader(args) => transfer_leader::transfer_leader(args).await,
         ClusterCommand::Backup(args) => backup::backup(args).await,
         ClusterCommand::Restore(args) => restore::restore(args).await,
+        ClusterCommand::ReleaseRetention(args) => release_retention::release_retention(args).await,
         ClusterCommand::Recover(args) => recover::recover(args).await,
     }
 }
@@ -177,7 +183,6 @@ async fn watch(
             }
             Err(_) if failure_count < FAILURE_COUNT_MAX => {
                 failure_count += 1;
-                control.reconnect().await;
             }
             Err(error) => return Err(error.into()),
         }

@@ -2,23 +2,17 @@
 
 use std::time::Duration;
 
-use arqon_proto::wire;
 use arqon_sdk::Client;
 use futures_util::future::BoxFuture;
-use futures_util::stream::{FuturesUnordered, StreamExt};
-use tokio::time::{sleep, timeout};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint};
 
+use crate::failover::{ControlNodes, PROBE_TIMEOUT};
 use crate::{Control, Error, Progress, ProgressFn};
 
 /// By default, a node's control port is this far above its client port.
 pub const CONTROL_STEP: u16 = 5;
 const CONTROL_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The time for a node to connect and check the token. It may wait 3 s for a new key from an identity provider.
-const CONTROL_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// If a node has not responded within this time, the next one is tried in parallel.
-const CONTROL_NEXT_DELAY: Duration = Duration::from_secs(2);
 /// During a call the node is pinged, so that the call fails early when the node freezes.
 const CONTROL_PING_INTERVAL: Duration = Duration::from_secs(3);
 const CONTROL_PING_TIMEOUT: Duration = Duration::from_secs(9);
@@ -59,7 +53,7 @@ pub fn control_addresses(servers: &str, given: Option<&str>) -> Result<String, E
 
 impl Control {
     /// Connects to the first of `addresses` (comma-separated `host:port`) that responds and accepts the token, with TLS
-    /// if there is a `ca` to trust.
+    /// if there is a `ca` to trust. Later calls fail over to the other addresses.
     ///
     /// # Errors
     /// Every address failed. The error gives the reason for each.
@@ -72,62 +66,28 @@ impl Control {
         let authorization = format!("Bearer {token}").parse::<MetadataValue<Ascii>>();
         let authorization =
             authorization.map_err(|_| Error::invalid_argument("the token must be one line of ASCII"))?;
-        let mut untried = Vec::from_iter(addresses.rsplit(',').map(str::trim).filter(|address| !address.is_empty()));
-        let (mut probes, mut problems, mut rejections) = (FuturesUnordered::new(), Vec::new(), Vec::new());
-        loop {
-            if let Some(address) = untried.pop() {
-                let probe = Self::probe(endpoint(address, ca)?, authorization.clone());
-                probes.push(async move { (address, timeout(CONTROL_PROBE_TIMEOUT, probe).await) });
+        let addresses = addresses.split(',').map(str::trim).filter(|address| !address.is_empty());
+        let nodes = ControlNodes::new(&addresses.map(|address| endpoint(address, ca)).collect::<Result<Vec<_>, _>>()?);
+        let search = nodes.search(&authorization).await;
+        for (address, status) in search.rejections {
+            let error = Error::from(status);
+            if search.found.is_none() {
+                return Err(error);
             }
-            let probed = tokio::select! {
-                probed = probes.next() => probed,
-                () = sleep(CONTROL_NEXT_DELAY), if !untried.is_empty() => continue,
-            };
-            match probed {
-                Some((_, Ok(Ok(current)))) => {
-                    for (address, error) in &rejections {
-                        let notice =
-                            format!("skipping {address}, which rejects a token that other nodes accept: {error}");
-                        progress(Progress::Notice(notice));
-                    }
-                    return Ok(current);
-                }
-                Some((address, Ok(Err(ProbeError::Rejected(error))))) => rejections.push((address, error)),
-                Some((address, Ok(Err(ProbeError::Unreachable(reason))))) => {
-                    problems.push(format!("{address} ({reason})"))
-                }
-                Some((address, Err(_))) => problems.push(format!("{address} (no response)")),
-                None => break,
-            }
+            progress(Progress::Notice(format!(
+                "skipping {address}, which rejects a token that other nodes accept: {error}"
+            )));
         }
-        if let Some((_, error)) = rejections.into_iter().next() {
-            return Err(error);
+        if search.found.is_none() {
+            let message = format!(
+                "cannot reach the control plane at {}; --server takes client ports, and the control port is \
+                 {CONTROL_STEP} above unless --control names it",
+                search.problems.join(", ")
+            );
+            return Err(Error::failed(message).with_code("UNREACHABLE"));
         }
-        Err(Error::failed(format!("cannot reach the control plane at {}", problems.join(", ")))
-            .with_code("UNREACHABLE"))
+        Ok(Self::with_failover(nodes, authorization))
     }
-
-    /// Connects, and checks that the node accepts the token. The request names no topic and fails, but the node checks
-    /// the token first.
-    async fn probe(endpoint: Endpoint, authorization: MetadataValue<Ascii>) -> Result<Self, ProbeError> {
-        let channel = endpoint.connect().await.map_err(|error| ProbeError::Unreachable(root_cause(&error)))?;
-        let mut control = Self::new(channel, authorization);
-        let request = control.request(wire::DescribeTopic::default());
-        match control.client().describe_topic(request).await {
-            Err(status) if status.code() == tonic::Code::Unauthenticated => Err(ProbeError::Rejected(status.into())),
-            // Only transport errors have a source.
-            Err(status) if std::error::Error::source(&status).is_some() => {
-                Err(ProbeError::Unreachable(root_cause(&status)))
-            }
-            _ => Ok(control),
-        }
-    }
-}
-
-/// Why a node is not used.
-enum ProbeError {
-    Rejected(Error),
-    Unreachable(String),
 }
 
 /// The control plane at `address`, with TLS when there is a `ca` to trust.
@@ -139,7 +99,7 @@ pub fn endpoint(address: &str, ca: Option<&[u8]>) -> Result<Endpoint, Error> {
         // The connect timeout covers TCP only, and the kernel accepts connections for a frozen process.
         Some(ca) => Endpoint::from_shared(format!("https://{address}")).and_then(|endpoint| {
             let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca));
-            endpoint.tls_config(tls.timeout(CONTROL_PROBE_TIMEOUT))
+            endpoint.tls_config(tls.timeout(PROBE_TIMEOUT))
         }),
         None => Endpoint::from_shared(format!("http://{address}")),
     };
@@ -149,15 +109,6 @@ pub fn endpoint(address: &str, ca: Option<&[u8]>) -> Result<Endpoint, Error> {
         .http2_keep_alive_interval(CONTROL_PING_INTERVAL)
         .keep_alive_timeout(CONTROL_PING_TIMEOUT)
         .timeout(CONTROL_TIMEOUT))
-}
-
-/// The root cause of an error. tonic only says "transport error", and keeps the reason in the source chain.
-pub fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut cause = error;
-    while let Some(next) = cause.source() {
-        cause = next;
-    }
-    cause.to_string()
 }
 
 #[cfg(test)]

@@ -1,29 +1,40 @@
 //! An authenticated client of the gRPC control plane.
 
+use std::sync::Arc;
+
 use arqon_proto::wire::control_client::ControlClient;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
+
+use crate::failover::{ControlNodes, FailoverChannel};
 
 /// The warning for a response for which [`is_stale`] is true.
 pub const STALE_WARNING: &str =
     "the node cannot reach a quorum; the current state is unknown, and this list may be stale";
 
-/// A connection to the control plane of one node, and the token to send with each request.
+/// A connection to the control plane, and the token to send with each request.
 #[derive(Clone, Debug)]
 pub struct Control {
-    client: ControlClient<Channel>,
+    client: ControlClient<FailoverChannel>,
     authorization: MetadataValue<Ascii>,
 }
 
 impl Control {
-    /// `authorization` is the value of the header of that name: `Bearer TOKEN`.
+    /// A client of one node. `authorization` is the value of the header of that name: `Bearer TOKEN`.
     #[must_use]
     pub fn new(channel: Channel, authorization: MetadataValue<Ascii>) -> Self {
+        Self::with_failover(ControlNodes::of_channels(vec![(String::new(), channel)]), authorization)
+    }
+
+    /// Like [`Control::new`], but moves to another of `nodes` when the current one fails. There must be at least one.
+    #[must_use]
+    pub fn with_failover(nodes: Arc<ControlNodes>, authorization: MetadataValue<Ascii>) -> Self {
+        let channel = FailoverChannel { nodes, authorization: authorization.clone() };
         Self { client: ControlClient::new(channel), authorization }
     }
 
     /// The generated gRPC client. Build its requests with [`Control::request`].
-    pub fn client(&mut self) -> &mut ControlClient<Channel> {
+    pub fn client(&mut self) -> &mut ControlClient<FailoverChannel> {
         &mut self.client
     }
 

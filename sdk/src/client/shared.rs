@@ -25,7 +25,7 @@ impl SharedConnections {
     /// # Errors
     /// [`Error::Invalid`] for wrong options, or a CA that cannot be read.
     pub fn new(options: &Options, credentials: &Credentials) -> Result<Self, Error> {
-        let router = |_| Router::new(options.clone(), credentials.clone(), None).map(Arc::new);
+        let router = |_| Router::new(options.clone(), credentials.clone(), None);
         let routers = (0..LINK_COUNT).map(router).collect::<Result<_, _>>()?;
         Ok(Self { routers, next: Arc::default() })
     }

@@ -534,7 +534,7 @@ impl InFlight {
             if slot.state != State::Waiting || slot.deadline > now {
                 continue;
             }
-            let error = timed_out(&self.name, &self.last_error);
+            let error = timed_out(&self.name, &self.router.timeout_reason(&self.last_error));
             if !slot.maybe_written && !slot.is_reported {
                 self.fail(index, &error);
             } else if !slot.is_reported {

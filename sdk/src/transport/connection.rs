@@ -38,7 +38,7 @@ pub(crate) struct Connection {
     link: Arc<Link>,
     /// The server does not allow other clients to share it.
     is_dedicated: AtomicBool,
-    _hold: Hold,
+    hold: Hold,
 }
 
 /// Resources released when the connection is dropped.
@@ -61,7 +61,7 @@ impl Drop for Attached {
 
 impl Connection {
     fn new(welcome: wire::Welcome, token: Arc<str>, inbox: Arc<Inbox>, link: Arc<Link>, hold: Hold) -> Self {
-        Self { welcome, token: Mutex::new(token), inbox, link, is_dedicated: AtomicBool::new(false), _hold: hold }
+        Self { welcome, token: Mutex::new(token), inbox, link, is_dedicated: AtomicBool::new(false), hold }
     }
 
     /// Dials `address`, shakes hands and starts the connection's tasks.
@@ -130,6 +130,16 @@ impl Connection {
         &self.welcome
     }
 
+    /// The link, unless this client is attached to a Shield's.
+    pub(super) fn own_link(&self) -> Option<&Arc<Link>> {
+        matches!(self.hold, Hold::Link { .. }).then_some(&self.link)
+    }
+
+    /// Whether the node has reported that it does not hear from a majority.
+    pub(crate) fn is_isolated(&self) -> bool {
+        self.link.is_isolated.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn is_alive(&self) -> bool {
         self.inbox.end().is_none()
     }
@@ -176,6 +186,7 @@ impl Connection {
         }
         let (id, outgoing) = self.inbox.register(reply, body, payload)?;
         self.link.queue(outgoing);
+        self.link.requested.notify_one();
         Ok(id)
     }
 

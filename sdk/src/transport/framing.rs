@@ -28,6 +28,7 @@ use crate::{
 };
 
 const SLICE_COUNT_MAX: usize = 64;
+const PORT_ADVICE: &str = "check the port: a node's client port is 7700 by default, and a Shield needs ws://HOST:PORT";
 
 /// The receiving half of a connection.
 pub(crate) enum FrameReader {
@@ -57,13 +58,19 @@ impl FrameReader {
         }
     }
 
-    // Explains a failed handshake if the server expected TLS.
+    // Explains a failed handshake if the server expected TLS, or may be on another kind of port.
     fn explain(&self, reason: String) -> String {
         match self {
             Self::Tcp(_, received) if is_tls_alert(received.pending()) => {
                 "the server expects a TLS handshake; set a CA certificate (ca)".to_owned()
             }
-            _ => reason,
+            Self::Tcp(_, received) if received.pending().is_empty() => {
+                format!(
+                    "{reason} during the handshake; the node may be stopping or at its connection limit, or else {PORT_ADVICE}"
+                )
+            }
+            Self::Tcp(..) => format!("{reason}; {PORT_ADVICE}"),
+            Self::WebSocket(_) => reason,
         }
     }
 }
@@ -170,13 +177,11 @@ pub(crate) async fn dial(
         writer.push(vec![frame]);
         poll_fn(|context| writer.poll_write(context)).await.map_err(unreachable)?;
         let answer = reader.next().await.map_err(|reason| unreachable(reader.explain(reason)))?;
-        let (answer, _) =
-            wire::Frame::from_wire(answer).map_err(|source| Error::BadData { server: address.to_string(), source })?;
-        match answer.body {
+        match wire::Frame::from_wire(answer).ok().and_then(|(answer, _)| answer.body) {
             Some(Body::Welcome(welcome)) if CLIENT_VERSIONS.contains(welcome.version) => Ok((reader, writer, welcome)),
             Some(Body::Welcome(welcome)) => Err(no_common_version(welcome.version)),
             Some(Body::Error(error)) => Err(error.into()),
-            _ => Err(Error::unexpected(address.as_str())),
+            _ => Err(unreachable(format!("unexpected response to the handshake; {PORT_ADVICE}"))),
         }
     };
     timeout(options.connect_timeout, attempt)

@@ -24,17 +24,20 @@ use std::{
 use arqon_proto::{frame_client, wire};
 use bytes::Bytes;
 use tokio::{
-    sync::Notify,
+    sync::{Notify, oneshot},
     task::AbortHandle,
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 use wire::frame::Body;
 
 use super::{
     framing::{FrameReader, FrameWriter},
-    inbox::Inbox,
+    inbox::{Inbox, Reply},
 };
 use crate::{error::Error, limits, options::Address};
+
+/// On an idle link, a request that is answered within this time causes no check of the node.
+const PROMPT_RESPONSE_TIME: Duration = Duration::from_millis(50);
 
 /// One socket to a server. Several clients may share it.
 pub(crate) struct Link {
@@ -50,6 +53,11 @@ pub(crate) struct Link {
     outgoing_size: AtomicUsize,
     /// Notified on every response and completed write.
     capacity: Notify,
+    /// Notified on every request of a client.
+    pub(crate) requested: Notify,
+    ended: Notify,
+    /// The node has reported that it does not hear from a majority.
+    pub(crate) is_isolated: AtomicBool,
     opened: Instant,
     last_received_ms: AtomicU64,
 }
@@ -164,6 +172,9 @@ impl Link {
             outbox: Mutex::new(Outbox::new(writer)),
             outgoing_size: AtomicUsize::new(0),
             capacity: Notify::new(),
+            requested: Notify::new(),
+            ended: Notify::new(),
+            is_isolated: AtomicBool::new(false),
             opened: Instant::now(),
             last_received_ms: AtomicU64::new(0),
         });
@@ -295,11 +306,40 @@ impl Link {
         outbox.end_reason.clone().map_or(Poll::Pending, Poll::Ready)
     }
 
-    fn lose(&self, reason: &str) {
+    /// Whether a request of any client has no response yet.
+    pub(crate) fn has_pending(&self) -> bool {
+        !self.own.is_empty() || self.lock_others().values().any(|inbox| !inbox.is_empty())
+    }
+
+    /// Returns once a client is waiting for a response.
+    pub(crate) async fn waiting(&self) {
+        while !self.has_pending() {
+            self.requested.notified().await;
+            sleep(PROMPT_RESPONSE_TIME).await;
+        }
+    }
+
+    /// Asks the node about itself, even if the link is full. `None` if the link ends first.
+    pub(crate) async fn check(&self) -> Option<wire::NodeChecked> {
+        let (sender, receiver) = oneshot::channel();
+        let request = Body::CheckNode(wire::CheckNode { node: 0 });
+        self.queue(self.own.register(Reply::Waiter(sender), request, &[]).ok()?.1);
+        let Ok(Ok((Body::NodeChecked(checked), _))) = receiver.await else { return None };
+        Some(checked)
+    }
+
+    /// Returns once the link is lost. Only one task may wait for that.
+    pub(crate) async fn ended(&self) {
+        self.ended.notified().await;
+    }
+
+    /// Ends the link, and fails the pending requests of all its clients.
+    pub(crate) fn lose(&self, reason: &str) {
         if !self.own.lose(&self.lost(reason)) {
             return;
         }
         tracing::debug!(server = %self.address, reason, "connection lost");
+        self.ended.notify_one();
         {
             let mut outbox = self.lock_outbox();
             outbox.end_reason.get_or_insert_with(|| reason.to_owned());
@@ -316,7 +356,8 @@ impl Link {
         Error::Lost { server: self.address.to_string(), reason: reason.to_owned() }
     }
 
-    fn silence(&self) -> Duration {
+    /// The time since the last frame arrived.
+    pub(crate) fn silence(&self) -> Duration {
         let last = Duration::from_millis(self.last_received_ms.load(Ordering::Relaxed));
         self.opened.elapsed().saturating_sub(last)
     }

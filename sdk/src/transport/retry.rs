@@ -68,16 +68,18 @@ pub(crate) struct Backoff {
     max: Duration,
     failures: u32,
     redirects: u32,
+    failovers: u32,
 }
 
 impl Backoff {
     pub(crate) fn new(options: &Options) -> Self {
-        Self { min: options.backoff_min, max: options.backoff_max, failures: 0, redirects: 0 }
+        Self { min: options.backoff_min, max: options.backoff_max, failures: 0, redirects: 0, failovers: 0 }
     }
 
     pub(crate) fn reset(&mut self) {
         self.failures = 0;
         self.redirects = 0;
+        self.failovers = 0;
     }
 
     /// The pause after `error`: none for the first redirections, never less than the server asks.
@@ -86,10 +88,26 @@ impl Backoff {
             self.redirects += 1;
             return Duration::ZERO;
         }
+        let may_be_failover = matches!(error, Error::Lost { .. } | Error::Unreachable { .. })
+            || matches!(error.code(), Some(ErrorCode::NotLeader | ErrorCode::UnknownOutcome));
+        if !may_be_failover {
+            return self.doubling(error);
+        }
+        // A leadership transfer takes milliseconds and an election a second, so start low and grow slowly.
+        let tenths = 1.5_f64.powf(self.failovers.min(40).into()) as u32;
+        self.failovers += 1;
+        self.jittered((self.min / 10).saturating_mul(tenths), error)
+    }
+
+    /// A pause that doubles with each call, whatever the kind of `error`.
+    pub(crate) fn doubling(&mut self, error: &Error) -> Duration {
         let factor = 1u32 << self.failures.min(16);
         self.failures += 1;
-        let pause = self.min.saturating_mul(factor).min(self.max);
-        let jittered = pause.mul_f64(rand::rng().random_range(0.5..=1.0));
+        self.jittered(self.min.saturating_mul(factor), error)
+    }
+
+    fn jittered(&self, pause: Duration, error: &Error) -> Duration {
+        let jittered = pause.min(self.max).mul_f64(rand::rng().random_range(0.5..=1.0));
         jittered.max(error.retry_after().unwrap_or_default())
     }
 }
@@ -123,6 +141,15 @@ mod tests {
         assert!(pauses[39] >= Duration::from_millis(50));
         backoff.reset();
         assert!(backoff.after(&lost) <= Duration::from_millis(10));
+    }
+
+    #[test]
+    fn failover_is_retried_sooner_than_backpressure() {
+        let mut backoff = Backoff::new(&Options::new(["a:1"], "t"));
+        let five_pauses: Duration =
+            (0..5).map(|_| backoff.after(&Error::server(ErrorCode::NotLeader, String::new()))).sum();
+        assert!(five_pauses <= Duration::from_millis(60), "{five_pauses:?}");
+        assert!(backoff.after(&Error::server(ErrorCode::Overloaded, String::new())) >= Duration::from_millis(25));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Routes requests to servers. Caches connections by address and leaders by topic and partition.
 
+mod failover;
 mod hedge;
 mod metadata;
 
@@ -7,7 +8,7 @@ use std::{
     borrow::Cow,
     collections::HashMap,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
@@ -15,13 +16,13 @@ use std::{
 
 use arqon_proto::wire::{ErrorCode, frame::Body};
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{
     sync::OnceCell,
-    time::{Instant, sleep, timeout_at},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 
-use self::metadata::TopicSlot;
+use self::{failover::Nodes, metadata::TopicSlot};
 use super::{
     batch_limit::BatchLimit,
     connection::{Answer, Connection},
@@ -29,6 +30,7 @@ use super::{
     keyring::{Connections, Keyring, Renewal},
     lease_request,
     retry::{Backoff, RetryClass, classify},
+    staggered::Staggered,
 };
 use crate::{
     credentials::Credentials,
@@ -73,6 +75,9 @@ pub(crate) struct Router {
     /// The token refresh task. Started at the first connection if the credentials are renewable.
     renewal: OnceLock<Renewal>,
     seeds: Vec<Address>,
+    nodes: Mutex<Nodes>,
+    /// For background tasks, which must not keep the client alive.
+    this: Weak<Self>,
     connections: Arc<Connections>,
     failures: Mutex<HashMap<Address, Failure>>,
     topics: Mutex<HashMap<String, Arc<TopicSlot>>>,
@@ -93,6 +98,9 @@ struct Failure {
     error: Error,
 }
 
+/// A server, and the outcome of connecting to it.
+type Dialed<'a> = (&'a Address, Result<Arc<Connection>, Error>);
+
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -109,12 +117,12 @@ impl Router {
         mut options: Options,
         credentials: Credentials,
         parent: Option<Arc<Self>>,
-    ) -> Result<Self, Error> {
+    ) -> Result<Arc<Self>, Error> {
         let keyring = Arc::new(Keyring::new(credentials, &mut options)?);
         let seeds = options.addresses()?;
         // Start at a random server, so that clients with the same list spread their load.
         let preferred = AtomicUsize::new(rand::random_range(0..seeds.len()));
-        Ok(Self {
+        Ok(Arc::new_cyclic(|this| Self {
             options,
             batch_limit: Arc::default(),
             client_id: rand::random(),
@@ -123,6 +131,8 @@ impl Router {
             parent,
             renewal: OnceLock::new(),
             seeds,
+            nodes: Mutex::default(),
+            this: this.clone(),
             connections: Arc::default(),
             failures: Mutex::default(),
             topics: Mutex::default(),
@@ -131,7 +141,7 @@ impl Router {
             artifact_denial: Mutex::default(),
             quota_refused_at: Mutex::default(),
             suspect_slot: Arc::new(tokio::sync::Semaphore::new(1)),
-        })
+        }))
     }
 
     /// The servers that the client was given.
@@ -199,8 +209,17 @@ impl Router {
         {
             return Err(failure.error.clone());
         }
-        match self.open(address).await {
+        let mut opening = Box::pin(self.open(address));
+        let opened = match timeout(limits::SLOW_SERVER_TIME, &mut opening).await {
+            Ok(opened) => opened,
+            Err(_) => {
+                self.set_suspect(address, true);
+                opening.await
+            }
+        };
+        match opened {
             Ok(connection) => {
+                self.watch(&connection);
                 lock(&self.failures).remove(address);
                 self.batch_limit.set(connection.welcome().batch_limit);
                 *lock(&self.tenant) = connection.welcome().tenant.as_str().into();
@@ -216,7 +235,7 @@ impl Router {
                     backoff: Backoff::new(&self.options),
                     error: error.clone(),
                 });
-                failure.until = Instant::now() + failure.backoff.after(&error);
+                failure.until = Instant::now() + failure.backoff.doubling(&error);
                 failure.error = error.clone();
                 Err(error)
             }
@@ -299,17 +318,18 @@ impl Router {
 
     /// Connects to `address`, the only server that can answer. If it rejects a client that other servers accept, it is
     /// treated as unavailable, because another server may take over.
-    async fn connect_to_required(&self, address: Address) -> Result<Arc<Connection>, Error> {
-        let rejected = match self.connection(&address).await {
+    async fn connect_to_required(&self, address: &Address) -> Result<Arc<Connection>, Error> {
+        let rejected = match self.connection(address).await {
             Err(error) if is_rejection(&error) => error,
             other => return other,
         };
         self.any().await?;
-        self.keyring.log_rejection(&address, &rejected);
+        self.keyring.log_rejection(address, &rejected);
         Err(Error::Unreachable { servers: address.to_string(), reason: rejected.to_string() })
     }
 
-    /// A connection to any server: an open one, else the first that is reachable and accepts this client.
+    /// A connection to any server: an open one, else the first that is reachable and accepts this client. Suspect servers
+    /// come last.
     ///
     /// # Errors
     /// The first rejection, if every reachable server rejects the client. Otherwise [`Error::Unreachable`] naming all.
@@ -318,30 +338,51 @@ impl Router {
         let in_order = || (0..self.seeds.len()).map(move |step| start.wrapping_add(step) % self.seeds.len());
         let open = {
             let connections = lock(&self.connections);
-            let alive = |cell: &Arc<OnceCell<Arc<Connection>>>| cell.get().filter(|c| c.is_alive()).cloned();
+            let alive = |cell: &Arc<OnceCell<Arc<Connection>>>| {
+                cell.get().filter(|it| it.is_alive() && !self.is_suspect(it.address())).cloned()
+            };
             in_order()
                 .filter_map(|index| connections.get(&self.seeds[index]))
                 .find_map(alive)
                 .or_else(|| connections.values().find_map(alive))
         };
-        if let Some(connection) = open {
-            return Ok(connection);
+        match open {
+            Some(connection) => Ok(connection),
+            None => Box::pin(self.connect_to_any()).await,
         }
-        let (mut reasons, mut rejections) = (Vec::new(), Vec::new());
-        for index in in_order() {
-            match self.connection(&self.seeds[index]).await {
+    }
+
+    fn connect_staggered<'a>(&'a self, servers: &'a [Address]) -> Staggered<'a, Dialed<'a>> {
+        let connect = |server: &'a Address| async move { (server, self.connection(server).await) }.boxed();
+        Staggered::new(servers.iter().map(connect).collect())
+    }
+
+    async fn connect_to_any(&self) -> Result<Arc<Connection>, Error> {
+        let servers = self.servers();
+        let mut attempts = self.connect_staggered(&servers);
+        let (mut reasons, mut rejections, mut over_quota) = (Vec::new(), Vec::new(), None);
+        while let Some((server, connected)) = attempts.next().await {
+            match connected {
                 Ok(connection) => {
-                    self.preferred.store(index, Ordering::Relaxed);
+                    if let Some(index) = self.seeds.iter().position(|seed| seed == server) {
+                        self.preferred.store(index, Ordering::Relaxed);
+                    }
                     rejections.iter().for_each(|(server, rejected)| self.keyring.log_rejection(server, rejected));
                     return Ok(connection);
                 }
-                Err(error) if is_rejection(&error) => rejections.push((self.seeds[index].clone(), error)),
+                Err(error) if is_rejection(&error) => rejections.push((server.clone(), error)),
                 Err(Error::Unreachable { servers, reason }) => reasons.push((servers, reason)),
                 Err(error @ Error::Invalid { .. }) => return Err(error),
-                // The quota is the same on every server.
-                Err(error) if error.is_quota_exceeded() => return Err(error),
-                Err(error) => reasons.push((self.seeds[index].to_string(), error.to_string())),
+                // The quota is the same on every server, but an earlier attempt may hold its last slot.
+                Err(error) if error.is_quota_exceeded() => {
+                    attempts.start_no_more();
+                    over_quota = Some(error);
+                }
+                Err(error) => reasons.push((server.to_string(), error.to_string())),
             }
+        }
+        if let Some(error) = over_quota {
+            return Err(error);
         }
         let servers = rejections.iter().map(|(server, _)| server.as_str()).collect::<Vec<_>>().join(", ");
         match rejections.into_iter().next() {
@@ -372,18 +413,21 @@ impl Router {
                 if address.is_empty() {
                     return Err(Error::Unreachable {
                         servers: format!("the leader of {topic}/{partition}"),
-                        reason: "no leader is known".to_owned(),
+                        reason: "no leader is known; an election is under way, or the partition has no quorum"
+                            .to_owned(),
                     });
                 }
-                self.connect_to_required(Address::Tcp(address)).await
+                self.connect_to_leader(topic, *partition, &Address::Tcp(address)).await
             }
             Target::Replica { topic, partition } => {
                 let description = self.partition(topic, *partition).await?;
-                let mut reasons = Vec::new();
-                for address in description.replica_addresses {
-                    match self.connection(&Address::Tcp(address.clone())).await {
+                let mut replicas: Vec<_> = description.replica_addresses.into_iter().map(Address::Tcp).collect();
+                replicas.sort_by_cached_key(|replica| self.is_suspect(replica));
+                let (mut attempts, mut reasons) = (self.connect_staggered(&replicas), Vec::new());
+                while let Some((replica, connected)) = attempts.next().await {
+                    match connected {
                         Ok(connection) => return Ok(connection),
-                        Err(error) => reasons.push((address, error.to_string())),
+                        Err(error) => reasons.push((replica.to_string(), error.to_string())),
                     }
                 }
                 Err(unreachable(reasons))
@@ -392,7 +436,7 @@ impl Router {
                 let description = self.partition(topic, *partition).await?;
                 let mut replicas = description.replica_nodes.iter().zip(&description.replica_addresses);
                 match replicas.find(|(id, _)| *id == node) {
-                    Some((_, address)) => self.connect_to_required(Address::Tcp(address.clone())).await,
+                    Some((_, address)) => self.connect_to_required(&Address::Tcp(address.clone())).await,
                     None => {
                         Err(Error::invalid("any_replica_of", format!("{node} has no replica of {topic}/{partition}")))
                     }
@@ -427,7 +471,7 @@ impl Router {
             let error = match timeout_at(deadline, attempt).await {
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(error)) => error,
-                Err(_) => return Err(timed_out(what, "no response")),
+                Err(_) => return Err(timed_out(what, &self.timeout_reason("no response"))),
             };
             match classify(&error) {
                 RetryClass::Fatal => {
@@ -444,7 +488,8 @@ impl Router {
             self.learn(target, &error);
             let pause = backoff.after(&error);
             if Instant::now() + pause >= deadline {
-                return Err(if error.is_quota_exceeded() { error } else { timed_out(what, &error.to_string()) });
+                let reason = self.timeout_reason(&error.to_string());
+                return Err(if error.is_quota_exceeded() { error } else { timed_out(what, &reason) });
             }
             tracing::debug!(what, %error, delay_ms = pause.as_millis() as u64, "retrying");
             if let Some(again) = lease_request::for_retry(&body, self.is_websocket()) {

@@ -24,6 +24,8 @@ use crate::error::Error;
 
 const SUBPROTOCOL: &str = "arqonbus.v1";
 const CODE_HEADER: &str = "arqonbus-code";
+const PORT_ADVICE: &str =
+    "check the address: a Shield is at ws://HOST:7710/v1/ws by default, and a node needs HOST:PORT";
 
 type Socket = WebSocketStream<Box<dyn Stream>>;
 
@@ -123,13 +125,14 @@ pub(crate) async fn open(url: &str, token: &str, tls: Option<&TlsConnector>) -> 
             match status.as_u16() {
                 401 => Err(Error::rejected_token(exact.unwrap_or_default(), reason)),
                 403 => Err(Error::server(ErrorCode::AuthorizationDenied, reason)),
+                200 | 404 => Err(unreachable(format!("no WebSocket at this path (HTTP {status}); {PORT_ADVICE}"))),
                 _ => Err(unreachable(format!("rejected with HTTP {status}: {reason}"))),
             }
         }
         // A server that expects TLS answers with bytes that are not HTTP.
-        Err(tungstenite::Error::Protocol(_) | tungstenite::Error::HttpFormat(_)) if !is_secure => {
-            Err(unreachable("the response is not HTTP; the server may expect a TLS handshake (wss://)".to_owned()))
-        }
-        Err(error) => Err(unreachable(error.to_string())),
+        Err(tungstenite::Error::Protocol(_) | tungstenite::Error::HttpFormat(_)) if !is_secure => Err(unreachable(
+            format!("the response is not HTTP; the server may expect a TLS handshake (wss://), or else {PORT_ADVICE}"),
+        )),
+        Err(error) => Err(unreachable(format!("{error} during the handshake; if this persists, {PORT_ADVICE}"))),
     }
 }

@@ -4,6 +4,7 @@
 mod consume;
 mod consume_resume;
 mod credentials;
+mod failover;
 mod first_release;
 mod job_formats;
 mod jobs;

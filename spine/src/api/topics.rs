@@ -13,7 +13,7 @@ use crate::{
     cluster::Reports,
     error::{Error, ErrorKind, error, invalid},
     metadata::{Topic, has_ended, replay_spec},
-    routing::{PARTITION_COUNT_MAX, Router, leader_requests::Trim, placement, statuses::PartitionStatuses},
+    routing::{PARTITION_COUNT_MAX, Router, growth, leader_requests::Trim, placement, statuses::PartitionStatuses},
 };
 
 /// How long a change of a topic waits for leaders.
@@ -23,7 +23,7 @@ const LEADERS_POLL_DELAY_MAX: Duration = Duration::from_millis(200);
 
 /// Serves client requests for topics.
 pub(crate) struct TopicApi {
-    pub(super) router: Arc<Router>,
+    pub router: Arc<Router>,
     pub(super) statuses: PartitionStatuses,
     pub(super) reports: Arc<Reports>,
     pub(super) access: Arc<WorkerAccess>,
@@ -144,7 +144,16 @@ impl TopicApi {
             // An older node would ignore the setting, and so apply the command differently.
             self.router.metadata.published().state.require_format(FORMAT_ARCHIVE)?;
         }
+        if request.keep_key_order == Some(true) {
+            self.router.metadata.published().state.require_format(arqon_proto::FORMAT_ZONES)?;
+        }
+        if request.strict_retention.is_some() {
+            self.router.metadata.published().state.require_format(arqon_proto::FORMAT_ZONES)?;
+        }
         let grows = request.partitions.is_some_and(|count| count as usize > topic.partitions.len());
+        if grows {
+            growth::check_inbound_edges(&self.statuses, &topic).await?;
+        }
         let must_be_empty = grows && topic.config.class == TopicClass::Jobs.name();
         let empty = must_be_empty && self.is_empty(&tenant, &topic).await?;
         let command = wire::AlterTopicCommand {
@@ -157,9 +166,11 @@ impl TopicApi {
             partitions: request.partitions,
             empty,
             keeps_unworked: request.keeps_unworked,
+            strict_retention: request.strict_retention,
             queue: None,
             local_retention_ms: request.local_retention_ms,
             local_retention_bytes: request.local_retention_bytes,
+            keep_key_order: request.keep_key_order,
         };
         self.router.metadata.submit(Command::AlterTopic(command)).await?;
         // The response must show the current settings, whichever node serves it.
@@ -266,6 +277,7 @@ impl TopicApi {
             topic_id: topic.uuid(),
             identified: topic.is_identified,
             keeps_unworked: topic.keeps_unworked,
+            strict_retention: topic.strict_retention,
             first_partition_count: topic.first_partition_count,
             format: published.state.format(),
             artifacts_topic: artifacts_topic.map(|topic| topic.config.name.clone()).unwrap_or_default(),
@@ -273,6 +285,7 @@ impl TopicApi {
             exclusive: config.exclusive,
             local_retention_ms: config.local_retention_ms,
             local_retention_bytes: config.local_retention_bytes,
+            keep_key_order: config.keep_key_order,
             queue: topic.queue_settings().map(Box::new),
         }
     }
@@ -284,6 +297,10 @@ impl TopicApi {
     /// A slow leader election is not an error.
     async fn create_topic(&self, config: wire::TopicConfig) -> Result<Arc<Topic>, Error> {
         let (tenant, name) = (config.tenant.clone(), config.name.clone());
+        if config.keep_key_order {
+            self.router.metadata.refresh().await;
+            self.router.metadata.published().state.require_format(arqon_proto::FORMAT_ZONES)?;
+        }
         let has_local_retention = config.local_retention_ms > 0 || config.local_retention_bytes > 0;
         if config.exclusive || has_local_retention {
             // An older node would ignore the setting, and so apply the command differently.

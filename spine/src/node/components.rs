@@ -42,6 +42,7 @@ const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(1);
 /// What a node has opened by the time it has joined the cluster.
 pub(super) struct Resources {
     pub config: Config,
+    pub settings: wire::NodeSettings,
     /// The nodes listed in the configuration, ordered by id.
     pub configured: Vec<wire::NodeInfo>,
     pub host: Host,
@@ -95,6 +96,7 @@ impl Components {
             readiness: readiness.clone(),
             membership: Arc::new(Membership::new(router.clone())),
             program: config.program.clone(),
+            settings: resources.settings.clone(),
         });
         let stops = resources.stops.clone();
         // Weak, because the partitions hold the quotas.
@@ -161,7 +163,7 @@ impl Components {
 
     pub(super) fn client_port(&self) -> ClientPort {
         ClientPort {
-            node: self.router.node,
+            router: self.router.clone(),
             cluster: self.resources.config.cluster.clone(),
             api: self.api.clone(),
             identity: self.identity.clone(),
@@ -229,6 +231,7 @@ impl Components {
             supervisor.spawn("leader watch", track_remote_leaders(reports.clone(), stopping.clone())),
             supervisor
                 .spawn("leader balancing", restore_preferred_leaders(router.clone(), health.clone(), stopping.clone())),
+            supervisor.spawn("node settings", metadata.clone().record_settings(resources.settings.clone())),
             supervisor.spawn("membership", reports.membership.clone().run(stopping.clone())),
             supervisor.spawn("replica upkeep", run_upkeep(reports.clone(), balancer.clone(), stopping.clone())),
             supervisor.spawn("disk watch", watch_disk(monitor.clone(), store.clone(), stopping.clone())),

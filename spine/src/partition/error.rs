@@ -6,6 +6,8 @@ use crate::error::{Error, ErrorKind, error};
 
 /// Retry delay sent to clients with OVERLOADED, in milliseconds.
 pub(super) const RETRY_AFTER_MS: u32 = 50;
+/// The retry delay while the leader changes. A leadership transfer takes only milliseconds.
+pub(super) const NEW_LEADER_RETRY_MS: u32 = 5;
 
 pub(super) fn overloaded(what: impl Display) -> Error {
     error(ErrorKind::Overloaded, what).retry_after(RETRY_AFTER_MS)

@@ -14,7 +14,7 @@ use super::{
     Edges, PartitionMetrics, PartitionSpec, Replays, Services,
     canary::CanaryCounters,
     depths::Depths,
-    error::{RETRY_AFTER_MS, overloaded, unknown_outcome},
+    error::{NEW_LEADER_RETRY_MS, overloaded, unknown_outcome},
     settings::Settings,
 };
 use crate::{
@@ -128,7 +128,11 @@ impl Replica {
 
     /// The first offset from which queues deliver.
     pub(super) fn queue_start(&self) -> Offset {
-        if self.is_archived() { self.log_start() } else { self.group.log().log_start() }
+        if self.is_archived() || self.settings().strict_retention {
+            self.log_start()
+        } else {
+            self.group.log().log_start()
+        }
     }
 
     /// Whether the log may continue in the archive. A replica that is catching up knows that only from the metadata.
@@ -146,15 +150,25 @@ impl Replica {
         visit(&shared.state, &mut shared.in_flight)
     }
 
+    /// The error for a write that is partitioned by a count that the log does not have yet.
+    pub(super) fn partition_count_pending(&self) -> Error {
+        super::error::overloaded(format_args!(
+            "{} has not applied the new partition count yet; retry shortly, and if this lasts, check the circuits \
+             that write to the topic",
+            self.name()
+        ))
+    }
+
     /// Publishes changed metadata to the parts that watch it.
     pub(super) fn configure(&self, facts: &PartitionSpec) {
         let settings = Settings::from(facts);
-        self.settings.send_if_modified(|known| std::mem::replace(known, settings) != settings);
         self.edges.send_if_modified(|known| {
             let has_changed = *known != facts.edges;
             known.clone_from(&facts.edges);
             has_changed
         });
+        // After the edges, so that a new partition count is never logged before an earlier change of an edge.
+        self.settings.send_if_modified(|known| std::mem::replace(known, settings) != settings);
         self.schedules.send_if_modified(|known| std::mem::replace(known, facts.schedules.clone()) != facts.schedules);
         self.replays.send_if_modified(|known| {
             let has_changed = *known != facts.replays;
@@ -168,6 +182,11 @@ impl Replica {
 
     pub(super) fn settings(&self) -> Settings {
         *self.settings.borrow()
+    }
+
+    /// Whether anything may expire by age. With a wrong clock, or after a restore, everything could look old.
+    pub(super) fn may_expire(&self) -> bool {
+        self.services.is_clock_trusted() && !self.settings().is_held_by_restore
     }
 
     /// Attempts before a job is dead-lettered.
@@ -245,14 +264,14 @@ impl Replica {
             (None, false, None) => format!("{} has no known leader", self.name()),
         };
         // There is no other node to redirect to, so the client retries later.
-        let retry_after_ms = if address.is_none() || status.is_leader { RETRY_AFTER_MS } else { 0 };
+        let retry_after_ms = if address.is_none() || status.is_leader { NEW_LEADER_RETRY_MS } else { 0 };
         error(ErrorKind::NotLeader(address), message).retry_after(retry_after_ms)
     }
 
     /// The error for a node that is shutting down. The next leader is not known yet.
     pub(super) fn stopping_error(&self) -> Error {
         let message = format_args!("the leader of {} is shutting down", self.name());
-        error(ErrorKind::NotLeader(None), message).retry_after(RETRY_AFTER_MS)
+        error(ErrorKind::NotLeader(None), message).retry_after(NEW_LEADER_RETRY_MS)
     }
 
     /// The error for a failed proposal. `is_submitted`: the entry may already be in some replica's log.

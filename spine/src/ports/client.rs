@@ -18,6 +18,7 @@
 mod attached;
 mod budget;
 mod dispatch;
+mod failover;
 pub(crate) mod metrics;
 mod reader;
 mod requests;
@@ -26,7 +27,7 @@ mod writer;
 
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
-use arqon_proto::{CLIENT_VERSIONS, Need, NodeId, Session, TOKEN_SIZE_MAX, TokenError, limits, wire};
+use arqon_proto::{CLIENT_VERSIONS, Need, Session, TOKEN_SIZE_MAX, TokenError, limits, wire};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::{mpsc, watch},
@@ -54,6 +55,7 @@ use crate::{
     error::invalid,
     identity::Identity,
     quotas::{ClientQuota, Quotas},
+    routing::Router,
 };
 
 /// Maximum size of the first frame, in bytes. It holds little more than a token.
@@ -72,7 +74,7 @@ const SESSION_LENGTH_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// What all sessions share.
 pub(crate) struct ClientPort {
-    pub node: NodeId,
+    pub router: Arc<Router>,
     pub cluster: String,
     pub api: Arc<Api>,
     pub identity: Arc<Identity>,
@@ -251,7 +253,9 @@ fn welcome(port: &ClientPort, session: &Session, version: u32) -> wire::Welcome 
     wire::Welcome {
         version,
         cluster: port.cluster.clone(),
-        node: port.node.0,
+        node: port.router.node.0,
+        peer_addresses: failover::peer_addresses(&port.router),
+        isolated: port.router.is_isolated(),
         tenant: session.tenant.clone(),
         frame_size_max: limits::FRAME_SIZE_MAX as u64,
         payload_size_max: limits::PAYLOAD_SIZE_MAX as u64,

@@ -237,6 +237,9 @@ impl Session {
     fn received(&mut self, frame: Bytes) -> bool {
         let Ok((frame, payload)) = decode_frame::<wire::Frame>(frame) else { return false };
         let Some(body) = frame.body else { return false };
+        if self.state().frozen.contains(&self.node) {
+            return true;
+        }
         let fault = kind_of(&body).and_then(|kind| self.shared.faults.lock().unwrap().get_mut(&kind)?.pop_front()?);
         let id = frame.request_id;
         match fault {

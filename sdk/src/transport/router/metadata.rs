@@ -87,7 +87,7 @@ impl Router {
             self.preferred.fetch_add(1, Ordering::Relaxed);
             let pause = backoff.after(&error);
             if Instant::now() + pause >= deadline {
-                return Err(timed_out(&what, &error.to_string()));
+                return Err(timed_out(&what, &self.timeout_reason(&error.to_string())));
             }
             sleep(pause).await;
         }
@@ -95,7 +95,7 @@ impl Router {
 
     /// Queries the servers in turn until one knows the topic and all its leaders; returns the most complete response.
     /// A node that is partitioned or has a failed disk reports no leader, or a stale one.
-    async fn fetch_description(&self, topic: &str) -> Result<Arc<wire::TopicDescription>, Error> {
+    pub(super) async fn fetch_description(&self, topic: &str) -> Result<Arc<wire::TopicDescription>, Error> {
         let body = Body::DescribeTopic(wire::DescribeTopic { topic: topic.to_owned() });
         // Split the timeout so that a hung server leaves time for the others.
         let attempt_timeout = self.options.attempt_timeout / self.seeds.len() as u32;
@@ -139,9 +139,13 @@ impl Router {
         best.map(Arc::new).ok_or_else(|| rejection.unwrap_or_else(|| unreachable(Vec::new())))
     }
 
-    /// Connects to `address` with a short timeout, because other servers can be asked instead.
+    /// Connects to `address` with a short timeout, because other servers can be asked instead. Skips a suspect server.
     async fn try_connection(&self, address: &Address) -> Option<Arc<Connection>> {
-        timeout(limits::FALLBACK_CONNECT_TIMEOUT, self.connection(address)).await.ok()?.ok()
+        if self.is_suspect(address) {
+            return None;
+        }
+        let connection = timeout(limits::FALLBACK_CONNECT_TIMEOUT, self.connection(address)).await.ok()?.ok()?;
+        (!connection.is_isolated()).then_some(connection)
     }
 
     pub(super) fn topic_slot(&self, topic: &str) -> Arc<TopicSlot> {

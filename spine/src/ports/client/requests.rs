@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use arqon_proto::{Batch, Session, limits, wire};
+use arqon_proto::{Batch, NodeId, Session, limits, wire};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::{
@@ -15,6 +15,7 @@ use super::{
     ClientPort, DRAIN_TIMEOUT,
     budget::{Budget, Reservation, ResponseLock, Share},
     dispatch::dispatch,
+    failover::check_node,
     reader::Received,
     writer::{Held, Outgoing},
 };
@@ -178,6 +179,10 @@ impl Requests {
         match request {
             Body::Ping(_) => return self.send(request_id, Body::Pong(wire::Pong {})).await,
             Body::Pong(_) => return true,
+            Body::CheckNode(check) => {
+                let checked = check_node(&shared.port.router, NodeId(check.node));
+                return self.send(request_id, Body::NodeChecked(checked)).await;
+            }
             Body::Credit(credit) => {
                 shared.add_credit(credit.bytes);
                 return true;

@@ -26,6 +26,8 @@ const WARNING_HEADER: &str = "arqonbus-warning";
 const AUDIT_HEADER: &str = "arqonbus-audit";
 /// Present on a response that may be out of date.
 const STALE_HEADER: &str = "arqonbus-stale";
+/// Present on a failed read if this node does not hear from a majority, so that the caller can prefer another node.
+const ISOLATED_HEADER: &str = "arqonbus-isolated";
 
 #[expect(clippy::disallowed_types, reason = "wire codes are mapped to gRPC status codes here")]
 fn status(error: impl Into<wire::Error>) -> Status {
@@ -80,6 +82,14 @@ impl Control {
         Ok((session, request.into_inner()))
     }
 
+    fn read_status(&self, error: Error) -> Status {
+        let mut status = status(error);
+        if self.api.topics.router.is_isolated() {
+            status.metadata_mut().insert(ISOLATED_HEADER, MetadataValue::from_static("true"));
+        }
+        status
+    }
+
     /// Runs an operation, through the audit log if it changes something.
     async fn run<T: Send + 'static>(
         &self,
@@ -87,7 +97,7 @@ impl Control {
         change: Option<Change>,
         operation: BoxFuture<'static, Result<Response<T>, Error>>,
     ) -> Result<Response<T>, Status> {
-        let Some(change) = change else { return operation.await.map_err(status) };
+        let Some(change) = change else { return operation.await.map_err(|error| self.read_status(error)) };
         let performed = self.api.audit.log.perform(caller, change, operation).await;
         let mut response = performed.result.map_err(status)?;
         if performed.is_pending {
@@ -182,6 +192,8 @@ service! {
         transfer_leader(TransferLeaderRequest) -> ClusterChangeResponse = cluster.transfer_leader.await;
         finish_upgrade(FinishUpgradeRequest) -> ClusterChangeResponse = cluster.finish_upgrade.await;
         archive_status(ArchiveStatusRequest) -> ArchiveStatusResponse = archive.status.await;
+        repair_archive(RepairArchiveRequest) -> RepairArchiveResponse = archive.repair.await;
+        release_retention(ReleaseRetentionRequest) -> ClusterChangeResponse = archive.release_retention.await;
         disable_archive(DisableArchiveRequest) -> ClusterChangeResponse = archive.disable.await;
         back_up_metadata(BackUpMetadataRequest) -> MetadataBackup = archive.back_up_metadata.await;
         read_backup(ReadBackupRequest) -> BackupPart = archive.read_backup.await;

@@ -19,6 +19,12 @@ pub struct State {
     pub names_leader: bool,
     /// Partitioned nodes, each with the node that it believes leads every partition, if any.
     pub partitioned: HashMap<usize, Option<usize>>,
+    /// Nodes name their peers in the handshake, which makes clients check them.
+    pub names_peers: bool,
+    /// Nodes that keep their connections open, but ignore all requests.
+    pub frozen: BTreeSet<usize>,
+    /// Nodes that the others do not hear from. They consider themselves isolated.
+    pub silent: BTreeSet<usize>,
     /// Tokens that are rejected.
     pub expired_tokens: BTreeSet<String>,
     /// Nodes that reject every client, as if they lacked the token's signing key.
@@ -200,8 +206,19 @@ impl State {
                 Err(error(ErrorCode::AuthenticationFailed, "the token has a wrong signature", ""))
             }
             Body::Hello(_) => {
-                let welcome = wire::Welcome { version: 1, tenant: "acme".into(), ..Default::default() };
+                let mut welcome = wire::Welcome { version: 1, tenant: "acme".into(), ..Default::default() };
+                if let Some(node) = node.filter(|_| self.names_peers) {
+                    (welcome.node, welcome.isolated) = (node as u64 + 1, self.silent.contains(&node));
+                    welcome.peer_addresses.clone_from(&self.addresses);
+                    welcome.peer_addresses.remove(node);
+                }
                 Ok((Body::Welcome(welcome), Vec::new()))
+            }
+            Body::CheckNode(check) => {
+                *self.seen.entry("inquiry").or_default() += u32::from(check.node > 0);
+                let isolated = node.is_some_and(|node| self.silent.contains(&node));
+                let silent = self.silent.iter().any(|node| *node as u64 + 1 == check.node);
+                Ok((Body::NodeChecked(wire::NodeChecked { isolated, silent, led_count: 0 }), Vec::new()))
             }
             Body::Ping(_) => Ok((Body::Pong(wire::Pong {}), Vec::new())),
             Body::DescribeTopic(asked) => self.describe(node, &asked.topic),

@@ -1,0 +1,251 @@
+//! Leaves a node that has failed without closing its connections: it is frozen, has lost power or is cut off.
+//!
+//! A slow node looks the same to its clients, so a delay only prompts a question to another node.
+//!
+//! | the node | another node, which hears from a majority | the client |
+//! |---|---|---|
+//! | responds, and hears from a majority | is not asked | waits |
+//! | is silent or isolated | hears from it, or there is no such node | waits |
+//! | is silent | does not hear from it | closes the connection |
+//! | is isolated | does not hear from it | closes the connection, and again whenever leaders have moved |
+//! | is slow to connect, or isolated | names another leader | goes there |
+//!
+//! Pending requests then fail as after a reset, so the usual retries and deduplication apply.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, MutexGuard, Weak, atomic::Ordering},
+    time::Duration,
+};
+
+use arqon_proto::wire::{self, frame::Body};
+use futures_util::FutureExt;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Router, lock};
+use crate::{
+    error::Error,
+    limits,
+    options::Address,
+    transport::{connection::Connection, link::Link, staggered::Staggered},
+};
+
+/// How often a node is checked while requests wait for it. An election takes longer than this.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often other nodes are asked about a suspect one.
+const INQUIRY_INTERVAL: Duration = Duration::from_millis(100);
+/// How long other servers are preferred to a suspect one.
+const SUSPECT_TIME: Duration = Duration::from_secs(10);
+
+/// What a client knows about the cluster's nodes.
+#[derive(Default)]
+pub(super) struct Nodes {
+    /// The address of the last handshake, and the other nodes that it named.
+    discovered: Vec<Address>,
+    /// When each suspect server was last silent, slow to connect or isolated.
+    suspects: HashMap<Address, Instant>,
+    /// For an isolated node: how many partitions it led when its connection was last closed.
+    led_counts: HashMap<u64, u32>,
+}
+
+impl Router {
+    /// A Shield's clients share what each of them finds out.
+    fn shared_nodes(&self) -> MutexGuard<'_, Nodes> {
+        lock(&self.parent.as_deref().unwrap_or(self).nodes)
+    }
+
+    pub(super) fn is_suspect(&self, address: &Address) -> bool {
+        self.shared_nodes().suspects.get(address).is_some_and(|since| since.elapsed() < SUSPECT_TIME)
+    }
+
+    pub(super) fn set_suspect(&self, address: &Address, is_suspect: bool) {
+        let suspects = &mut self.shared_nodes().suspects;
+        suspects.retain(|other, since| other != address && since.elapsed() < SUSPECT_TIME);
+        if is_suspect {
+            suspects.insert(address.clone(), Instant::now());
+        }
+    }
+
+    /// The configured servers from the preferred one on, then the discovered ones, sorted by [`Router::rank`].
+    pub(super) fn servers(&self) -> Vec<Address> {
+        let mut servers = self.seeds.clone();
+        servers.rotate_left(self.preferred.load(Ordering::Relaxed) % self.seeds.len());
+        servers.extend(self.shared_nodes().discovered.iter().filter(|it| !self.seeds.contains(it)).cloned());
+        servers.sort_by_cached_key(|address| self.rank(address));
+        servers
+    }
+
+    /// Sorts suspect servers last, and otherwise connected ones first.
+    fn rank(&self, address: &Address) -> (bool, bool) {
+        let is_open = lock(&self.connections).get(address).and_then(|cell| cell.get()).is_some_and(|it| it.is_alive());
+        (self.is_suspect(address), !is_open)
+    }
+
+    /// Starts to watch the node behind a new connection. A shared connection is watched once, by its owner.
+    pub(super) fn watch(&self, connection: &Connection) {
+        let (welcome, address) = (connection.welcome(), connection.address());
+        self.set_suspect(address, welcome.isolated);
+        let Some(link) = connection.own_link().filter(|_| !welcome.peer_addresses.is_empty()) else { return };
+        let peers = welcome.peer_addresses.iter().take(limits::ADDRESS_COUNT_MAX).cloned().map(Address::Tcp);
+        self.shared_nodes().discovered = peers.chain([address.clone()]).collect();
+        link.is_isolated.store(welcome.isolated, Ordering::Relaxed);
+        if !welcome.isolated {
+            lock(&self.nodes).led_counts.remove(&welcome.node);
+        }
+        tokio::spawn(Watch { router: self.this.clone(), link: link.clone(), node: welcome.node }.run());
+    }
+
+    /// Connects to the last known leader of a partition.
+    ///
+    /// # Errors
+    /// Also `NOT_LEADER`, if `leader` is slow to connect or isolated and another node names its successor.
+    pub(super) async fn connect_to_leader(
+        &self,
+        topic: &str,
+        partition: u32,
+        leader: &Address,
+    ) -> Result<Arc<Connection>, Error> {
+        let moved = async {
+            sleep(INQUIRY_INTERVAL).await;
+            loop {
+                if self.is_suspect(leader)
+                    && let Err(redirect) = Box::pin(self.confirm_leader(topic, partition, leader)).await
+                {
+                    return redirect;
+                }
+                sleep(INQUIRY_INTERVAL).await;
+            }
+        };
+        let connection = tokio::select! {
+            biased;
+            connection = self.connect_to_required(leader) => connection?,
+            redirect = moved => return Err(redirect),
+        };
+        if connection.is_isolated() {
+            Box::pin(self.confirm_leader(topic, partition, leader)).await?;
+        }
+        Ok(connection)
+    }
+
+    /// Fails with a redirect if the nodes name a leader other than `leader`.
+    async fn confirm_leader(&self, topic: &str, partition: u32, leader: &Address) -> Result<(), Error> {
+        let Ok(description) = self.fetch_description(topic).await else { return Ok(()) };
+        let named = description.partitions.iter().find(|it| it.partition == partition).map(|it| &it.leader_address);
+        let Some(successor) = named.filter(|it| !it.is_empty() && it.as_str() != leader.as_str()) else {
+            return Ok(());
+        };
+        Err(Error::from(wire::Error {
+            code: wire::ErrorCode::NotLeader.into(),
+            message: format!("the leader of {topic}/{partition} has moved to {successor}"),
+            leader_address: successor.clone(),
+            ..Default::default()
+        }))
+    }
+
+    /// Why a request has timed out. Without a quorum, its `last_error` alone would blame a single node.
+    pub(crate) fn timeout_reason(&self, last_error: &str) -> String {
+        let connections = lock(&self.connections);
+        let open = Vec::from_iter(connections.values().filter_map(|cell| cell.get()).filter(|it| it.is_alive()));
+        match open.iter().map(|it| it.address().as_str()).min() {
+            Some(server) if open.iter().all(|it| it.is_isolated()) => format!(
+                "no quorum: {server} cannot reach a majority of the nodes (see `arqon cluster status`); last error: \
+                 {last_error}"
+            ),
+            _ => last_error.to_owned(),
+        }
+    }
+
+    /// What `server` knows about `node`, if it is another node and hears from a majority.
+    async fn check_at(&self, server: &Address, node: u64) -> Option<wire::NodeChecked> {
+        let connection = self.connection(server).await.ok()?;
+        if connection.welcome().node == node || connection.welcome().peer_addresses.is_empty() {
+            return None;
+        }
+        let deadline = Instant::now() + self.options.attempt_timeout;
+        match connection.exchange(Body::CheckNode(wire::CheckNode { node }), &[], deadline).await {
+            Ok((Body::NodeChecked(checked), _)) if !checked.isolated => Some(checked),
+            _ => None,
+        }
+    }
+}
+
+/// The task that watches one link until it ends.
+struct Watch {
+    router: Weak<Router>,
+    link: Arc<Link>,
+    node: u64,
+}
+
+impl Watch {
+    async fn run(self) {
+        tokio::select! {
+            biased;
+            () = self.link.ended() => {}
+            Some(reason) = self.failure() => {
+                tracing::info!(server = %self.link.address, reason, "failing over");
+                self.link.lose(reason);
+            }
+        }
+    }
+
+    /// Waits until the node has failed, and returns how. `None` if the link or its client ends first.
+    async fn failure(&self) -> Option<&'static str> {
+        let link = &self.link;
+        loop {
+            if link.is_isolated.load(Ordering::Relaxed) {
+                sleep(INQUIRY_INTERVAL).await;
+                // Also check an idle link, to notice the recovery.
+                timeout(CHECK_INTERVAL, link.waiting()).await.ok();
+            } else {
+                sleep(CHECK_INTERVAL).await;
+                link.waiting().await;
+            }
+            let is_isolated = tokio::select! {
+                biased;
+                checked = link.check() => checked?.isolated,
+                () = self.confirmed_silence() => {
+                    self.router.upgrade()?.set_suspect(&link.address, true);
+                    return Some("it does not respond, neither to this client nor to other nodes");
+                }
+            };
+            link.is_isolated.store(is_isolated, Ordering::Relaxed);
+            let router = self.router.upgrade()?;
+            router.set_suspect(&link.address, is_isolated);
+            if !is_isolated {
+                lock(&router.nodes).led_counts.remove(&self.node);
+            } else if link.has_pending()
+                && let Some(checked) = Box::pin(self.inquire()).await
+            {
+                // It still serves partitions whose quorum is on its side, so do not disconnect over and over.
+                let before = lock(&router.nodes).led_counts.insert(self.node, checked.led_count);
+                if before != Some(checked.led_count) {
+                    return Some("it is cut off from the other nodes");
+                }
+            }
+        }
+    }
+
+    /// Waits until neither this client nor another node hears from the node.
+    async fn confirmed_silence(&self) {
+        let is_silent = || self.link.silence() >= limits::SLOW_SERVER_TIME;
+        sleep(limits::SLOW_SERVER_TIME).await;
+        // The node may respond during the inquiry.
+        while !(is_silent() && Box::pin(self.inquire()).await.is_some() && is_silent()) {
+            sleep(INQUIRY_INTERVAL).await;
+        }
+    }
+
+    /// The report of the first other node that hears from a majority, if it finds the node silent.
+    async fn inquire(&self) -> Option<wire::NodeChecked> {
+        let router = self.router.upgrade()?;
+        let mut others = router.servers();
+        others.retain(|server| *server != self.link.address);
+        let checks = others.iter().map(|server| router.check_at(server, self.node).boxed()).collect();
+        let mut checks = Staggered::new(checks);
+        loop {
+            if let Some(checked) = checks.next().await? {
+                return checked.silent.then_some(checked);
+            }
+        }
+    }
+}
