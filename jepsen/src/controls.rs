@@ -74,6 +74,11 @@ const CONTROLS: &[Control] = &[
         &[runs("power-cut-all", &["append"]), Attempt::Simulation(&[])],
     ),
     bug(
+        "no-shared-flush",
+        "direct writes are acknowledged while in the device's write cache",
+        &[Attempt::Runs { faults: "power-cut-all", workloads: &["append"], more: &["--disk", "write-cache"] }],
+    ),
+    bug(
         "cut-at-damage",
         "recovery mistakes corruption for the end of the log",
         &[runs("bit-flip,file-damage", &["append"]), Attempt::Simulation(&[])],

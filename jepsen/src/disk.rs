@@ -4,11 +4,14 @@
 //! |---|---|---|---|---|---|
 //! | `fuse` | loses or tears unsynced writes, chosen by a seed | yes | yes | yes | root, /dev/fuse |
 //! | `ext4` | loses what its journal and fsync did not save | no | yes | no | root, loop devices |
+//! | `write-cache` | as `ext4`, and loses what the device has not flushed | no | yes | no | both of the above |
+//! | `nobarrier` | loses everything: the positive control of `write-cache` | no | yes | no | the same |
 //! | `plain` (a directory) | no | no | no | no | nothing |
 
 mod client;
 mod ext4;
 mod fuse;
+mod write_cache;
 
 use std::{
     fs,
@@ -18,6 +21,7 @@ use std::{
 use crate::cluster::Error;
 use client::FuseClient;
 use ext4::Ext4;
+use write_cache::WriteCache;
 
 pub use fuse::{Counters, DiskFaults, serve};
 
@@ -35,6 +39,11 @@ pub enum DiskKind {
     Ext4,
     /// A FUSE file system that can inject faults.
     Fuse,
+    /// ext4 on a device that loses its write cache in a power cut.
+    WriteCache,
+    /// The same, mounted so that it never flushes the cache. A run that cuts all power must fail.
+    #[value(name = "nobarrier")]
+    NoBarrier,
 }
 
 /// The effect of a power cut.
@@ -50,11 +59,13 @@ enum Body {
     Plain,
     Ext4(Ext4),
     Fuse(Box<FuseClient>),
+    WriteCache(Box<WriteCache>),
 }
 
 /// The disk of one host.
 pub struct Disk {
     mount: PathBuf,
+    kind: DiskKind,
     body: Body,
 }
 
@@ -69,10 +80,14 @@ impl Disk {
             .map_err(|error| Error::new(format!("cannot create {}: {error}", mount.display())))?;
         let body = match kind {
             DiskKind::Plain => Body::Plain,
-            DiskKind::Ext4 => Body::Ext4(Ext4::create(&dir.join("disk.img"), &mount).await?),
+            DiskKind::Ext4 => Body::Ext4(Ext4::create(&dir.join("disk.img"), &mount, "barrier").await?),
             DiskKind::Fuse => Body::Fuse(Box::new(FuseClient::start(binary, &dir.join("store"), &mount).await?)),
+            DiskKind::WriteCache | DiskKind::NoBarrier => {
+                let options = if kind == DiskKind::NoBarrier { "nobarrier" } else { "barrier" };
+                Body::WriteCache(Box::new(WriteCache::create(binary, dir, &mount, options).await?))
+            }
         };
-        Ok(Self { mount, body })
+        Ok(Self { mount, kind, body })
     }
 
     /// The mount point.
@@ -91,11 +106,7 @@ impl Disk {
     /// The kind of disk.
     #[must_use]
     pub fn kind(&self) -> DiskKind {
-        match self.body {
-            Body::Plain => DiskKind::Plain,
-            Body::Ext4(_) => DiskKind::Ext4,
-            Body::Fuse(_) => DiskKind::Fuse,
-        }
+        self.kind
     }
 
     /// Cuts the power. All further I/O fails.
@@ -112,6 +123,7 @@ impl Disk {
             }
             Body::Ext4(disk) => disk.off(),
             Body::Fuse(disk) => disk.off().await,
+            Body::WriteCache(disk) => disk.device.off().await,
         }
     }
 
@@ -125,13 +137,17 @@ impl Disk {
                 Err(Error::new("a plain directory does not support power cuts; use --disk ext4 or --disk fuse"))
             }
             Body::Ext4(disk) => {
-                disk.restore().await?;
-                let kept = fs::read(self.mount.join(CANARY)).unwrap_or_default();
-                let lost = CANARY_SIZE - kept.iter().filter(|byte| **byte == CANARY_BYTE).count().min(CANARY_SIZE);
-                Ok(Cut { bytes: lost as u64, detail: format!("{lost} of {CANARY_SIZE} canary bytes lost") })
+                disk.detach().await?;
+                disk.attach().await?;
+                Ok(self.canary_loss())
+            }
+            Body::WriteCache(disk) => {
+                let cached = disk.restore().await?;
+                let Cut { bytes, detail } = self.canary_loss();
+                Ok(Cut { bytes: bytes + cached, detail: format!("{cached} bytes of the write cache and {detail}") })
             }
             Body::Fuse(disk) => {
-                let lost = disk.cut(seed).await?;
+                let lost = disk.cut(Some(seed)).await?;
                 let detail = format!(
                     "{} bytes lost, {} pages torn, {} directory changes lost",
                     lost.bytes, lost.torn, lost.names
@@ -141,21 +157,32 @@ impl Disk {
         }
     }
 
+    fn canary_loss(&self) -> Cut {
+        let kept = fs::read(self.mount.join(CANARY)).unwrap_or_default();
+        let lost = CANARY_SIZE - kept.iter().filter(|byte| **byte == CANARY_BYTE).count().min(CANARY_SIZE);
+        Cut { bytes: lost as u64, detail: format!("{lost} of {CANARY_SIZE} canary bytes lost") }
+    }
+
     /// Injects the faults in [`DiskFaults`]. An ext4 disk supports only `full`, and a plain directory none.
     ///
     /// # Errors
     /// The disk does not support these faults.
     pub async fn inject_faults(&mut self, faults: DiskFaults) -> Result<(), Error> {
-        match &mut self.body {
-            Body::Fuse(disk) => disk.inject_faults(faults).await,
-            Body::Ext4(disk) if faults == DiskFaults::default() => disk.unfill(),
-            Body::Ext4(disk) if faults == (DiskFaults { full: true, seed: faults.seed, ..DiskFaults::default() }) => {
+        let ext4 = match &mut self.body {
+            Body::Fuse(disk) => return disk.inject_faults(faults).await,
+            Body::Ext4(disk) => Some(&*disk),
+            Body::WriteCache(disk) => Some(&disk.file_system),
+            Body::Plain => None,
+        };
+        match ext4 {
+            Some(disk) if faults == DiskFaults::default() => disk.unfill(),
+            Some(disk) if faults == (DiskFaults { full: true, seed: faults.seed, ..DiskFaults::default() }) => {
                 match disk.fill()? {
                     0..4096 => Ok(()),
                     left => Err(Error::new(format!("{left} bytes are still free after filling the disk"))),
                 }
             }
-            Body::Plain | Body::Ext4(_) => Err(Error::new("this fault needs --disk fuse")),
+            _ => Err(Error::new("this fault needs --disk fuse")),
         }
     }
 
@@ -166,7 +193,7 @@ impl Disk {
     pub async fn count(&mut self) -> Result<Option<Counters>, Error> {
         match &mut self.body {
             Body::Fuse(disk) => disk.count().await.map(Some),
-            Body::Plain | Body::Ext4(_) => Ok(None),
+            Body::Plain | Body::Ext4(_) | Body::WriteCache(_) => Ok(None),
         }
     }
 }

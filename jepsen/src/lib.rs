@@ -42,7 +42,7 @@ pub use archive::load as load_history;
 pub use check::{ANOMALIES, Anomaly, FailoverMs, FaultCount, MemoryMib, Verdict, check_history};
 pub use cluster::{Binary, Cluster, Error as ClusterError, Options as ClusterOptions, find_arqon};
 pub use controls::{ControlResult, ControlsArgs, controls};
-pub use disk::{DiskKind, serve as serve_disk};
+pub use disk::{Disk, DiskKind, serve as serve_disk};
 pub use edge::{EdgeArgs, edge};
 pub use found::{FoundArgs, found};
 pub use history::{Error as HistoryError, History};

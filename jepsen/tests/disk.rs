@@ -7,14 +7,14 @@ use std::{
     fs::{self, File, OpenOptions},
     io::{BufRead, BufReader, Lines, Write},
     os::unix::fs::{FileExt, OpenOptionsExt},
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Child, ChildStdin, ChildStdout, Command, Stdio},
     sync::LazyLock,
     time::{Duration, Instant},
 };
 
-use arqon_jepsen::{Machine, Requirement};
-use arqon_storage::RealDisk;
+use arqon_jepsen::{DiskKind, Machine, Requirement};
+use arqon_storage::{BLOCK_SIZE, Disk as _, RealDisk, barrier_warning};
 use rustix::fs::{FallocateFlags, OFlags, fallocate, statvfs};
 
 /// Probed once, because the probe's namespace is named after this process's id.
@@ -184,5 +184,39 @@ fn disk_remounts_when_files_were_closed_just_before_the_power_cut() {
         drop(files);
         let answer = disk.command_response(&format!("{{\"cut\":{{\"seed\":{seed}}}}}"));
         assert!(answer.contains("lost"), "cut {seed}: {answer}");
+    }
+}
+
+/// A direct write has completed, and only the lock file is synced before the power fails (ADR 4). The write must
+/// survive. It must be lost without that flush, or with `nobarrier`, or else this disk proves nothing.
+#[tokio::test]
+#[ignore = "mounts three file systems; ./test --full runs it"]
+async fn shared_flush_saves_a_direct_write_from_the_loss_of_the_write_cache() {
+    if let Err(reason) = MACHINE.has(Requirement::FuseDisk).and(MACHINE.has(Requirement::LoopDisk)) {
+        return arqon_test_support::skip(&format!("the test of the write cache: {reason}"));
+    }
+    for (kind, flushes, survives) in
+        [(DiskKind::WriteCache, true, true), (DiskKind::WriteCache, false, false), (DiskKind::NoBarrier, true, false)]
+    {
+        let (dir, binary) = (tempfile::tempdir().unwrap(), Path::new(env!("CARGO_BIN_EXE_arqon-jepsen")));
+        let mut disk = arqon_jepsen::Disk::create(kind, dir.path(), binary).await.unwrap();
+        assert_eq!(barrier_warning(disk.path()).unwrap().is_some(), kind == DiskKind::NoBarrier);
+        // A periodic journal commit would flush the cache too.
+        assert!(Command::new("mount").args(["-o", "remount,commit=600"]).arg(disk.path()).status().unwrap().success());
+        let (data, path) = (RealDisk::create(&disk.data()).unwrap(), disk.data().join("segment"));
+        data.lock("lock").unwrap();
+        fs::write(&path, [0; BLOCK_SIZE]).unwrap();
+        rustix::fs::syncfs(File::open(&path).unwrap()).unwrap();
+
+        let buffer = vec![7; 2 * BLOCK_SIZE];
+        let block = &buffer[buffer.as_ptr().align_offset(BLOCK_SIZE)..][..BLOCK_SIZE];
+        data.open_blocks("segment").unwrap().write(block, 0).unwrap();
+        if flushes {
+            data.flush().unwrap();
+        }
+        disk.off().await.unwrap();
+        drop(data);
+        disk.restore(0).await.unwrap();
+        assert_eq!(fs::read(&path).is_ok_and(|bytes| bytes == block), survives, "{kind:?}, flushes: {flushes}");
     }
 }

@@ -19,6 +19,8 @@ pub const PANIC_TRIGGER: &str = "planted-panic";
 pub enum Bug {
     /// Groups are acknowledged without a flush of the disk.
     AckBeforeFlush,
+    /// Direct writes on ext4 are acknowledged while they are still in the device's write cache.
+    NoSharedFlush,
     /// Recovery treats any damage as the end of the log.
     CutAtDamage,
     /// A vote is granted without being persisted.
@@ -61,8 +63,9 @@ pub enum Bug {
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 21] = [
         Self::AckBeforeFlush,
+        Self::NoSharedFlush,
         Self::CutAtDamage,
         Self::VoteNotSaved,
         Self::ReadWithoutChecksum,
@@ -89,6 +92,7 @@ impl Bug {
     pub const fn name(self) -> &'static str {
         match self {
             Self::AckBeforeFlush => "ack-before-flush",
+            Self::NoSharedFlush => "no-shared-flush",
             Self::CutAtDamage => "cut-at-damage",
             Self::VoteNotSaved => "vote-not-saved",
             Self::ReadWithoutChecksum => "read-without-checksum",

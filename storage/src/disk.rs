@@ -9,6 +9,7 @@ pub(crate) mod descriptors;
 pub(crate) mod faulty;
 pub(crate) mod limits;
 pub(crate) mod memory;
+pub(crate) mod mount;
 pub(crate) mod real;
 mod reclaim;
 pub(crate) mod ring;
@@ -164,8 +165,8 @@ pub trait File: Send + Sync {
     /// A failure of the disk.
     fn size(&self) -> io::Result<u64>;
 
-    /// Returns `size` bytes at `at`, zero-copy if possible. `capacity` is the file's maximum size. The range must never
-    /// be written again.
+    /// Returns `size` bytes at `at`, zero-copy if possible. `capacity` is the file's maximum size. The range must not
+    /// be written again while the bytes are in use.
     ///
     /// # Errors
     /// `UnexpectedEof` if the file is shorter, or a failure of the disk.

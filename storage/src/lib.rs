@@ -43,6 +43,7 @@ mod checkpoint;
 mod damage;
 mod disk;
 mod engine;
+mod erase;
 mod error;
 mod flush;
 mod index;
@@ -72,8 +73,10 @@ pub use disk::descriptors::Descriptors;
 pub use disk::faulty::{FaultyDisk, Operation};
 pub use disk::limits::ProcessLimits;
 pub use disk::memory::{MemoryDisk, Unsynced};
+pub use disk::mount::barrier_warning;
 pub use disk::real::RealDisk;
 pub use disk::{BLOCK_SIZE, BlockFile, Disk, DiskSpace, File};
+pub use erase::Eraser;
 pub use error::{Error, OpenError, ReadError};
 pub use inline_flush::InlineFlush;
 pub use inspect::{

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use arqon_storage::{Backend, Identity, Store};
+use arqon_storage::{Backend, Identity, Store, barrier_warning};
 use rustix::process::{Resource, getrlimit};
 use serde_json::json;
 
@@ -92,6 +92,7 @@ pub async fn doctor(args: DoctorArgs) -> Result<(), Failure> {
     checks.push(sync_latency(folder.path())?);
     checks.extend([space(&args.dir), files(), memory()]);
     checks.extend(PORTS.iter().map(|&(port, name)| port_free(port, name)));
+    checks.push(barriers(&args.dir));
     let failed: Vec<&str> =
         checks.iter().filter(|check| check.verdict == Status::Fail).map(|check| check.name).collect();
     if args.json {
@@ -170,6 +171,15 @@ fn sync_latency(folder: &Path) -> Result<Check, Failure> {
     let mut check = Check::new("disk", verdict, detail);
     check.measured = json!({ "p50_us": p50.as_micros() as u64, "p99_us": p99.as_micros() as u64 });
     Ok(check)
+}
+
+fn barriers(folder: &Path) -> Check {
+    let (verdict, detail) = match barrier_warning(folder) {
+        Ok(None) => (Status::Ok, "no mount option turns them off".to_owned()),
+        Ok(Some(warning)) => (Status::Warn, warning),
+        Err(error) => (Status::Warn, format!("unknown: {error}")),
+    };
+    Check::new("write barriers", verdict, detail)
 }
 
 fn space(folder: &Path) -> Check {

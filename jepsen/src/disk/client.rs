@@ -106,7 +106,7 @@ impl FuseClient {
     ///
     /// # Errors
     /// The disk is still in use.
-    pub async fn cut(&mut self, seed: u64) -> Result<Lost, Error> {
+    pub async fn cut(&mut self, seed: Option<u64>) -> Result<Lost, Error> {
         match self.order(DiskCommand::Cut { seed }).await? {
             Response::Lost(lost) => Ok(lost),
             other => self.unexpected(&other),

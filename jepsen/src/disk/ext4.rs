@@ -27,7 +27,8 @@ const BALLAST: &str = "ballast";
 /// A mounted ext4 file system.
 pub struct Ext4 {
     image: PathBuf,
-    mount: PathBuf,
+    pub mount: PathBuf,
+    options: &'static str,
 }
 
 fn to_error(path: &Path) -> impl Fn(std::io::Error) -> Error {
@@ -36,25 +37,30 @@ fn to_error(path: &Path) -> impl Fn(std::io::Error) -> Error {
 }
 
 impl Ext4 {
-    /// Creates a file system in the file `image` and mounts it.
+    /// Creates a file system in the file `image` and mounts it with `options`.
     ///
     /// # Errors
     /// mkfs or mount fails.
-    pub async fn create(image: &Path, mount: &Path) -> Result<Self, Error> {
+    pub async fn create(image: &Path, mount: &Path, options: &'static str) -> Result<Self, Error> {
         let file = File::create(image).map_err(to_error(image))?;
         file.set_len(CAPACITY).map_err(to_error(image))?;
         let text = image.display().to_string();
         // A new sparse file reads as zeros, so skip initializing it.
         let mkfs_options = "lazy_itable_init=1,lazy_journal_init=1,nodiscard";
         run_tool("mkfs.ext4", &["-q", "-F", "-m", "0", "-E", mkfs_options, &text], "").await?;
-        let disk = Self { image: image.to_owned(), mount: mount.to_owned() };
+        let disk = Self { image: image.to_owned(), mount: mount.to_owned(), options };
         disk.attach().await?;
         Ok(disk)
     }
 
-    async fn attach(&self) -> Result<(), Error> {
+    /// Mounts the disk, which replays its journal.
+    ///
+    /// # Errors
+    /// mount fails.
+    pub async fn attach(&self) -> Result<(), Error> {
         let (image, mount) = (self.image.display().to_string(), self.mount.display().to_string());
-        run_tool("mount", &["-t", "ext4", "-o", "loop,noatime", &image, &mount], "").await.map(|_| ())
+        let options = format!("loop,noatime,noinit_itable,{}", self.options);
+        run_tool("mount", &["-t", "ext4", "-o", &options, &image, &mount], "").await.map(|_| ())
     }
 
     /// Cuts the power, losing everything that is not yet on disk.
@@ -66,15 +72,14 @@ impl Ext4 {
         shut_down(&root).map_err(|error| to_error(&self.mount)(error.into()))
     }
 
-    /// Remounts the disk after [`Ext4::off`]. No process may still be using it.
+    /// Unmounts the disk. No process may still be using it.
     ///
     /// # Errors
-    /// It is in use or cannot be mounted.
-    pub async fn restore(&self) -> Result<(), Error> {
+    /// It is in use.
+    pub async fn detach(&self) -> Result<(), Error> {
         let mount = self.mount.clone();
         let unmounted = tokio::task::spawn_blocking(move || unmount_everywhere(&mount, UnmountFlags::empty())).await;
-        unmounted.expect("unmounting does not panic").map_err(|error| to_error(&self.mount)(error.into()))?;
-        self.attach().await
+        unmounted.expect("unmounting does not panic").map_err(|error| to_error(&self.mount)(error.into()))
     }
 
     /// Fills the disk. Returns the number of bytes still free.

@@ -42,8 +42,8 @@ pub enum DiskCommand {
     Off,
     /// Discard unsynced changes and remount. No process may still be using the disk.
     Cut {
-        /// Decides what is lost.
-        seed: u64,
+        /// Decides what is lost. Without a seed, every unsynced write is.
+        seed: Option<u64>,
     },
 }
 
@@ -114,7 +114,10 @@ impl Disk {
                 let lost = {
                     let mut state = self.shared.lock();
                     state.is_off = false;
-                    state.volume.cut(seed)?
+                    if seed.is_none() {
+                        state.volume.fail_all_syncs();
+                    }
+                    state.volume.cut(seed.unwrap_or_default())?
                 };
                 self.mount()?;
                 Ok(Response::Lost(lost))

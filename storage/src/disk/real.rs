@@ -91,7 +91,7 @@ impl RealDisk {
         self.lock.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Whether one fdatasync of the lock file flushes `file` too: see ADR 2.
+    /// Whether one fdatasync of the lock file flushes `file` too: see ADR 4.
     fn flushed_with_lock(&self, file: &fs::File) -> io::Result<bool> {
         let Some(lock) = self.locked() else { return Ok(false) };
         let same_disk = lock.metadata()?.dev() == file.metadata()?.dev();
@@ -142,6 +142,9 @@ impl Disk for RealDisk {
     }
 
     fn flush(&self) -> io::Result<()> {
+        if planted::has(Bug::NoSharedFlush) {
+            return Ok(());
+        }
         self.locked().ok_or(io::ErrorKind::Unsupported)?.sync_data()
     }
 
@@ -289,6 +292,8 @@ impl RealFile {
         // a range is never written again (the contract of `view`: batches are written once, and a truncation continues
         // in a new file), so the memory behind a shared slice does not change. A file is recycled only when no such
         // slice is left (see `users`), and then gets a new mapping. Memory past the end of the file is never read.
+        // The one later write is the `Eraser`'s, to entries that could not be read for a minute, which is longer than
+        // a connection may stall. A cache may still own such a slice, but no longer reads it.
         // Another process that shrinks or rewrites a locked data directory is outside this guarantee.
         let pages = match unsafe { memmap2::MmapOptions::new().len(size).map(&open.file) } {
             Ok(map) => Arc::new(map),

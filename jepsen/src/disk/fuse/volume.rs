@@ -451,6 +451,15 @@ impl Volume {
         Ok(())
     }
 
+    /// As [`Volume::fail_sync`] for every file, so that a power cut loses all unsynced pages.
+    pub fn fail_all_syncs(&mut self) {
+        for node in self.nodes.values_mut() {
+            if let Body::File(content) = &mut node.body {
+                content.failed_pages.append(&mut content.undo);
+            }
+        }
+    }
+
     /// Makes a directory's entries durable, along with the changes that they depend on.
     ///
     /// # Errors
