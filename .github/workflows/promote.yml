@@ -15,6 +15,7 @@ on:
         default: 2s
 
 permissions:
+  actions: write
   contents: write
   pull-requests: write
 
@@ -23,7 +24,8 @@ jobs:
     if: github.ref == 'refs/heads/main' && vars.ARQON_DEPLOY == 'true'
     runs-on: [self-hosted, arqonbus-staging]
     environment: staging
-    concurrency: {group: arqonbus-staging, cancel-in-progress: false}
+    # Not the group of deployments, because a job cancels the one that is pending in its group.
+    concurrency: {group: "arqonbus-promote-${{ inputs.operator }}", cancel-in-progress: false}
     # Inputs reach the shell as variables, never as part of the script.
     env:
       OPERATOR: ${{ inputs.operator }}
@@ -43,5 +45,11 @@ jobs:
             commit --message "Promote $OPERATOR to production"
           git push --set-upstream origin HEAD
           gh pr create --fill
+          # A pull request that the workflow's own token opens starts no workflows.
+          if [ "$HAS_PULL_REQUEST_TOKEN" = false ]; then
+            gh workflow run deploy.yml --ref "$(git branch --show-current)"
+            gh workflow run test.yml --ref "$(git branch --show-current)"
+          fi
         env:
-          GH_TOKEN: ${{ github.token }}
+          GH_TOKEN: ${{ secrets.PULL_REQUEST_TOKEN || github.token }}
+          HAS_PULL_REQUEST_TOKEN: ${{ secrets.PULL_REQUEST_TOKEN != '' }}

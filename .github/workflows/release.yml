@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # The results need a C library that is at least as new as the runner's.
+        # A newer runner's C library would fail .ci/glibc.
         include:
           - {architecture: x86-64, runner: ubuntu-22.04}
           - {architecture: arm64, runner: ubuntu-22.04-arm}
@@ -32,6 +32,7 @@ jobs:
       - run: sudo apt-get update && sudo apt-get install --yes pkg-config libasound2-dev libgl1
       - run: deploy/packages/build --out dist deb tarball image operators
         env: {CONTAINER_ENGINE: docker}
+      - run: .ci/glibc target/release/arqon
       - name: Build the wheels
         run: |
           pip install 'maturin~=1.16'
@@ -42,6 +43,7 @@ jobs:
         run: |
           pip install dist/*.whl
           python -c 'import arqonbus'
+          .ci/glibc "$(python -c 'import arqonbus._core as core; print(core.__file__)')"
           arqon demo
           sudo apt-get install --yes ./dist/*.deb
           for name in nvm bowlnet helios instrument optical qml; do "$name-operator" --help; done

@@ -21,6 +21,13 @@ nodes() {
     kube get statefulset "$release-node" --output "jsonpath=$1"
 }
 
+# Runs `arqon health` in a node's pod: health POD FLAGS...
+health() {
+    health_pod=$1
+    shift
+    kube exec "$health_pod" --container node -- arqon health --config /etc/arqonbus/config.toml "$@"
+}
+
 # Runs a command until it succeeds, and leaves its output in $output. After TIMEOUT seconds, fails with that output.
 wait_for() {
     deadline=$(($(date +%s) + ${TIMEOUT:-900}))

@@ -158,6 +158,18 @@ def test_workflows_and_scripts_pass_lint():
     run("shellcheck", "--external-sources", *SCRIPTS.iterdir(), cwd=REPOSITORY)
 
 
+def test_no_job_cancels_another_through_a_shared_concurrency_group():
+    jobs = [job for workflow in WORKFLOWS.values() for job in workflow["jobs"].values()]
+    groups = [job["concurrency"]["group"] for job in jobs if "concurrency" in job]
+    assert len(set(groups)) == len(groups) > 0
+
+
+def test_a_promotion_starts_every_workflow_that_checks_pull_requests():
+    started = re.findall(r"gh workflow run (\w+)", json.dumps(WORKFLOWS["promote"]["jobs"]))
+    assert set(started) == {name for name, workflow in WORKFLOWS.items() if "pull_request" in workflow[True]}
+    assert all("workflow_dispatch" in WORKFLOWS[name][True] for name in started)
+
+
 def test_pull_requests_get_no_secret_and_no_runner_in_the_cluster():
     for workflow in WORKFLOWS.values():
         triggers = workflow[True].keys()  # YAML 1.1 reads the key `on` as true.
@@ -264,7 +276,7 @@ def fetch(release, url, token, ca, *options):
     """Requests a URL with a bearer token and a CA, each given as a reference to a key of a Secret."""
     token, ca = (base64.b64decode(release.get("secret", r["name"])["data"][r["key"]]).decode() for r in (token, ca))
     curl = ["curl", "--silent", "--show-error", "--fail-with-body", "--cacert", release.sandbox.write("fetch.crt", ca)]
-    return release.sandbox.run(*curl, "--oauth2-bearer", token.strip(), *options, url)
+    return release.sandbox.run(*curl, "--oauth2-bearer", token, *options, url)
 
 
 def test_service_monitors_reach_every_component(staging):
