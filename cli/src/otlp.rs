@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use arqon_operators::retry_after;
 use arqon_spine::{ConfigError, ExportError, SpanExporter, Tracing};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -66,7 +67,13 @@ impl Collector {
         let mut response = sent.map_err(|error| ExportError::Unavailable(format!("{url}: {}", root_cause(&error))))?;
         match response.status() {
             status if status.is_success() => {}
-            status if RETRYABLE.contains(&status) => return Err(ExportError::Unavailable(format!("{url}: {status}"))),
+            status if RETRYABLE.contains(&status) => {
+                let problem = format!("{url}: {status}");
+                return Err(match retry_after(response.headers()) {
+                    Some(delay) => ExportError::Throttled(problem, delay),
+                    None => ExportError::Unavailable(problem),
+                });
+            }
             status => return Err(ExportError::Rejected(format!("{url}: {status}"))),
         }
         let mut body = Vec::new();

@@ -8,7 +8,7 @@ use hyper::{server::conn::http1, service::Service, service::service_fn};
 use hyper_util::{rt::TokioIo, rt::TokioTimer, service::TowerToHyperService};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep, timeout};
 
@@ -19,8 +19,11 @@ use crate::routes;
 use crate::session::LoginCodes;
 
 const CONNECTION_COUNT_MAX: usize = 1_024;
-/// Time for the TLS handshake, and for the head of each request. It also closes idle connections.
+/// Time for the TLS handshake, and for the head of the first request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(20);
+/// Time for the head of each later request. A load balancer that reuses a connection just as it is closed answers 502,
+/// so this exceeds their idle timeouts: 60 s at AWS and in nginx, 600 s at Google Cloud.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(620);
 /// After this time a connection takes no more requests, and after as long again it is closed. That frees the slot of a
 /// client that has stopped reading.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(3_600);
@@ -45,6 +48,8 @@ struct Port {
     certificate: Option<Certificate>,
     routes: TowerToHyperService<axum::Router>,
     stopping: watch::Receiver<bool>,
+    /// While all slots are taken, connections are not kept alive.
+    is_full: watch::Sender<bool>,
 }
 
 impl Console {
@@ -68,8 +73,8 @@ impl Console {
 
         let (codes, stopping) = (Arc::<LoginCodes>::default(), watch::Sender::new(false));
         let routes = TowerToHyperService::new(routes::router(&nodes, &codes));
-        let port =
-            Port { guard: Guard { url: config.url, scheme }, certificate, routes, stopping: stopping.subscribe() };
+        let (guard, is_full) = (Guard { url: config.url, scheme }, watch::Sender::new(false));
+        let port = Port { guard, certificate, routes, stopping: stopping.subscribe(), is_full };
         let mut task = JoinSet::new();
         task.spawn(Arc::new(port).accept(listener, nodes));
         Ok(Self { address, url, codes, stopping, task })
@@ -108,8 +113,10 @@ impl Port {
     async fn accept(self: Arc<Self>, listener: TcpListener, nodes: Arc<Nodes>) {
         let (mut connections, mut sweeps) = (JoinSet::new(), interval(CLIENT_IDLE_TIME / 2));
         loop {
+            let is_full = connections.len() >= CONNECTION_COUNT_MAX;
+            self.is_full.send_if_modified(|known| std::mem::replace(known, is_full) != is_full);
             tokio::select! {
-                accepted = listener.accept(), if connections.len() < CONNECTION_COUNT_MAX => match accepted {
+                accepted = listener.accept(), if !is_full => match accepted {
                     Ok((stream, _)) => _ = connections.spawn(self.clone().serve(stream)),
                     // For example, out of file descriptors.
                     Err(error) => {
@@ -135,8 +142,10 @@ impl Port {
             Some(certificate) => Box::new(timeout(HEAD_TIMEOUT, certificate.acceptor().accept(stream)).await??),
             None => Box::new(stream),
         };
-        let port = self.clone();
+        let requested = Arc::new(Notify::new());
+        let (port, on_request) = (self.clone(), requested.clone());
         let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
+            on_request.notify_one();
             let port = port.clone();
             async move {
                 let response = match port.guard.admit(request.map(Body::new), local_ip) {
@@ -147,10 +156,19 @@ impl Port {
             }
         });
         let mut http = http1::Builder::new();
-        http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_SIZE_MAX);
+        http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(HEAD_SIZE_MAX);
         let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
+        let slot_needed = async {
+            timeout(HEAD_TIMEOUT, requested.notified()).await?;
+            _ = self.is_full.subscribe().wait_for(|is_full| *is_full).await;
+            io::Result::Ok(())
+        };
         tokio::select! {
             served = &mut connection => return served.map_err(io::Error::other),
+            needed = slot_needed => {
+                needed?;
+                connection.as_mut().graceful_shutdown();
+            }
             _ = timeout(CONNECTION_AGE_MAX, self.stopped()) => connection.as_mut().graceful_shutdown(),
         }
         timeout(CONNECTION_AGE_MAX, connection).await?.map_err(io::Error::other)

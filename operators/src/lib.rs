@@ -38,7 +38,7 @@ pub use http::{HttpShim, HttpShimConfig, run_http};
 pub use shim::{
     config::{ReplayMode, ShimConfig},
     rig_keys::RigKeys,
-    statuses::FinalStatus,
+    statuses::{FinalStatus, retry_after},
 };
 #[cfg(target_os = "linux")]
 pub use signals::ExitSignals;

@@ -39,6 +39,8 @@ pub trait SpanExporter: Send + Sync + 'static {
 pub enum ExportError {
     /// The request may be retried.
     Unavailable(String),
+    /// The collector asks for no request before this delay has passed.
+    Throttled(String, std::time::Duration),
     /// A retry would fail too.
     Rejected(String),
 }

@@ -72,8 +72,9 @@ pub(crate) fn without_query(address: &str) -> &str {
     &address[..address.floor_char_boundary(end.min(LOCATION_SIZE_MAX))]
 }
 
-/// Parses `Retry-After`, which is either seconds or a date on the worker's clock.
-fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+/// Parses `Retry-After`, which is either seconds or a date on the server's clock.
+#[must_use]
+pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let value = text(RETRY_AFTER)?.trim();
     if let Ok(seconds) = value.parse() {

@@ -23,6 +23,8 @@ const REQUEST_SPAN_COUNT_MAX: usize = 1_024;
 const LINGER: Duration = Duration::from_millis(200);
 /// The delays between the attempts of a request. Its spans are dropped after the last.
 const RETRY_DELAYS_MS: [u64; 5] = [500, 1_000, 2_000, 4_000, 8_000];
+/// The longest `Retry-After` that is honoured.
+const THROTTLE_DELAY_MAX: Duration = Duration::from_secs(300);
 /// How long a stopping node waits for the collector.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 /// A problem is logged only if there was none for this long.
@@ -99,17 +101,25 @@ impl Export {
         let request = Bytes::from(otlp::ExportRequest { resource_spans }.encode_to_vec());
         let mut delays = RETRY_DELAYS_MS.into_iter().map(Duration::from_millis);
         let rejected_count = loop {
-            match exporter.export(request.clone()).await {
+            let requested = match exporter.export(request.clone()).await {
                 Ok(response) => break self.rejected_count(response).min(count),
                 Err(ExportError::Rejected(problem)) => {
                     self.warn(&problem);
                     break count;
                 }
-                Err(ExportError::Unavailable(problem)) => self.warn(&problem),
-            }
-            match delays.next() {
-                Some(delay) if !is_closed_within(closed, delay).await => {}
-                _ => break count,
+                Err(ExportError::Unavailable(problem)) => {
+                    self.warn(&problem);
+                    Duration::ZERO
+                }
+                Err(ExportError::Throttled(problem, delay)) => {
+                    self.warn(&problem);
+                    delay.min(THROTTLE_DELAY_MAX)
+                }
+            };
+            // After the last attempt, the collector's delay applies to the next request.
+            let backoff = delays.next();
+            if is_closed_within(closed, requested.max(backoff.unwrap_or_default())).await || backoff.is_none() {
+                break count;
             }
         };
         self.exported.inc_by(count - rejected_count);
@@ -135,5 +145,36 @@ async fn is_closed_within(closed: &mut watch::Receiver<()>, delay: Duration) -> 
     tokio::select! {
         _ = closed.changed() => true,
         () = sleep(delay) => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::BoxFuture;
+
+    use super::*;
+
+    struct Throttling(Duration);
+
+    impl SpanExporter for Throttling {
+        fn export(&self, _: Bytes) -> BoxFuture<'static, Result<Bytes, ExportError>> {
+            Box::pin(std::future::ready(Err(ExportError::Throttled("429".to_owned(), self.0))))
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn retry_after_is_honoured_between_the_backoff_and_the_limit() {
+        for (requested, total) in [(0, 15), (30, 6 * 30), (u64::MAX, 6 * 300)] {
+            let mut export = Export {
+                resource: otlp::Resource { attributes: Vec::new() },
+                spans: mpsc::channel(1).1,
+                exported: Counter::default(),
+                dropped: Counter::default(),
+                last_problem: None,
+            };
+            let ((_closing, mut closed), start) = (watch::channel(()), Instant::now());
+            export.send(&Throttling(Duration::from_secs(requested)), vec![Vec::new()], &mut closed).await;
+            assert_eq!((start.elapsed().as_secs(), export.dropped.get()), (total, 1));
+        }
     }
 }
