@@ -8,6 +8,7 @@ import socket
 import socketserver
 import ssl
 import threading
+import time
 from collections.abc import Mapping
 from contextlib import suppress
 from http import HTTPStatus
@@ -16,6 +17,7 @@ from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
+from ._core import certificate_refusal
 from .connection import logger
 from .errors import Invalid
 
@@ -51,6 +53,7 @@ class Access:
         if self._has_token:
             self._read_tokens()
         self._tls = self._read_certificate() if keys.get("admin_tls", "admin_certificate_file" in keys) else None
+        self._tls_problem = ""
         self._is_private: bool = keys.get("dev", False) or self.ip.is_loopback
         self.is_health_only = not (self._is_private or (self._has_token and self._tls))
 
@@ -65,14 +68,17 @@ class Access:
             raise _invalid("admin_token_file", f"{rule}; create one with `openssl rand -hex 32`")
         return tokens
 
-    def _read_certificate(self) -> ssl.SSLContext:
+    def _read_certificate(self, *, is_replacement: bool = False) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         certificate, key = self._files["admin_certificate_file"], self._files["admin_key_file"]
         try:
             # Without a password, OpenSSL would prompt for that of an encrypted key.
             context.load_cert_chain(certificate, key, password="")
+            refusal = is_replacement and certificate_refusal(certificate.read_bytes(), int(time.time()))
         except OSError as problem:
             raise _invalid("admin_certificate_file", f"cannot use {certificate} with {key}: {problem}") from None
+        if refusal:
+            raise _invalid("admin_certificate_file", f"cannot use {certificate}: {refusal}")
         return context
 
     def accept(self, connection: socket.socket) -> socket.socket:
@@ -80,9 +86,11 @@ class Access:
         if self._tls is None or connection.recv(1, socket.MSG_PEEK) != TLS_HANDSHAKE:
             return connection
         try:
-            self._tls = self._read_certificate()
+            self._tls, self._tls_problem = self._read_certificate(is_replacement=True), ""
         except Invalid as problem:
-            logger.warning("the admin port keeps its previous certificate: %s", problem)
+            if str(problem) != self._tls_problem:
+                logger.warning("the admin port keeps its previous certificate: %s", problem)
+            self._tls_problem = str(problem)
         return self._tls.wrap_socket(connection, server_side=True)
 
     def refusal(self, authorization: str, is_encrypted: bool) -> tuple[HTTPStatus, str] | None:

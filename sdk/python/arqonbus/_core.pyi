@@ -60,6 +60,9 @@ class TokenCalls:
 def next_log_lines() -> list[tuple[int, str]]:
     """Waits for log lines and returns them as (`logging` level, text)."""
 
+def certificate_refusal(pem: bytes, now: int) -> str | None:
+    """Why the certificates in `pem` are invalid at `now`, in Unix seconds, if they are."""
+
 def after_fork() -> None:
     """Must be called in every forked child."""
 
@@ -129,6 +132,7 @@ class Client:
         results_topic: str | None,
         local_retention: float | None,
         local_retention_size: int | None,
+        keep_key_order: bool,
     ) -> Pending[Topic]: ...
     def offset_at(self, topic: str, partition: int, start: Start) -> Pending[int]: ...
     def renew_token(self, token: str) -> Pending[None]: ...

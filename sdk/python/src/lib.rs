@@ -12,6 +12,7 @@
 
 mod admin;
 mod artifacts;
+mod certificate;
 mod client;
 mod consumer;
 mod error;
@@ -59,6 +60,7 @@ mod _core {
     use crate::{
         admin::AdminCall,
         artifacts::{ArtifactWriter, find_artifact, get_artifact, put_artifact, read_artifact, write_artifact},
+        certificate::certificate_refusal,
         client::{Client, connect},
         consumer::Consumer,
         error::forked,

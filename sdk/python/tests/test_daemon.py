@@ -15,6 +15,7 @@ from http.client import HTTPConnection, HTTPSConnection
 from importlib.metadata import version
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from prometheus_client.openmetrics.parser import text_string_to_metric_families
@@ -160,7 +161,9 @@ def test_an_exposed_admin_port_serves_only_health_and_bad_keys_are_named(tmp_pat
 
 
 @pytest.mark.full
-def test_metrics_need_tls_and_the_token_and_both_can_be_replaced(tmp_path: Path) -> None:
+def test_metrics_need_tls_and_the_token_and_both_can_be_replaced(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     def issue(token: str) -> ssl.SSLContext:
         (tmp_path / "token").write_text(token)
         command = "openssl req -x509 -newkey ed25519 -nodes -keyout key -out certificate -subj /CN=lamp -addext"
@@ -179,3 +182,9 @@ def test_metrics_need_tls_and_the_token_and_both_can_be_replaced(tmp_path: Path)
         assert [get(port.address, "/metrics", token, tls)[0] for token in ("", old, new)] == [401, 200, 401]
         tls = issue(new)
         assert [get(port.address, "/metrics", token, tls)[0] for token in (old, new)] == [401, 200]
+        issue(new)
+        for now, reason in [(time.time() + 365 * 86400, "it has expired"), (1, "it is not valid yet")]:
+            with patch("arqonbus._admin_port.time") as clock:
+                clock.time.return_value = now
+                assert [get(port.address, "/metrics", new, tls)[0] for _ in range(2)] == [200, 200]
+            assert caplog.text.count(reason) == 1
