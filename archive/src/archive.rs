@@ -10,7 +10,7 @@ use arqon_proto::{
     wire::{ArchiveObject, Extent, ExtentPage},
 };
 use bytes::{Bytes, BytesMut};
-use futures_util::future::try_join_all;
+use futures_util::future::join_all;
 use prost::Message;
 
 use crate::{Connector, Error, ErrorKind, ObjectStore, PutMode, extents};
@@ -34,7 +34,7 @@ pub struct Counters {
 pub struct Archive {
     pub(crate) store: Arc<dyn ObjectStore>,
     /// The archives that it was restored from. They are only read.
-    sources: Arc<[Arc<dyn ObjectStore>]>,
+    pub(crate) sources: Arc<[Arc<dyn ObjectStore>]>,
     counters: Arc<Counters>,
 }
 
@@ -42,11 +42,11 @@ pub struct Archive {
 pub struct Encoded {
     /// What the object holds.
     pub extent: Extent,
-    bytes: Bytes,
+    pub(crate) bytes: Bytes,
 }
 
 /// Equal content gets the same name, so a repeated upload is harmless.
-fn partition_object(group: u64, index: u64, extension: &str, bytes: &[u8]) -> ArchiveObject {
+pub(crate) fn partition_object(group: u64, index: u64, extension: &str, bytes: &[u8]) -> ArchiveObject {
     let crc = crc32fast::hash(bytes);
     let name = format!("{PARTITIONS}/{group}/{index:020}-{crc:08x}.{extension}");
     ArchiveObject { name, size: bytes.len() as u64, crc }
@@ -145,6 +145,36 @@ impl Archive {
         self.count(&self.counters.uploaded_size, object, put)
     }
 
+    /// Skips a large object that an interrupted attempt has stored already.
+    async fn put_unless_stored(&self, object: &ArchiveObject, bytes: Bytes) -> Result<(), Error> {
+        if bytes.len() >= extents::OBJECT_SIZE && check_size(&*self.store, object).await.is_ok() {
+            return Ok(());
+        }
+        self.put(object, bytes).await
+    }
+
+    /// Checks that an object exists with the right size, here or in a source, without downloading it.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub async fn confirm(&self, object: &ArchiveObject) -> Result<(), Error> {
+        let mut found = check_size(&*self.store, object).await;
+        for source in self.sources.iter() {
+            if found.as_ref().is_err_and(|error| error.kind == ErrorKind::Missing) {
+                found = check_size(&**source, object).await;
+            }
+        }
+        found
+    }
+
+    /// Checks that deleted objects leave the store.
+    ///
+    /// # Errors
+    /// As [`ObjectStore::check_deletions`].
+    pub async fn check_deletions(&self) -> Result<(), Error> {
+        self.store.check_deletions().await
+    }
+
     /// Reads an object and checks it.
     ///
     /// # Errors
@@ -163,6 +193,14 @@ impl Archive {
         let (counter, amount) = if result.is_ok() { (total, object.size) } else { (&self.counters.error_count, 1) };
         counter.fetch_add(amount, Relaxed);
         result
+    }
+
+    /// Lists the objects of `group`, without those that only a source has.
+    ///
+    /// # Errors
+    /// The store failed.
+    pub async fn partition_objects(&self, group: u64) -> Result<Vec<crate::Listed>, Error> {
+        self.store.list(&format!("{PARTITIONS}/{group}")).await
     }
 
     /// Uploads the checkpoint of `group` after the entry `index`.
@@ -196,7 +234,10 @@ impl Archive {
                 uploads.push((object, bytes));
             }
         }
-        try_join_all(uploads.iter().map(|(object, bytes)| self.put(object, bytes.clone()))).await?;
+        // The others finish if one fails, so that a retry can skip them.
+        let uploaded =
+            join_all(uploads.iter().map(|(object, bytes)| self.put_unless_stored(object, bytes.clone()))).await;
+        uploaded.into_iter().collect::<Result<(), _>>()?;
         Ok(extents)
     }
 
@@ -230,6 +271,15 @@ impl Archive {
     pub(crate) fn damaged(&self, name: &str, reason: impl std::fmt::Display) -> Error {
         Error::of_object(ErrorKind::Damaged, self.url(), name, format_args!("is damaged: {reason}"))
     }
+}
+
+async fn check_size(store: &dyn ObjectStore, object: &ArchiveObject) -> Result<(), Error> {
+    let size = store.size(&object.name).await?;
+    if size != object.size {
+        let problem = format!("is damaged: it has {size} bytes instead of {}", object.size);
+        return Err(Error::of_object(ErrorKind::Damaged, store.url(), &object.name, problem));
+    }
+    Ok(())
 }
 
 async fn get_checked(store: &dyn ObjectStore, object: &ArchiveObject) -> Result<Bytes, Error> {

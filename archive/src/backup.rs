@@ -12,7 +12,7 @@ use crate::{Archive, Error, ErrorKind, PutMode};
 
 /// The version of manifests and of the layout of objects.
 pub const BACKUP_VERSION: u32 = 1;
-const BACKUPS: &str = "backups";
+pub(crate) const BACKUPS: &str = "backups";
 pub(crate) const METADATA: &str = "metadata";
 const KEY_SIZE_MIN: usize = 32;
 
@@ -69,21 +69,22 @@ impl BackupKey {
     }
 }
 
-fn manifest_name(number: u64) -> String {
+pub(crate) fn manifest_number(name: &str) -> Option<u64> {
+    name.rsplit('/').next()?.parse().ok()
+}
+
+pub(crate) fn manifest_name(number: u64) -> String {
     format!("{BACKUPS}/{number:020}")
 }
 
 impl Archive {
-    /// The backups, oldest first.
+    /// All backups, oldest first. This takes a request for every thousand.
     ///
     /// # Errors
     /// The store failed.
     pub async fn backups(&self) -> Result<Vec<ListedBackup>, Error> {
         let listed = self.store.list(BACKUPS).await?.into_iter().filter_map(|object| {
-            Some(ListedBackup {
-                number: object.name.rsplit('/').next()?.parse().ok()?,
-                modified_ms: object.modified_ms,
-            })
+            Some(ListedBackup { number: manifest_number(&object.name)?, modified_ms: object.modified_ms })
         });
         let mut backups: Vec<_> = listed.collect();
         backups.sort_unstable();
@@ -105,35 +106,6 @@ impl Archive {
             return Err(Error::of_object(ErrorKind::Invalid, self.url(), &name, problem));
         }
         Ok(backup)
-    }
-
-    /// The newest backup that began before `time_ms`.
-    ///
-    /// # Errors
-    /// `Missing` if there is none; otherwise as [`Self::backup`].
-    pub async fn backup_before(&self, time_ms: u64) -> Result<ClusterBackup, Error> {
-        if let Some(backup) = self.newest_backup(|backup| backup.time_ms < time_ms).await? {
-            return Ok(backup);
-        }
-        let which = if self.backups().await?.is_empty() { "" } else { " from before that time" };
-        Err(Error::new(ErrorKind::Missing, format_args!("{} has no complete backup{which}", self.url())))
-    }
-
-    /// The newest backup that satisfies `is_wanted`.
-    ///
-    /// # Errors
-    /// As [`Self::backup`].
-    pub async fn newest_backup(
-        &self,
-        is_wanted: impl Fn(&ClusterBackup) -> bool,
-    ) -> Result<Option<ClusterBackup>, Error> {
-        for listed in self.backups().await?.iter().rev() {
-            let backup = self.backup(listed.number).await?;
-            if is_wanted(&backup) {
-                return Ok(Some(backup));
-            }
-        }
-        Ok(None)
     }
 
     /// Completes a backup: uploads `metadata` unless `previous` has the same, and then the manifest.
@@ -162,7 +134,9 @@ impl Archive {
         }
         let mut bytes = backup.encode_to_vec();
         bytes.put_u32_le(crc32fast::hash(&bytes));
-        self.store.put(&manifest_name(backup.number), bytes.into(), PutMode::Create).await
+        self.store.put(&manifest_name(backup.number), bytes.into(), PutMode::Create).await?;
+        self.note_newest(backup.number).await;
+        Ok(())
     }
 
     /// The encoded `MetadataState` of a backup.

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -65,7 +66,7 @@ impl ObjectStore for MemoryStore {
 
     fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Listed>, Error>> {
         let objects = self.lock();
-        let found = objects.iter().filter(|((url, name), _)| *url == self.url && name.starts_with(prefix));
+        let found = objects.iter().filter(|((url, name), _)| *url == self.url && Path::new(name).starts_with(prefix));
         let listed = found.map(|((_, name), (bytes, modified_ms))| Listed {
             name: name.clone(),
             size: bytes.len() as u64,

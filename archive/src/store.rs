@@ -1,11 +1,12 @@
 //! The operations that the archive needs from an object store.
 
-use std::{fmt::Display, sync::Arc};
+use std::{collections::BTreeSet, fmt::Display, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
-/// An object store under one URL. Names are relative to it. Every operation ends within a bounded time.
+/// An object store under one URL. Names are relative to it. An operation fails when it stops making progress, and
+/// with [`ErrorKind::Missing`] only if the store itself says so.
 pub trait ObjectStore: Send + Sync + 'static {
     /// The location, without a trailing slash or credentials.
     fn url(&self) -> &str;
@@ -16,11 +17,34 @@ pub trait ObjectStore: Send + Sync + 'static {
     /// Reads a whole object.
     fn get<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Bytes, Error>>;
 
+    /// The size of an object in bytes.
+    fn size<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<u64, Error>> {
+        Box::pin(async move { Ok(self.get(name).await?.len() as u64) })
+    }
+
     /// All objects below the directory `prefix`, in any order.
     fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Listed>, Error>>;
 
+    /// The first `count_max` names below the directory `prefix` that sort after the name `after`, in order.
+    fn names_after<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: &'a str,
+        count_max: usize,
+    ) -> BoxFuture<'a, Result<Vec<String>, Error>> {
+        Box::pin(async move {
+            let names: BTreeSet<_> = self.list(prefix).await?.into_iter().map(|object| object.name).collect();
+            Ok(names.into_iter().filter(|name| name.as_str() > after).take(count_max).collect())
+        })
+    }
+
     /// Deletes an object, if it exists.
     fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), Error>>;
+
+    /// Fails if the store may keep the objects that were deleted for ever, as a versioned bucket does.
+    fn check_deletions(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
 
     /// Deletes what interrupted writes left behind before `time_ms`, if that is not listed as objects.
     fn delete_partial_writes(&self, _time_ms: u64) -> BoxFuture<'_, Result<(), Error>> {
@@ -89,6 +113,12 @@ impl Error {
     /// An error about the object `name`. `problem` continues a sentence that starts with the object.
     pub fn of_object(kind: ErrorKind, url: &str, name: &str, problem: impl Display) -> Self {
         Self::new(kind, format_args!("archive object {url}/{name} {problem}"))
+    }
+
+    /// Whether the store has shown that the object is missing or damaged.
+    #[must_use]
+    pub fn is_loss(&self) -> bool {
+        matches!(self.kind, ErrorKind::Missing | ErrorKind::Damaged)
     }
 
     /// The object `name` does not exist.

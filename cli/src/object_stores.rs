@@ -1,7 +1,10 @@
 //! The archive's stores: S3-compatible services and directories, through the `object_store` crate.
 
 mod args;
+mod bucket;
 mod credentials;
+mod link;
+mod window;
 
 use std::{
     path::{Path, PathBuf},
@@ -12,18 +15,15 @@ use std::{
 use arqon_archive::{Connector, Error, ErrorKind, Listed, ObjectStore, PutMode};
 use arqon_spine::Archive as Settings;
 use bytes::Bytes;
-use futures_util::{TryStreamExt, future::BoxFuture};
-use object_store::{
-    Certificate, ClientOptions, ObjectStoreExt, RetryConfig, local::LocalFileSystem, path::Path as Key,
-    prefix::PrefixStore,
-};
-use tokio::runtime::Runtime;
+use futures_util::{StreamExt, TryStreamExt, future::BoxFuture};
+use object_store::{ObjectStoreExt, local::LocalFileSystem, path::Path as Key, prefix::PrefixStore};
+use tokio::{runtime::Runtime, task::JoinSet};
 
 pub(crate) use self::args::StoreArgs;
+use self::{bucket::Bucket, link::Retries, window::Window};
 
-/// Callers retry, and report a failure meanwhile, so one request gives up soon.
-const RETRY_COUNT_MAX: usize = 2;
-const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Smaller uploads, such as manifests, do not wait behind the large ones.
+const QUEUED_SIZE_MIN: usize = 256 << 10;
 const REASON_LENGTH_MAX: usize = 400;
 
 /// Signing and copying an object takes milliseconds, which must not delay the threads that run Raft.
@@ -32,7 +32,10 @@ static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
 });
 
 /// Opens stores with the endpoint and credentials of an `[archive]` section.
-pub(crate) struct Stores(pub Settings);
+pub(crate) struct Stores {
+    pub settings: Settings,
+    retries: Retries,
+}
 
 fn invalid(message: impl std::fmt::Display) -> Error {
     Error::new(ErrorKind::Invalid, message)
@@ -58,52 +61,25 @@ impl Connector for Stores {
 }
 
 impl Stores {
+    pub(crate) fn for_node(settings: Settings) -> Self {
+        Self { settings, retries: Retries::Brief }
+    }
+
+    pub(crate) fn for_command(settings: Settings) -> Self {
+        Self { settings, retries: Retries::Persistent }
+    }
+
     fn bucket(&self, location: &str) -> Result<Store, Error> {
-        let (settings, url) = (&self.0, format!("s3://{location}"));
+        let url = format!("s3://{location}");
         let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
         if bucket.is_empty() || location.contains(['@', '?', ':']) {
             return Err(invalid("an S3 URL has the form s3://BUCKET/PREFIX, without a port, credentials or a query"));
         }
-        // Another part of the process may have chosen the same provider before.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let mut builder =
-            credentials::builder(settings).map_err(|problem| invalid(format_args!("{url}: {problem}")))?;
-        let mut options = ClientOptions::new();
-        let endpoint = settings
-            .endpoint
-            .clone()
-            .or_else(|| variable("AWS_ENDPOINT_URL_S3"))
-            .or_else(|| variable("AWS_ENDPOINT_URL"));
-        if let Some(endpoint) = endpoint {
-            let is_valid = |it: reqwest::Url| matches!(it.scheme(), "http" | "https") && it.password().is_none();
-            if !endpoint.parse().is_ok_and(is_valid) {
-                return Err(invalid("the endpoint must be an http:// or https:// address, without credentials"));
-            }
-            let is_plain = endpoint.starts_with("http://");
-            // A machine without root certificates can still use plain HTTP.
-            options = options.with_allow_http(is_plain).with_no_system_certificates(is_plain);
-            builder = builder.with_endpoint(endpoint.trim_end_matches('/'));
-        }
-        if let Some(file) = &settings.ca_file {
-            let unusable = |problem: &dyn std::fmt::Display| invalid(format_args!("{}: {problem}", file.display()));
-            let pem = std::fs::read(file).map_err(|error| unusable(&error))?;
-            let certificates = Certificate::from_pem_bundle(&pem).map_err(|error| unusable(&error))?;
-            if certificates.is_empty() {
-                return Err(unusable(&"it has no PEM certificate"));
-            }
-            options = certificates
-                .into_iter()
-                .fold(options.with_no_system_certificates(true), ClientOptions::with_root_certificate);
-        }
-        if let Some(region) =
-            settings.region.clone().or_else(|| variable("AWS_REGION")).or_else(|| variable("AWS_DEFAULT_REGION"))
-        {
-            builder = builder.with_region(region);
-        }
-        let retry = RetryConfig { max_retries: RETRY_COUNT_MAX, retry_timeout: RETRY_TIMEOUT, ..Default::default() };
-        let built = builder.with_bucket_name(bucket).with_client_options(options).with_retry(retry).build();
         let prefix = Key::parse(prefix).map_err(invalid)?;
-        Ok(Store { url, objects: Arc::new(PrefixStore::new(built.map_err(invalid)?, prefix)), directory: None })
+        let bucket = Bucket::open(&self.settings, bucket, &prefix, self.retries)
+            .map_err(|problem| invalid(format_args!("{url}: {problem}")))?;
+        let objects = Arc::new(PrefixStore::new(bucket.client.clone(), prefix));
+        Ok(Store::new(url, objects, Backend::Bucket(Arc::new(bucket))))
     }
 }
 
@@ -118,55 +94,105 @@ fn directory(path: &Path) -> Result<Store, Error> {
     }
     let prefix = Key::from_absolute_path(&path).map_err(|error| unusable(&error))?;
     let objects = Arc::new(PrefixStore::new(LocalFileSystem::new().with_fsync(true), prefix));
-    Ok(Store { url: path.display().to_string(), objects, directory: Some(path) })
+    Ok(Store::new(path.display().to_string(), objects, Backend::Directory(path)))
+}
+
+type Objects = Arc<dyn object_store::ObjectStore>;
+
+enum Backend {
+    Bucket(Arc<Bucket>),
+    Directory(PathBuf),
 }
 
 struct Store {
     url: String,
-    objects: Arc<dyn object_store::ObjectStore>,
-    directory: Option<PathBuf>,
+    objects: Objects,
+    backend: Backend,
+    uploads: Arc<Window>,
+    downloads: Arc<Window>,
 }
 
 impl Store {
-    /// Runs `request` for the object `name`. `verb` completes "cannot be ...".
+    fn new(url: String, objects: Objects, backend: Backend) -> Self {
+        Self { url, objects, backend, uploads: Arc::default(), downloads: Arc::default() }
+    }
+
+    /// Runs `request` for the object `name`, once `window` admits it. `verb` completes "cannot be ...".
     fn run<'a, T: Send + 'static, F: Future<Output = object_store::Result<T>> + Send + 'static>(
         &'a self,
         (verb, name): (&'static str, &'a str),
-        request: impl FnOnce(Arc<dyn object_store::ObjectStore>, Key) -> F,
+        window: Option<Arc<Window>>,
+        request: impl FnOnce(Objects, Key) -> F + Clone,
     ) -> BoxFuture<'a, Result<T, Error>> {
-        let request = request(self.objects.clone(), Key::from(name));
-        let failed = move |kind, cause: &dyn std::error::Error| {
-            Error::of_object(kind, &self.url, name, format_args!("cannot be {verb}: {}", reason(cause)))
+        let [first, second] = [request.clone(), request].map(|it| Box::pin(it(self.objects.clone(), Key::from(name))));
+        let request = async move {
+            match first.await {
+                // The link's retries repeat the signature, whose key may have been replaced meanwhile.
+                Err(error)
+                    if matches!(error, object_store::Error::PermissionDenied { .. })
+                        || has_code(&error, "ExpiredToken") =>
+                {
+                    second.await
+                }
+                done => done,
+            }
+        };
+        let admitted = async move {
+            match window {
+                Some(window) => window.run(request).await,
+                None => request.await,
+            }
         };
         Box::pin(async move {
-            let runtime = RUNTIME.as_ref().map_err(|error| failed(ErrorKind::Unavailable, error))?;
-            let done = runtime.spawn(request).await.map_err(|error| failed(ErrorKind::Unavailable, &error))?;
-            done.map_err(|error| match &error {
+            let failed = |reason: String| {
+                Error::of_object(ErrorKind::Unavailable, &self.url, name, format_args!("cannot be {verb}: {reason}"))
+            };
+            let is_directory = matches!(self.backend, Backend::Directory(_));
+            on_runtime(admitted).await.map_err(failed)?.map_err(|error| match &error {
                 object_store::Error::NotFound { .. }
-                    if verb != "written" && !error.to_string().contains("NoSuchBucket") =>
+                    if verb != "written" && (is_directory || has_code(&error, "NoSuchKey")) =>
                 {
                     Error::missing(&self.url, name)
                 }
                 object_store::Error::AlreadyExists { .. } => {
                     Error::of_object(ErrorKind::Exists, &self.url, name, "already exists")
                 }
-                _ => failed(ErrorKind::Unavailable, &error),
+                _ => failed(reason(&error)),
             })
         })
     }
 }
 
+/// Runs `task` on the stores' threads, and cancels it if the future is dropped.
+async fn on_runtime<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> Result<T, String> {
+    let mut tasks = JoinSet::new();
+    tasks.spawn_on(task, RUNTIME.as_ref().map_err(ToString::to_string)?.handle());
+    tasks.join_next().await.expect("the set has a task").map_err(|error| error.to_string())
+}
+
+/// The text of the first XML element `name`.
+fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
+    xml.split_once(&format!("<{name}>"))?.1.split('<').next()
+}
+
+fn has_code(error: &object_store::Error, code: &str) -> bool {
+    element(&error.to_string(), "Code") == Some(code)
+}
+
 /// The service's own code and message if it responded, and otherwise the innermost cause.
 fn reason(error: &dyn std::error::Error) -> String {
     let text = error.to_string();
-    let element = |name: &str| text.split_once(&format!("<{name}>"))?.1.split('<').next();
-    let reason = match (element("Code"), element("Message")) {
+    let reason = match (element(&text, "Code"), element(&text, "Message")) {
         (Some(code), message) => format!("{code}: {}", message.unwrap_or_default()),
         _ => {
             std::iter::successors(Some(error), |error| error.source()).last().map_or(text.clone(), ToString::to_string)
         }
     };
     reason.chars().map(|it| if it.is_control() { ' ' } else { it }).take(REASON_LENGTH_MAX).collect()
+}
+
+async fn read(objects: Objects, key: Key) -> object_store::Result<Bytes> {
+    objects.get(&key).await?.bytes().await
 }
 
 impl ObjectStore for Store {
@@ -179,13 +205,32 @@ impl ObjectStore for Store {
             PutMode::Overwrite => object_store::PutMode::Overwrite,
             PutMode::Create => object_store::PutMode::Create,
         };
-        self.run(("written", name), async |objects, key| {
-            objects.put_opts(&key, bytes.into(), mode.into()).await.map(drop)
+        let window = (bytes.len() >= QUEUED_SIZE_MIN).then(|| self.uploads.clone());
+        self.run(("written", name), window, move |objects, key| async move {
+            let put = objects.put_opts(&key, bytes.clone().into(), mode.into()).await;
+            // A retry after a lost response finds its own object.
+            if matches!(put, Err(object_store::Error::AlreadyExists { .. }))
+                && read(objects, key).await.is_ok_and(|stored| stored == bytes)
+            {
+                return Ok(());
+            }
+            put.map(drop)
         })
     }
 
     fn get<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Bytes, Error>> {
-        self.run(("read", name), async |objects, key| objects.get(&key).await?.bytes().await)
+        let has_entries = Path::new(name).extension().is_some_and(|extension| extension == "log");
+        self.run(("read", name), has_entries.then(|| self.downloads.clone()), read)
+    }
+
+    fn size<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<u64, Error>> {
+        self.run(("read", name), None, |objects, key| async move {
+            match objects.head(&key).await {
+                // Only the body of a response tells the store's 404 from that of a proxy.
+                Err(object_store::Error::NotFound { .. }) => objects.get(&key).await.map(|found| found.meta.size),
+                found => found.map(|found| found.size),
+            }
+        })
     }
 
     fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Listed>, Error>> {
@@ -194,22 +239,52 @@ impl ObjectStore for Store {
             size: object.size,
             modified_ms: object.last_modified.timestamp_millis().try_into().unwrap_or(0),
         };
-        self.run(("listed", prefix), move |objects, key| objects.list(Some(&key)).map_ok(listed).try_collect())
+        self.run(("listed", prefix), None, move |objects, key| async move {
+            objects.list(Some(&key)).map_ok(listed).try_collect().await
+        })
+    }
+
+    fn names_after<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: &'a str,
+        count_max: usize,
+    ) -> BoxFuture<'a, Result<Vec<String>, Error>> {
+        // A directory is listed in any order.
+        let listed_count = if matches!(self.backend, Backend::Bucket(_)) { count_max } else { usize::MAX };
+        let after = Key::from(after);
+        self.run(("listed", prefix), None, move |objects, key| async move {
+            let listed = objects.list_with_offset(Some(&key), &after);
+            // Some stores ignore the offset.
+            let listed = listed.try_filter(move |object| std::future::ready(object.location > after)).boxed();
+            let listed: Vec<object_store::ObjectMeta> = listed.take(listed_count).try_collect().await?;
+            let mut names = Vec::from_iter(listed.into_iter().map(|object| String::from(object.location)));
+            names.sort_unstable();
+            names.truncate(count_max);
+            Ok(names)
+        })
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), Error>> {
-        self.run(("deleted", name), async |objects, key| match objects.delete(&key).await {
-            Err(object_store::Error::NotFound { .. }) => Ok(()),
-            deleted => deleted,
+        let delete = self.run(("deleted", name), None, |objects, key| async move { objects.delete(&key).await });
+        Box::pin(async {
+            delete.await.or_else(|error| if error.kind == ErrorKind::Missing { Ok(()) } else { Err(error) })
+        })
+    }
+
+    fn check_deletions(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let Backend::Bucket(bucket) = &self.backend else { return Ok(()) };
+            let checked = on_runtime(bucket.clone().check_versions()).await.unwrap_or_else(Err);
+            checked.map_err(|problem| invalid(format_args!("{}: {problem}", self.url)))
         })
     }
 
     fn delete_partial_writes(&self, time_ms: u64) -> BoxFuture<'_, Result<(), Error>> {
-        let directories =
-            self.directory.iter().flat_map(|root| ["backups", "metadata", "partitions"].map(|it| root.join(it)));
-        let directories: Vec<_> = directories.collect();
+        let Backend::Directory(root) = &self.backend else { return Box::pin(std::future::ready(Ok(()))) };
+        let directories = ["backups", "metadata", "partitions"].map(|it| root.join(it));
         let delete = move || directories.iter().for_each(|directory| delete_staged(directory, time_ms));
-        self.run(("swept", ""), async |_, _| Ok(tokio::task::spawn_blocking(delete).await?))
+        self.run(("swept", ""), None, move |_, _| async move { Ok(tokio::task::spawn_blocking(delete).await?) })
     }
 }
 

@@ -5,6 +5,7 @@
 # disabled network policies.
 stage: staging
 clusterDomain: cluster.local
+ipv6: false                       # also listen on IPv6; required if that is the cluster's only or primary IP family
 
 # No image is published. Build one as docs/operating/packages.md describes, and push it to your registry.
 image:
@@ -24,6 +25,8 @@ nodes:
   secret: ""                      # with cluster.secret, admin.token and token.pub.pem; default: RELEASE-node
   tlsSecret: ""                   # with tls.crt, tls.key and ca.crt; default: RELEASE-node-tls
   antiAffinity: required          # `preferred` lets nodes share a host
+  zoneLabel: ""                   # the pod label with each node's zone, such as topology.kubernetes.io/zone
+  zones: []                       # or the zone of each node's volume, in pod order; see docs/operating/zones.md
   storage:                        # Kubernetes does not allow changes after installation
     size: 20Gi
     className: ""
@@ -49,6 +52,7 @@ archive:
   endpoint: ""                    # such as https://minio.storage:9000; default: AWS
   region: ""                      # default: us-east-1
   secret: ""                      # with credentials and backup.key; default: RELEASE-archive
+  serviceAccount: ""              # an existing one with a role (web identity or EKS Pod Identity), instead of credentials
 
 shields:
   replicas: 2

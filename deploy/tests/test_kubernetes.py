@@ -40,6 +40,7 @@ def test_chart_passes_lint():
         ({"node": {}}, "'node' not allowed"),
         ({"nodes": {"cuont": 5}}, "'cuont' not allowed"),
         ({"nodes": {"count": 2}}, "/nodes/count"),
+        ({"nodes": {"zones": ["a", "b"]}}, "one zone for each node"),
         ({"image": {"digest": "latest"}}, "/image/digest"),
         ({"nodes": {"config": {"dev": True}}}, "nodes.config.dev is set by the chart; remove it"),
         ({"operators": {"shim": {**SHIM, "version": 1.10}}}, "/operators/shim/version"),
@@ -65,6 +66,17 @@ def test_chart_passes_lint():
 )
 def test_bad_values_are_refused(values, error):
     assert error in template(values, fails=True)
+
+
+def test_nodes_get_their_zones_from_a_list_or_a_label():
+    def pod(**nodes):
+        return render({"nodes": nodes})["StatefulSet", "arqonbus-node"]["spec"]["template"]["spec"]
+
+    assert {"name": "ARQON_ZONE", "value": "a,b,c"} in pod(zones=["a", "b", "c"])["containers"][0]["env"]
+    labelled = pod(zoneLabel="topology.kubernetes.io/zone")
+    source = {"fieldRef": {"fieldPath": "metadata.labels['topology.kubernetes.io/zone']"}}
+    assert {"name": "ARQON_ZONE", "valueFrom": source} in labelled["containers"][0]["env"]
+    assert labelled["topologySpreadConstraints"][0]["whenUnsatisfiable"] == "DoNotSchedule"
 
 
 def test_config_keeps_its_types_and_text():
@@ -108,6 +120,22 @@ def test_the_archive_is_optional_and_only_nodes_get_its_secret():
     assert [item["path"] for item in secret["items"]] == list(files.values())
 
 
+def test_nodes_with_a_service_account_need_no_access_key():
+    archive = {"url": "s3://bus/production", "serviceAccount": "bus-archive"}
+    rendered = render({"archive": archive, "nodes": {"egress": [{"ports": [{"port": 443}]}]}})
+    config = tomllib.loads(rendered["ConfigMap", "arqonbus-node"]["data"]["config.toml"])["archive"]
+    assert config == {"url": archive["url"], "cloud_credentials": True, "key_file": "backup.key"}
+    [user] = [manifest for manifest in rendered.values() if "serviceAccountName" in json.dumps(manifest)]
+    assert user["spec"]["template"]["spec"]["serviceAccountName"] == "bus-archive"
+    assert user["kind"] == "StatefulSet" and "archive.credentials" not in json.dumps(user)
+
+
+def test_ipv6_applies_to_every_port():
+    values = {"operators": {"shim": SHIM}, "console": {"enabled": True}}
+    ipv4, ipv6 = template(values), template(values | {"ipv6": True})
+    assert ipv6.count("[::]:") == ipv4.count("0.0.0.0:") > 0 and "0.0.0.0:" not in ipv6
+
+
 def test_an_empty_peer_list_admits_nothing():
     rendered = render({"networkPolicy": {"clients": [], "administration": [], "monitoring": []}})
     assert not rendered["NetworkPolicy", "arqonbus-shield"]["spec"]["ingress"]
@@ -138,7 +166,7 @@ class Installed(Release):
     def __init__(self, sandbox):
         sandbox.run("kubectl", "create", "--filename", REPOSITORY / "staging/namespace.yaml")
         super().__init__(sandbox, "arqonbus-staging")
-        values = {"certManager": {"issuerRef": {"name": "ca"}}, "shields": {"replicas": 1}}
+        values = {"certManager": {"issuerRef": {"name": "ca"}}, "shields": {"replicas": 1}, "ipv6": True}
         # In a container, the default seccomp profile blocks io_uring.
         values["nodes"] = {"config": {"storage": {"backend": "plain"}}}
         chart = ["arqonbus", CHART, "--namespace", self.namespace, "--values", "-"]
@@ -149,6 +177,16 @@ class Installed(Release):
     def upgrade(self, *settings, **options):
         chart = ["arqonbus", CHART, "--namespace", self.namespace, "--reuse-values"]
         return self.sandbox.run("helm", "upgrade", *chart, *(f"--set={setting}" for setting in settings), **options)
+
+    def roll_one(self, uids):
+        """Rolls to a revision that does not become ready, and returns the one pod that was replaced."""
+
+        def replaced():
+            self.script("roll-nodes", timeout=0, fails=True)
+            return {pod for pod, uid in self.uids().items() if uid != uids[pod]}
+
+        (pod,) = eventually(replaced)
+        return pod
 
     def roll_back(self):
         self.sandbox.run("helm", "rollback", "arqonbus", "--namespace", self.namespace)
@@ -240,8 +278,10 @@ def test_the_namespace_enforces_the_restricted_level(release):
     assert 'violates PodSecurity "restricted' in release.kubectl("create", "--filename=-", input=pod, fails=True)
 
 
-def test_secrets_are_never_replaced(release):
+def test_secrets_are_never_replaced_and_tokens_end_without_a_newline(release):
     before = release.get("secret", "arqonbus-node")["data"]
+    patch = {"stringData": {"admin.token": base64.b64decode(before["admin.token"]).decode() + "\n"}}
+    release.kubectl("patch", "secret", "arqonbus-node", "--patch", json.dumps(patch))
     release.sandbox.run(SCRIPTS / "create-secrets", release.namespace, "arqonbus", release.key)
     assert release.get("secret", "arqonbus-node")["data"] == before
     assert len(base64.b64decode(before["cluster.secret"])) >= 32
@@ -300,12 +340,7 @@ def test_a_config_that_would_not_start_stops_no_node(release):
 def test_a_bad_image_stops_one_node_until_it_is_rolled_back(release):
     before = release.uids()
     release.upgrade("image.tag=missing")
-
-    def replaced_by_a_roll():
-        release.script("roll-nodes", timeout=0, fails=True)
-        return {pod for pod, uid in release.uids().items() if uid != before[pod]}
-
-    (broken,) = eventually(replaced_by_a_roll)
+    broken = release.roll_one(before)
     assert f"not ready: {broken}" in release.script("roll-nodes", timeout=0, fails=True)
 
     # Nor can a drain take a second node.
@@ -318,6 +353,19 @@ def test_a_bad_image_stops_one_node_until_it_is_rolled_back(release):
     assert (
         release.script("roll-nodes") == f"replaced {broken}, which was not running\nall nodes are current and ready\n"
     )
+
+
+def test_a_node_that_is_cut_off_is_replaced_after_a_rollback(release):
+    before = release.uids()
+    release.sandbox.run(SCRIPTS / "create-secrets", release.namespace, "other", release.key)
+    release.upgrade("nodes.secret=other-node")
+    broken = release.roll_one(before)
+    eventually(lambda: "running" in release.kubectl("get", "pod", broken, "--output=jsonpath={..state}"))
+    health = ["exec", broken, "--container", "node", "--", "arqon", "health", "--config=/etc/arqonbus/config.toml"]
+    eventually(lambda: "no quorum" in release.kubectl(*health, fails=True))
+    release.roll_back()
+    assert f"restarting {broken}, which is cut off from the cluster\n" in release.script("roll-nodes")
+    assert {pod for pod, uid in release.uids().items() if uid != before[pod]} == {broken}
 
 
 def test_three_nodes_grow_to_five_under_load(release):

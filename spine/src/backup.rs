@@ -10,6 +10,7 @@
 //! Partitions do not stop for this, and no clock is involved. All checkpoints precede the moment of the backup and all
 //! logs reach beyond it, which lets `restore.rs` derive a consistent state.
 
+mod check;
 mod round;
 
 use std::{
@@ -33,6 +34,8 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
 const STALE_AFTER_INTERVAL_COUNT: u32 = 10;
 /// Sweeps per `backup_retention_ms`.
 const SWEEP_COUNT: u32 = 4;
+/// A sweep lists the whole archive, so the delay after a failed one doubles up to this.
+const SWEEP_RETRY_DELAY_MAX: Duration = Duration::from_secs(600);
 
 /// What the coordinator knows, while this node is the metadata leader.
 #[derive(Clone, Default)]
@@ -42,6 +45,7 @@ pub(crate) struct BackupStatus {
     pub backup_problem: Option<String>,
     /// Stays set until the leader changes.
     pub key_problem: Option<String>,
+    pub check: check::CheckStatus,
     pub upkeep_problem: Option<String>,
 }
 
@@ -52,11 +56,12 @@ pub(crate) struct Backups {
     cluster: String,
     pub node: Arc<NodeArchive>,
     status: Mutex<Option<BackupStatus>>,
+    check_requests: tokio::sync::watch::Sender<()>,
 }
 
 impl Backups {
     pub(crate) fn new(router: Arc<Router>, health: Arc<Health>, cluster: String, node: Arc<NodeArchive>) -> Self {
-        Self { router, health, cluster, node, status: Mutex::default() }
+        Self { router, health, cluster, node, status: Mutex::default(), check_requests: Default::default() }
     }
 
     /// `None` unless this node coordinates the backups.
@@ -84,6 +89,7 @@ impl Backups {
             *self.lock() = Some(BackupStatus { complete_ms: self.health.now_ms(), ..Default::default() });
             tokio::select! {
                 () = self.take_backups() => {}
+                () = self.run_checks() => {}
                 () = self.keep_up() => {}
                 _ = status.wait_for(|status| !status.ready) => {}
             }
@@ -123,20 +129,22 @@ impl Backups {
 
     async fn take_backup(&self, accepts_stale: bool) -> Result<wire::ClusterBackup, Error> {
         let archive = self.claimed_archive().await?;
-        let previous = match archive.backups().await?.last() {
+        let previous = match archive.newest_number().await? {
             // A damaged manifest must not prevent the next one.
-            Some(newest) => match archive.backup(newest.number).await {
+            Some(number) => match archive.backup(number).await {
                 Err(cause) if cause.kind == arqon_archive::ErrorKind::Damaged => {
-                    wire::ClusterBackup { number: newest.number, ..Default::default() }
+                    wire::ClusterBackup { number, ..Default::default() }
                 }
                 previous => previous.inspect(|previous| self.note(previous))?,
             },
             None => wire::ClusterBackup::default(),
         };
         let time_ms = self.health.now_ms();
-        let (backup, metadata) = round::run(&self.router, &previous, time_ms, accepts_stale).await?;
+        let is_full = self.with_check(|status| status.needs_full_backup);
+        let (backup, metadata) = round::run(&self.router, &previous, time_ms, accepts_stale, is_full).await?;
         let mut backup = wire::ClusterBackup { number: previous.number + 1, cluster: self.cluster.clone(), ..backup };
-        archive.put_backup(&mut backup, metadata, self.node.key.as_ref(), Some(&previous)).await?;
+        archive.put_backup(&mut backup, metadata, self.node.key.as_ref(), (!is_full).then_some(&previous)).await?;
+        self.with_check(|status| status.needs_full_backup &= !is_full);
         if previous.encrypted && previous.metadata_digest != backup.metadata_digest {
             self.check_key(&archive, &previous).await;
         }
@@ -172,6 +180,9 @@ impl Backups {
                 }
                 Some(archive) => {
                     self.node.archive().claim(archive.id).await?;
+                    // A new archive has no objects to check.
+                    let check = wire::ArchiveCheck { time_ms: self.health.now_ms(), ..Default::default() };
+                    self.node.archive().put_check(&check).await?;
                     wire::ClusterArchive { claimed: true, ..archive.clone() }
                 }
                 #[expect(clippy::disallowed_methods, reason = "the ids of two clusters' archives must differ")]
@@ -184,15 +195,25 @@ impl Backups {
 
     async fn keep_up(&self) {
         let sweep_interval = Duration::from_millis(self.node.config.backup_retention_ms) / SWEEP_COUNT;
+        let interval = sweep_interval.min(self.node.config.backup_interval());
+        let (mut sweep_at, mut retry_delay, mut swept) = (Instant::now(), interval, Ok(()));
         let mut published = self.router.metadata.watch();
         loop {
             let claimed = published.wait_for(|now| now.state.archive().is_some_and(|archive| archive.claimed)).await;
             let Some(archive) = claimed.ok().and_then(|now| now.state.archive().cloned()) else { return };
-            let (copied, swept) = tokio::join!(Box::pin(self.copy_sources(&archive)), Box::pin(self.sweep(archive.id)));
-            let done = copied.and(swept);
+            let sweep = async {
+                if Instant::now() >= sweep_at {
+                    swept = Box::pin(self.sweep(archive.id)).await;
+                    sweep_at =
+                        Instant::now() + if swept.is_ok() { sweep_interval } else { retry_delay.min(sweep_interval) };
+                    retry_delay = if swept.is_ok() { interval } else { (retry_delay * 2).min(SWEEP_RETRY_DELAY_MAX) };
+                }
+            };
+            let (copied, ()) = tokio::join!(Box::pin(self.copy_sources(&archive)), sweep);
+            let deleted = self.node.archive().check_deletions().await.map_err(Error::from);
+            let done = copied.and(swept.clone()).and(deleted);
             self.report(&done, |status| &mut status.upkeep_problem, "cannot copy or delete old objects");
-            sleep(if done.is_ok() { sweep_interval } else { sweep_interval.min(self.node.config.backup_interval()) })
-                .await;
+            sleep_until(if done.is_ok() { sweep_at } else { Instant::now() + interval }).await;
         }
     }
 

@@ -35,6 +35,9 @@ pub struct NodeArgs {
     /// Node id, if the file has none: a number, or a pod name such as arqon-0, which is node 1
     #[arg(long, value_name = "ID", env = "ARQON_NODE", value_parser = id::parse)]
     node: Option<u64>,
+    /// Availability zone or rack, if the file has none; a list such as a,b,c names those of nodes 1, 2 and 3
+    #[arg(long, value_name = "ZONE", env = "ARQON_ZONE")]
+    zone: Option<String>,
     /// Validate the configuration and the files that it names, then exit
     #[arg(long)]
     check: bool,
@@ -42,7 +45,17 @@ pub struct NodeArgs {
 
 impl NodeArgs {
     fn load(&self) -> Result<Config, Failure> {
-        Config::load_as(&self.file.config, self.node).map_err(|error| self.file.failed(error))
+        let mut config = Config::load_as(&self.file.config, self.node).map_err(|error| self.file.failed(error))?;
+        // Kubernetes passes an empty value for a missing label.
+        let Some(zones) = self.zone.as_deref().filter(|zones| !zones.is_empty()) else { return Ok(config) };
+        let invalid = |problem: String| Failure::usage(problem).at("--zone or ARQON_ZONE");
+        let zone = zones.split(',').nth(if zones.contains(',') { config.node as usize - 1 } else { 0 });
+        let zone = zone.ok_or_else(|| invalid(format!("{zones:?} lists no zone for node {}", config.node)))?;
+        Config::check_zone(zone).map_err(|error| invalid(error.problem))?;
+        match config.zone.replace(zone.to_owned()) {
+            Some(own) if own != zone => Err(invalid(format!("is {zone}, but the file says {own}; remove one of them"))),
+            _ => Ok(config),
+        }
     }
 }
 
@@ -70,7 +83,7 @@ pub async fn node(args: NodeArgs, log: LogArgs) -> Result<(), Failure> {
     if check {
         config.check_files().map_err(|error| args.failed(error))?;
         if let Some(archive) = &config.archive {
-            let opened = arqon_archive::Connector::open(&Stores(archive.clone()), &archive.url);
+            let opened = arqon_archive::Connector::open(&Stores::for_node(archive.clone()), &archive.url);
             opened.map_err(|error| {
                 args.failed(arqon_spine::ConfigError { key: "archive".to_owned(), problem: error.message })
             })?;
@@ -87,7 +100,7 @@ pub async fn node(args: NodeArgs, log: LogArgs) -> Result<(), Failure> {
     let extensions = Extensions {
         policy_engine: Some(Arc::new(Overseer::default())),
         providers: Some(Arc::new(HttpProviders)),
-        object_stores: config.archive.clone().map(|archive| Arc::new(Stores(archive)) as _),
+        object_stores: config.archive.clone().map(|archive| Arc::new(Stores::for_node(archive)) as _),
     };
     // Startup may wait for the cluster indefinitely.
     let started = tokio::select! {

@@ -27,7 +27,7 @@ impl Layout {
     /// The URL is unusable, or the nodes have run with another archive.
     pub fn set_archive(&self, url: &str, key_file: Option<&Path>) -> Result<(), Failure> {
         let resolve = |settings: &arqon_spine::Archive, url: &str| {
-            Ok::<_, Failure>(Stores(settings.clone()).open(url)?.url().to_owned())
+            Ok::<_, Failure>(Stores::for_node(settings.clone()).open(url)?.url().to_owned())
         };
         let key_file =
             key_file.map(|file| file.canonicalize().map_err(|error| file_failed(file, &error))).transpose()?;
@@ -64,8 +64,8 @@ impl Layout {
     pub async fn check_new_archive(&self) -> Result<(), Failure> {
         let Some(file) = self.node_files().next().filter(|_| !self.has_run()) else { return Ok(()) };
         let Some(settings) = load(&file)?.archive else { return Ok(()) };
-        let archive = Archive::new(Stores(settings.clone()).open(&settings.url)?);
-        archive.backups().await?;
+        let archive = Archive::new(Stores::for_node(settings.clone()).open(&settings.url)?);
+        archive.newest_number().await?;
         // No archive has the id 0.
         match archive.check_owner(0).await {
             Err(error) if error.kind != ErrorKind::Missing => Err(error.into()),

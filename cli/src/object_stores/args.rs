@@ -15,6 +15,9 @@ pub(crate) struct StoreArgs {
     /// Region of the bucket [env: AWS_REGION] [default: us-east-1]
     #[arg(long, value_name = "REGION")]
     pub region: Option<String>,
+    /// Address the bucket as BUCKET.HOST instead of HOST/BUCKET
+    #[arg(long)]
+    virtual_hosted: bool,
     /// File with the S3 access key, as `aws configure` writes it [default: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY]
     #[arg(long, value_name = "FILE")]
     credentials_file: Option<PathBuf>,
@@ -28,7 +31,15 @@ pub(crate) struct StoreArgs {
 
 impl StoreArgs {
     pub(crate) fn stores(self) -> Stores {
-        let Self { endpoint, region, credentials_file, cloud_credentials, store_ca: ca_file } = self;
-        Stores(Settings { endpoint, region, credentials_file, cloud_credentials, ca_file, ..Default::default() })
+        let Self { endpoint, region, virtual_hosted, credentials_file, cloud_credentials, store_ca: ca_file } = self;
+        Stores::for_command(Settings {
+            endpoint,
+            region,
+            virtual_hosted,
+            credentials_file,
+            cloud_credentials,
+            ca_file,
+            ..Default::default()
+        })
     }
 }

@@ -52,11 +52,12 @@
 
 {{/* Without the peers: pods carry a checksum of this text, and adding nodes must not restart the others. */}}
 {{- define "arqonbus.config.node" -}}
+{{- $any := include "arqonbus.anyAddress" .root }}
 {{- $own := dict
   "data" "/var/lib/arqonbus"
   "dev" false
   "cluster_secret_file" "cluster.secret"
-  "listen" (dict "client" "0.0.0.0:7700" "peer" "0.0.0.0:7701" "control" "0.0.0.0:7705" "admin" "0.0.0.0:7720")
+  "listen" (dict "client" (print $any ":7700") "peer" (print $any ":7701") "control" (print $any ":7705") "admin" (print $any ":7720"))
   "tls" (dict "certificate_file" "tls.crt" "key_file" "tls.key" "ca_file" "ca.crt")
   "admin" (dict "token_file" "admin.token" "tls" true) }}
 {{- if eq .root.Values.stage "production" }}
@@ -64,6 +65,9 @@
 {{- end }}
 {{- if (.root.Values.archive).url }}
   {{- $archive := dict "credentials_file" "archive.credentials" "key_file" "backup.key" }}
+  {{- if .root.Values.archive.serviceAccount }}
+    {{- $archive = dict "cloud_credentials" true "key_file" "backup.key" }}
+  {{- end }}
   {{- range $key, $value := pick .root.Values.archive "url" "endpoint" "region" }}
     {{- if $value }}{{ $_ := set $archive $key $value }}{{ end }}
   {{- end }}
@@ -86,9 +90,10 @@ control = "{{ $host }}:7705"
 {{- end }}
 
 {{- define "arqonbus.config.shield" -}}
+{{- $any := include "arqonbus.anyAddress" .root }}
 {{- $own := dict
-  "listen" "0.0.0.0:7710"
-  "admin" "0.0.0.0:7720"
+  "listen" (print $any ":7710")
+  "admin" (print $any ":7720")
   "admin_token_file" "admin.token"
   "admin_tls" true
   "dev" false
@@ -102,6 +107,7 @@ control = "{{ $host }}:7705"
 {{- end }}
 
 {{- define "arqonbus.config.operator" -}}
+{{- $any := include "arqonbus.anyAddress" .root }}
 {{- $type := .values.type | default .key }}
 {{- $own := dict
   "servers" (include "arqonbus.servers" .root | splitList ",")
@@ -113,7 +119,7 @@ control = "{{ $host }}:7705"
   {{- $_ := set $own "operator_type" $type }}
 {{- end }}
 {{- if .hasAdmin }}
-  {{- $own = merge $own (dict "admin_listen" "0.0.0.0:7720" "dev" false) }}
+  {{- $own = merge $own (dict "admin_listen" (print $any ":7720") "dev" false) }}
 {{- end }}
 {{- if .hasAdminTls }}
   {{- $own = merge $own (dict "admin_token_file" "admin.token" "admin_certificate_file" "tls.crt" "admin_key_file" "tls.key") }}

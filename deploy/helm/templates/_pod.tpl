@@ -9,6 +9,9 @@ metadata:
     {{- with .values.podAnnotations }}{{ toYaml . | nindent 4 }}{{ end }}
 spec:
   automountServiceAccountToken: false
+  {{- if and (eq .role "node") (.root.Values.archive).url (.root.Values.archive).serviceAccount }}
+  serviceAccountName: {{ quote .root.Values.archive.serviceAccount }}
+  {{- end }}
   enableServiceLinks: false
   securityContext:
     runAsNonRoot: true
@@ -25,7 +28,7 @@ spec:
     {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
     - topologyKey: {{ . }}
       maxSkew: 1
-      whenUnsatisfiable: ScheduleAnyway
+      whenUnsatisfiable: {{ eq . ($.values.zoneLabel | default "") | ternary "DoNotSchedule" "ScheduleAnyway" }}
       labelSelector:
         matchLabels: {{- include "arqonbus.selector" $ | nindent 10 }}
     {{- end }}
@@ -50,7 +53,11 @@ spec:
           {{- if and (eq .role "node") (.root.Values.archive).url }}
           - secret:
               name: {{ .root.Values.archive.secret | default (print .root.Release.Name "-archive") | quote }}
-              items: [{key: credentials, path: archive.credentials}, {key: backup.key, path: backup.key}]
+              items:
+                {{- if not .root.Values.archive.serviceAccount }}
+                - {key: credentials, path: archive.credentials}
+                {{- end }}
+                - {key: backup.key, path: backup.key}
           {{- end }}
     {{- if has .role (list "operator" "console") }}
     - name: tmp

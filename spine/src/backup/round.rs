@@ -41,18 +41,20 @@ pub(crate) fn snapshot(state: &MetadataState, time_ms: u64) -> wire::MetadataBac
 }
 
 /// Has all partitions upload their part, and returns the manifest and the metadata. With `accepts_stale`, a partition
-/// that fails is taken from `previous`.
+/// that fails is taken from `previous`. With `is_full`, unchanged checkpoints are uploaded too.
 pub(super) async fn run(
     router: &Router,
     previous: &ClusterBackup,
     time_ms: u64,
     accepts_stale: bool,
+    is_full: bool,
 ) -> Result<(ClusterBackup, Bytes), Error> {
     let known: BTreeMap<_, _> = previous.partitions.iter().map(|partition| (partition.group, partition)).collect();
     let before = router.metadata.published();
     let listed = snapshot(&before.state, time_ms).manifest.unwrap_or_default().partitions;
     let mut checkpoints = for_each(&before.state, listed, |placement, partition| {
-        let known = known.get(&partition.group).copied().filter(|known| known.recoveries == partition.recoveries);
+        let known =
+            known.get(&partition.group).copied().filter(|known| !is_full && known.recoveries == partition.recoveries);
         upload_checkpoint(router, placement, partition, known).boxed()
     })
     .await;
@@ -124,7 +126,13 @@ async fn upload_checkpoint(
 ) -> Result<PartitionBackup, Error> {
     let known = known.and_then(|known| Some((known.checkpoint_index, known.checkpoint.clone()?)));
     let known_index = known.as_ref().map(|(index, _)| *index);
-    let part = call(router, placement, Step::UploadCheckpoint(wire::CheckpointUpload { known_index })).await?;
+    let upload = wire::CheckpointUpload { known_index, backup_time_ms: partition.time_ms };
+    let part = loop {
+        let part = call(router, placement, Step::UploadCheckpoint(upload)).await?;
+        if !part.pending {
+            break part;
+        }
+    };
     let checkpoint = part.object.or(known.map(|(_, object)| object));
     Ok(PartitionBackup { checkpoint, checkpoint_index: part.index, ..partition })
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ConfigError, Secret, reject, warn_if_public};
 
-const BACKUP_INTERVAL_MS_MIN: u64 = 100;
+const INTERVAL_MS_MIN: u64 = 100;
 /// A few of the largest objects must fit.
 const CACHE_SIZE_MIN: u64 = 32 << 20;
 
@@ -27,6 +27,14 @@ pub struct Archive {
     /// Region of the bucket. Default: `AWS_REGION`, or else `us-east-1`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
+    /// Addresses the bucket as `BUCKET.HOST` instead of `HOST/BUCKET`. Default: `false`.
+    pub virtual_hosted: bool,
+    /// Id, alias or ARN of the KMS key with which the store encrypts new objects (SSE-KMS). Default: the bucket's
+    /// encryption.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kms_key_id: Option<String>,
+    /// Accepts a versioned bucket without checking that a lifecycle rule expires deleted objects. Default: `false`.
+    pub keep_versions: bool,
     /// Id of the access key. Default: that in `credentials_file`, or else `AWS_ACCESS_KEY_ID`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub access_key_id: Option<String>,
@@ -34,7 +42,7 @@ pub struct Archive {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret_access_key: Option<Secret>,
     /// Path of a file with the lines `aws_access_key_id = ...` and `aws_secret_access_key = ...`. If it has several
-    /// profiles, `AWS_PROFILE` or else `default` is used. Default: none.
+    /// profiles, `AWS_PROFILE` or else `default` is used. Changes apply without a restart. Default: none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub credentials_file: Option<PathBuf>,
     /// Without keys, asks the cloud for the credentials of the instance's or pod's role. Default: `false`.
@@ -54,6 +62,9 @@ pub struct Archive {
     /// store this much later. Default: 1 h.
     #[serde(deserialize_with = "quantity::millis")]
     pub backup_retention_ms: u64,
+    /// Pause between two checks that all objects exist and have the right size. Default: 1 h.
+    #[serde(deserialize_with = "quantity::millis")]
+    pub check_interval_ms: u64,
     /// How long archived events also stay on the nodes' disks, unless their topic has its own setting. Default: 1 day.
     #[serde(deserialize_with = "quantity::millis")]
     pub local_retention_ms: u64,
@@ -71,6 +82,9 @@ impl Default for Archive {
             url: String::new(),
             endpoint: None,
             region: None,
+            virtual_hosted: false,
+            kms_key_id: None,
+            keep_versions: false,
             access_key_id: None,
             secret_access_key: None,
             credentials_file: None,
@@ -79,6 +93,7 @@ impl Default for Archive {
             key_file: None,
             backup_interval_ms: 30_000,
             backup_retention_ms: 3_600_000,
+            check_interval_ms: 3_600_000,
             local_retention_ms: 24 * 3_600_000,
             local_retention_bytes: 0,
             cache_bytes: 128 << 20,
@@ -111,9 +126,13 @@ impl Archive {
         if self.access_key_id.is_some() && self.credentials_file.is_some() {
             return reject("archive.credentials_file", "set either this or archive.access_key_id, not both");
         }
-        if self.backup_interval_ms < BACKUP_INTERVAL_MS_MIN {
-            let problem = format!("must be at least {BACKUP_INTERVAL_MS_MIN} ms; write a duration such as \"30s\"");
-            return reject("archive.backup_interval_ms", problem);
+        for (key, interval_ms) in [
+            ("archive.backup_interval_ms", self.backup_interval_ms),
+            ("archive.check_interval_ms", self.check_interval_ms),
+        ] {
+            if interval_ms < INTERVAL_MS_MIN {
+                return reject(key, format!("must be at least {INTERVAL_MS_MIN} ms; write a duration such as \"30s\""));
+            }
         }
         if self.backup_retention_ms < self.backup_interval_ms {
             return reject("archive.backup_retention_ms", "must not be shorter than archive.backup_interval_ms");

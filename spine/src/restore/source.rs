@@ -15,6 +15,10 @@ pub struct RestoreSource {
     pub if_stale: IfStale,
     /// The key of the backup, if it is not that of the new cluster.
     pub key: Option<BackupKey>,
+    /// The only tenant to restore; `None`: all.
+    pub tenant: Option<String>,
+    /// Whether to restore a backup that has lost objects.
+    pub allows_missing: bool,
 }
 
 /// A partition that was unavailable during a backup is older than the others, and no cut can make them consistent.
@@ -33,9 +37,20 @@ fn stale_names(backup: &ClusterBackup) -> impl Iterator<Item = &str> {
 }
 
 impl RestoreSource {
+    /// All of the newest backup at `url`.
+    #[must_use]
+    pub fn newest(url: &str, if_stale: IfStale) -> Self {
+        Self { url: url.to_owned(), before_ms: u64::MAX, if_stale, key: None, tenant: None, allows_missing: false }
+    }
+
+    fn select(&self, mut backup: ClusterBackup) -> ClusterBackup {
+        self.tenant.iter().for_each(|tenant| super::tenant::filter_partitions(&mut backup, tenant));
+        backup
+    }
+
     /// The backup, and a warning if a newer one was passed over.
     pub(super) async fn choose(&self, archive: &Archive) -> Result<(ClusterBackup, Option<String>), RestoreError> {
-        let newest = archive.backup_before(self.before_ms).await?;
+        let newest = self.select(archive.backup_before(self.before_ms).await?);
         let Some(name) = stale_names(&newest).next().filter(|_| self.if_stale != IfStale::Accept) else {
             return Ok((newest, None));
         };
@@ -44,8 +59,7 @@ impl RestoreSource {
         let problem = format!("backup {number} has stale partitions ({name}{others})");
         let accept = "`arqon cluster restore --if-stale accept` restores it, but results and derived events may be \
                       missing or repeated";
-        let is_consistent = |backup: &ClusterBackup| backup.number < number && stale_names(backup).next().is_none();
-        let Some(earlier) = archive.newest_backup(is_consistent).await? else {
+        let Some(earlier) = archive.last_consistent(newest.clone(), |backup| self.select(backup)).await? else {
             return Err(failed(format_args!("{problem}, and no earlier one is consistent; {accept}")));
         };
         let seconds = newest.time_ms.saturating_sub(earlier.time_ms) / 1_000;
@@ -70,12 +84,14 @@ mod tests {
     async fn a_backup_with_a_stale_partition_is_restored_only_on_request() {
         let archive = Archive::new(Arc::new(MemoryStore::new("memory://a")));
         for (number, stale) in [(1, true), (2, false), (3, true), (4, true)] {
-            let partitions = vec![PartitionBackup { name: "lab/a.jobs/0".into(), stale, ..Default::default() }];
+            let time_ms = if number == 1 { 0 } else { 60_000 };
+            let partitions =
+                vec![PartitionBackup { name: "lab/a.jobs/0".into(), stale, time_ms, ..Default::default() }];
             let mut backup = ClusterBackup { number, time_ms: number * 30_000, partitions, ..Default::default() };
             archive.put_backup(&mut backup, "metadata".into(), None, None).await.unwrap();
         }
         let choose = async |before_ms, if_stale| {
-            let source = RestoreSource { url: String::new(), before_ms, if_stale, key: None };
+            let source = RestoreSource { before_ms, ..RestoreSource::newest("", if_stale) };
             source.choose(&archive).await.map(|(backup, warning)| (backup.number, warning.is_some()))
         };
         assert_eq!(choose(u64::MAX, IfStale::Accept).await.unwrap(), (4, false));

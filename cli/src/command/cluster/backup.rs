@@ -5,12 +5,13 @@ use std::path::PathBuf;
 
 use arqon_admin::{Control, format_time};
 use arqon_archive::extents::{self, OBJECT_SIZE};
-use arqon_archive::{Archive, BackupKey, Connector, Encoded};
+use arqon_archive::{Archive, BackupKey, Connector, Encoded, ErrorKind, upkeep};
 use arqon_proto::wire::{self, BackupPart, PartitionBackup, read_backup_request::Step};
 use arqon_proto::{Batch, limits};
 use bytes::BytesMut;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use indicatif::HumanBytes;
+use ring::digest;
 use serde_json::json;
 
 use super::CommonArgs;
@@ -24,12 +25,15 @@ const CONCURRENT_COUNT: usize = 8;
 /// Arguments of `arqon cluster backup`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct BackupArgs {
-    /// An unused s3://BUCKET/PREFIX, or a directory on this machine
+    /// An unused s3://BUCKET/PREFIX, or a directory on this machine; an unfinished backup there is resumed
     #[arg(long, value_name = "URL")]
     to: String,
     /// Encrypt the cluster's metadata with the key in FILE, which has at least 32 random bytes
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
+    /// Have the store encrypt all objects with this KMS key (SSE-KMS)
+    #[arg(long, value_name = "KEY")]
+    kms_key_id: Option<String>,
     #[command(flatten)]
     store: StoreArgs,
     #[command(flatten)]
@@ -47,17 +51,13 @@ pub(crate) fn read_key(key_file: Option<PathBuf>) -> Result<Option<BackupKey>, F
 /// # Errors
 /// The target is in use, a partition is unavailable, or the control plane or the store failed.
 pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
-    let (key, archive) = (read_key(args.key_file)?, Archive::new(args.store.stores().open(&args.to)?));
+    let mut stores = args.store.stores();
+    stores.settings.kms_key_id = args.kms_key_id;
+    let (key, archive) = (read_key(args.key_file)?, Archive::new(stores.open(&args.to)?));
     let copier = Copier { control: (*args.common.connect.control().await?).clone(), archive };
     let listed = copier.metadata().await?.manifest.unwrap_or_default();
     let archive_id = rand::random::<u64>().max(1);
-    copier.archive.claim(archive_id).await.map_err(|error| match error.kind {
-        arqon_archive::ErrorKind::Invalid => Failure::failed(format!(
-            "--to: {} already holds an archive, a backup or an unfinished one; choose an unused URL, or empty it",
-            copier.archive.url()
-        )),
-        _ => error.into(),
-    })?;
+    let is_resumed = claim(&copier.archive, &listed.cluster).await?;
     let checkpoints = stream::iter(listed.partitions).map(|partition| copier.copy_checkpoint(partition));
     let checkpoints = checkpoints.buffer_unordered(CONCURRENT_COUNT).map_ok(|partition| (partition.group, partition));
     let mut checkpoints: BTreeMap<_, _> = checkpoints.try_collect().await?;
@@ -81,9 +81,15 @@ pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
     bar.finish_and_clear();
     manifest.time_ms = listed.time_ms;
     copier.archive.put_backup(&mut manifest, metadata, key.as_ref(), None).await?;
+    if is_resumed && let Err(error) = upkeep::sweep(&copier.archive, 0).await {
+        eprintln!("warning: unused objects of the earlier attempt remain: {error}");
+    }
 
     let (url, count) = (copier.archive.url(), manifest.partitions.len());
-    let size = copier.archive.counters().uploaded_size.load(std::sync::atomic::Ordering::Relaxed);
+    let size_of = |object: &Option<wire::ArchiveObject>| object.as_ref().map_or(0, |object| object.size);
+    let entries = manifest.partitions.iter().flat_map(|it| &it.index).map(|index| extents::size(&index.extents));
+    let checkpoints = manifest.partitions.iter().map(|it| size_of(&it.checkpoint));
+    let size = entries.chain(checkpoints).sum::<u64>() + size_of(&manifest.metadata);
     if args.common.json {
         let encrypted = manifest.encrypted;
         return output::json(
@@ -92,6 +98,27 @@ pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
     }
     let (partitions, time) = (output::counted(count, "partition"), format_time(manifest.time_ms));
     output::line(format_args!("backed up {partitions} ({}) to {url}, as of {time}", HumanBytes(size)))
+}
+
+/// Claims the target, and returns whether it holds an unfinished backup of this cluster. Attempts cannot damage each
+/// other: objects are named after their content, and only one attempt can write the manifest.
+async fn claim(archive: &Archive, cluster: &str) -> Result<bool, Failure> {
+    let in_use = || {
+        let url = archive.url();
+        Failure::failed(format!(
+            "--to: {url} already holds an archive or another backup; choose an unused URL, or empty it"
+        ))
+    };
+    if archive.newest_number().await?.is_some() {
+        return Err(in_use());
+    }
+    let hash = digest::digest(&digest::SHA256, format!("backup of {cluster}").as_bytes());
+    let owner = u64::from_le_bytes(hash.as_ref().first_chunk().copied().unwrap_or_default());
+    let claimed = match archive.check_owner(owner).await {
+        Err(error) if error.kind == ErrorKind::Missing => archive.claim(owner).await.map(|()| false),
+        checked => checked.map(|()| true),
+    };
+    claimed.map_err(|error| if error.kind == ErrorKind::Invalid { in_use() } else { error.into() })
 }
 
 struct Copier {

@@ -13,6 +13,8 @@ use crate::{Failure, output};
 
 const REVOCATIONS: &str = "tokens that were revoked after the backup work again; revoke them again, and repeat later stops \
                            and policy changes too";
+const HOLD: &str = "nothing in the restored topics expires by age until you run `arqon cluster release-retention`";
+const OTHER_TENANTS: &str = "the revocations of other tenants are not restored; give this cluster its own [auth] keys";
 const EXPIRY: &str = "if the old cluster still runs, it deletes this backup's objects after its archive.backup_retention_ms; \
                       raise that, or stop the old cluster, until the new one has copied them";
 
@@ -37,6 +39,12 @@ pub struct RestoreArgs {
     /// The key that the backup was encrypted with [default: archive.key_file of the configuration]
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
+    /// Restore only this tenant, and copy its events to the new archive at once [default: all]
+    #[arg(long, value_name = "TENANT")]
+    tenant: Option<String>,
+    /// Restore a backup that has lost objects; their events cannot be read
+    #[arg(long)]
+    allow_missing: bool,
     /// Print one JSON document
     #[arg(long)]
     json: bool,
@@ -62,7 +70,14 @@ pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
         Some(StaleChoice::Earlier) => IfStale::Earlier,
         Some(StaleChoice::Accept) => IfStale::Accept,
     };
-    let source = RestoreSource { url: args.from, before_ms, if_stale, key };
+    let source = RestoreSource {
+        url: args.from,
+        before_ms,
+        if_stale,
+        key,
+        tenant: args.tenant,
+        allows_missing: args.allow_missing,
+    };
     let mut restored = restore_node(&args.config, args.node, source).await?;
     if args.before.is_some() {
         restored.restored.get_or_insert_default().warnings.push(EXPIRY.to_owned());
@@ -83,7 +98,7 @@ pub(crate) async fn restore_node(
     source: RestoreSource,
 ) -> Result<ClusterBackup, Failure> {
     let config = Config::load_as(file, node).map_err(|error| Failure::failed(error).at(file.display()))?;
-    let stores = Stores(config.archive.clone().unwrap_or_default());
+    let stores = Stores::for_command(config.archive.clone().unwrap_or_default());
     arqon_spine::restore(&config, source, &stores).await.map_err(Failure::failed)
 }
 
@@ -92,7 +107,15 @@ fn offsets(partition: &PartitionBackup) -> (u64, u64) {
 }
 
 fn warnings(restored: &ClusterBackup) -> Vec<&str> {
-    restored.restored.iter().flat_map(|record| &record.warnings).map(String::as_str).chain([REVOCATIONS]).collect()
+    let others = restored.restored.as_ref().filter(|record| !record.tenant.is_empty()).map(|_| OTHER_TENANTS);
+    restored
+        .restored
+        .iter()
+        .flat_map(|record| &record.warnings)
+        .map(String::as_str)
+        .chain([REVOCATIONS, HOLD])
+        .chain(others)
+        .collect()
 }
 
 pub(crate) fn document(restored: &ClusterBackup) -> Value {
@@ -105,6 +128,7 @@ pub(crate) fn document(restored: &ClusterBackup) -> Value {
         "from": restored.sources.first(),
         "backup": { "number": record.backup_number, "time_ms": record.backup_time_ms },
         "nodes": record.nodes,
+        "tenant": (!record.tenant.is_empty()).then_some(&record.tenant),
         "partitions": Vec::from_iter(restored.partitions.iter().map(partition)),
         "warnings": warnings(restored),
     })

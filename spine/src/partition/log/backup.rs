@@ -8,8 +8,10 @@ use arqon_proto::{
     wire::{self, BackupPart, read_backup_request::Step},
 };
 use bytes::{Bytes, BytesMut};
+use futures_util::future::{BoxFuture, FutureExt};
+use tokio::time::timeout;
 
-use super::{Retention, Uploader, WeakSubmitQueue};
+use super::{Retention, Uploader, WeakSubmitQueue, uploader::WAIT_TIMEOUT};
 use crate::{
     archive::not_configured,
     error::{Error, invalid},
@@ -19,6 +21,8 @@ use crate::{
 /// Bytes in one response, unless an entry is larger. It shares a connection with Raft's heartbeats.
 const PART_SIZE: usize = 1 << 20;
 
+type Upload = BoxFuture<'static, Result<BackupPart, Error>>;
+
 /// Serves [`wire::ReadBackupRequest`].
 pub(crate) struct BackupSteps {
     replica: Arc<Replica>,
@@ -26,11 +30,13 @@ pub(crate) struct BackupSteps {
     uploader: Arc<Uploader>,
     /// The checkpoint that a client is reading in parts, and its index.
     reading: Mutex<Option<(u64, Bytes)>>,
+    /// The upload of a checkpoint that has outlasted a request, and that request.
+    uploading: Mutex<Option<(wire::CheckpointUpload, Upload)>>,
 }
 
 impl BackupSteps {
     pub(crate) fn new(replica: Arc<Replica>, retention: Arc<Retention>, uploader: Arc<Uploader>) -> Self {
-        Self { replica, retention, uploader, reading: Mutex::default() }
+        Self { replica, retention, uploader, reading: Mutex::default(), uploading: Mutex::default() }
     }
 
     pub(crate) async fn run(&self, submissions: &WeakSubmitQueue, step: Option<Step>) -> Result<BackupPart, Error> {
@@ -44,9 +50,10 @@ impl BackupSteps {
                 Ok(BackupPart { index, ..Default::default() })
             }
             Step::Entries(range) => self.entries(range).await,
-            Step::UploadCheckpoint(upload) => self.upload_checkpoint(&leading, upload.known_index).await,
+            Step::UploadCheckpoint(upload) => self.upload_checkpoint(&leading, upload).await,
             Step::UploadThrough(index) => {
                 let is_uploaded = self.uploader.upload_through(index).await?;
+                self.retention.hold_for_backup(|held| held.filter(|_| !is_uploaded));
                 let state = &self.replica.machine.lock().state;
                 let archived = state.archived().filter(|_| is_uploaded).map(|archived| (*archived.index).clone());
                 Ok(BackupPart { archived, log_start: state.log_start(), ..Default::default() })
@@ -61,6 +68,9 @@ impl BackupSteps {
     }
 
     async fn checkpoint_part(&self, part: wire::CheckpointPart) -> Result<BackupPart, Error> {
+        if part.position == 0 {
+            self.retention.holds.begin_backup();
+        }
         let taken = if part.position == 0 { Some(self.checkpoint().await?) } else { None };
         let mut reading = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
         let known = taken.or_else(|| reading.clone().filter(|(index, _)| *index == part.index));
@@ -74,30 +84,56 @@ impl BackupSteps {
     async fn entries(&self, range: wire::EntryRange) -> Result<BackupPart, Error> {
         let log_start = *self.replica.machine.log_start().borrow();
         let mut data = BytesMut::new();
+        let mut next = extents::first_index(log_start);
         if range.first >= extents::first_index(log_start) && range.first <= range.last {
             if self.replica.group.readable().borrow().index.is_none_or(|applied| applied.0 < range.last) {
                 return Err(invalid("last", format_args!("entry {} is not committed", range.last)));
             }
             let entries = self.replica.read_entries(range.first..range.last + 1, PART_SIZE).await?;
             entries.iter().for_each(|entry| entry.encode_into(&mut data));
+            next = range.first + entries.len() as u64;
         }
+        self.retention.holds.continue_backup(next > range.last);
         Ok(BackupPart { data: data.freeze(), log_start, ..Default::default() })
     }
 
     /// Retention runs first, so that it does not drop entries between this checkpoint and the end of the backup.
-    async fn upload_checkpoint(&self, leading: &Leading, known_index: Option<u64>) -> Result<BackupPart, Error> {
-        let node = self.replica.services.archive()?.ok_or_else(not_configured)?;
-        if let Err(cause) = self.retention.expire_archived(leading).await {
+    async fn start_upload(&self, leading: &Leading, known_index: Option<u64>) -> Result<Upload, Error> {
+        self.replica.services.archive()?.ok_or_else(not_configured)?;
+        self.retention.hold_for_backup(|_| None);
+        if let Err(cause) = self.retention.expire_archived(leading.submissions(), leading.term()).await {
             tracing::debug!(partition = self.replica.name(), error = cause.message, "cannot expire archived entries");
         }
         let archived = self.replica.machine.lock().state.archived().map(|it| (it.index.archive_id, it.changed_index));
         let (archive_id, changed_index) = archived.ok_or_else(|| self.replica.not_leader())?;
+        self.retention.hold_for_backup(|_| Some(changed_index));
         if let Some(index) = known_index.filter(|known| *known >= changed_index) {
-            return Ok(BackupPart { index, ..Default::default() });
+            return Ok(std::future::ready(Ok(BackupPart { index, ..Default::default() })).boxed());
         }
-        let archive = node.writable(archive_id).await?;
         let (index, checkpoint) = self.checkpoint().await?;
-        let object = archive.put_checkpoint(self.replica.group.id().0, index, checkpoint).await?;
-        Ok(BackupPart { index, object: Some(object), ..Default::default() })
+        let replica = self.replica.clone();
+        Ok(Box::pin(async move {
+            let (node, group) = (replica.services.archive()?.ok_or_else(not_configured)?, replica.group.id().0);
+            let object = node.writable(archive_id).await?.put_checkpoint(group, index, checkpoint).await?;
+            Ok::<_, Error>(BackupPart { index, object: Some(object), ..Default::default() })
+        }))
+    }
+
+    /// On a slow link an upload takes longer than a request may, so the same backup's next request continues it.
+    async fn upload_checkpoint(&self, leading: &Leading, request: wire::CheckpointUpload) -> Result<BackupPart, Error> {
+        let earlier = self.uploading.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let mut upload = match earlier.filter(|(earlier, _)| *earlier == request) {
+            Some((_, upload)) => upload,
+            None => self.start_upload(leading, request.known_index).await?,
+        };
+        if request.backup_time_ms == 0 {
+            return upload.await;
+        }
+        if let Ok(uploaded) = timeout(WAIT_TIMEOUT, &mut upload).await {
+            return uploaded;
+        }
+        *self.uploading.lock().unwrap_or_else(PoisonError::into_inner) = Some((request, upload));
+        self.retention.hold_for_backup(|held| held);
+        Ok(BackupPart { pending: true, ..Default::default() })
     }
 }

@@ -91,10 +91,10 @@ impl Backups {
     pub fn complete_ns(&self) -> u64 {
         let complete_ns = async {
             let archive = self.stores.inspect(self.url, &[]).ok()?;
-            let last = archive.newest_backup(|backup| backup.partitions.iter().all(|it| !it.stale)).await.ok()??;
+            let mut listed = archive.backups().await.ok()?;
+            while archive.backup(listed.pop()?.number).await.ok()?.partitions.iter().any(|it| it.stale) {}
             // The nodes' clocks may be wrong, but a backup begins after its predecessor is stored.
-            let previous = archive.backups().await.ok()?.into_iter().rfind(|listed| listed.number < last.number)?;
-            Some(previous.modified_ms * 1_000_000)
+            Some(listed.last()?.modified_ms * 1_000_000)
         };
         complete_ns.now_or_never().flatten().unwrap_or(0)
     }

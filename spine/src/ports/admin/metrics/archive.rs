@@ -30,6 +30,21 @@ impl MetricWriter<'_> {
         let age_ms = backups.status().map_or(0, |status| node.health.now_ms().saturating_sub(status.complete_ms));
         let help = "Age of the newest backup of all partitions; 0 unless this node is the metadata leader";
         self.gauge("backup_age_seconds", help, (age_ms / 1_000) as i64)?;
+        let check = backups.status().map(|status| status.check);
+        let age_ms = check.as_ref().map_or(0, |check| node.health.now_ms().saturating_sub(check.time_ms));
+        let help = "Age of the last check of all objects, from 1970 if none is known; 0 unless this node is the metadata leader";
+        self.gauge("archive_check_age_seconds", help, (age_ms / 1_000) as i64)?;
+        let help = "Missing or damaged objects that could not be repaired; 0 unless this node is the metadata leader";
+        self.gauge("archive_lost_objects", help, check.map_or(0, |check| check.lost_count) as i64)?;
+        self.counter(
+            "archive_repaired_objects",
+            "Lost objects that this node uploaded again",
+            &backups.node.repaired_count,
+        )?;
+        let is_failing = backups.status().is_some_and(|status| status.upkeep_problem.is_some());
+        let help =
+            "1 if old objects are not deleted, or restored ones not copied; 0 unless this node is the metadata leader";
+        self.gauge("archive_cleanup_failing", help, i64::from(is_failing))?;
         self.gauge("archive_cache_bytes", "Memory used by downloaded objects", backups.node.cache.size() as i64)?;
         let archive = backups.node.archive();
         let counters = archive.counters();
