@@ -1,6 +1,6 @@
 //! Reads the archived entries of one partition.
 
-use std::{ops::Range, sync::Arc};
+use std::{ops::Range, sync::Arc, time::Duration};
 
 use arqon_proto::{
     Batch, BatchKind,
@@ -8,6 +8,9 @@ use arqon_proto::{
 };
 
 use crate::{Archive, Cache, Error, ErrorKind, cache::Content, extents};
+
+/// How long retention waits for a page. The download continues, for its next round.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reads through the node's cache, by one version of a partition's index.
 #[derive(Clone)]
@@ -64,22 +67,18 @@ impl Reader {
     }
 
     /// The last of the leading extents that satisfy `is_expired`, and the bytes of the entries after it. The predicate
-    /// gets that size too.
-    ///
-    /// # Errors
-    /// A page is missing or damaged, or the store failed.
-    pub async fn last_expired(
-        &self,
-        is_expired: impl Fn(&Extent, u64) -> bool,
-    ) -> Result<(Option<Extent>, u64), Error> {
+    /// gets that size too. A page that the store does not deliver is kept until all its extents have expired.
+    pub async fn last_expired(&self, is_expired: impl Fn(&Extent, u64) -> bool) -> (Option<Extent>, u64) {
         let (mut page, mut last, mut size) = (None::<Arc<Content>>, None, extents::size(&self.index.extents));
         loop {
             let mut candidates = page.as_ref().map_or(&self.index.extents, |page| &page.extents).iter().peekable();
             while let Some(extent) = candidates.next_if(|extent| is_expired(extent, size.saturating_sub(extent.size))) {
                 (last, size) = (Some(extent.clone()), size.saturating_sub(extent.size));
             }
-            let Some(kept) = candidates.next().filter(|kept| kept.level > 0) else { return Ok((last, size)) };
-            page = Some(self.cache.get(&self.archive, kept).await?);
+            let Some(kept) = candidates.next().filter(|kept| kept.level > 0) else { return (last, size) };
+            let read = tokio::time::timeout(PAGE_TIMEOUT, self.cache.get(&self.archive, kept)).await;
+            let Ok(Ok(content)) = read else { return (last, size) };
+            page = Some(content);
         }
     }
 

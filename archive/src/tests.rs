@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 
 use crate::{
     Archive, BackupKey, Cache, Connector, Encoded, Error, ErrorKind, Listed, MemoryStore, ObjectStore, PutMode, Reader,
+    check::{Check, Findings},
     extents, upkeep,
 };
 
@@ -69,7 +70,7 @@ async fn a_short_index_finds_every_offset_and_time_among_thousands_of_objects() 
     assert_eq!(reader.read_entries(301..303, 1 << 20).await.unwrap(), [entry(301), entry(302)]);
     assert_eq!(reader.read_data(index.next_offset, 1, true).await.unwrap_err().kind, ErrorKind::Unavailable);
 
-    let (last, size) = reader.last_expired(|extent, _| extent.last_index < 1_000).await.unwrap();
+    let (last, size) = reader.last_expired(|extent, _| extent.last_index < 1_000).await;
     assert_eq!(last.unwrap().last_index, 998);
     assert_eq!(size, (999..index.next_index).map(|index| entry(index).header.batch_size() as u64).sum::<u64>());
 }
@@ -204,5 +205,49 @@ async fn encrypted_metadata_needs_its_key() {
     assert_eq!(archive.metadata(&backup, Some(&saved_on_windows)).await.unwrap(), "api-token");
     for wrong in [None, Some(&key(&secret.replace('0', "1")))] {
         assert_eq!(archive.metadata(&backup, wrong).await.unwrap_err().kind, ErrorKind::Invalid);
+    }
+}
+
+/// Checks `archive`, whose replicas have the entries from `local_index` on.
+async fn check(archive: &Archive, local_index: u64, suspects: &[String]) -> Findings {
+    let upload_again = Box::new(move |_: u64, extent: Extent| {
+        futures_util::FutureExt::boxed(async move {
+            let entries = extent.first_index..extent.last_index + 1;
+            entries.start >= local_index && !append(archive, Vec::new(), entries).await.is_empty()
+        })
+    });
+    let suspects = suspects.iter().cloned().collect();
+    Check { archive, retention_ms: u64::MAX, suspects, is_paced: false, upload_again }.run().await.unwrap()
+}
+
+#[tokio::test]
+async fn a_check_repairs_pages_and_local_entries_and_reports_the_losses_of_all_backups() {
+    let store = Arc::new(MemoryStore::new("memory://a"));
+    let archive = Archive::new(store.clone());
+    let index = filled(&archive, 2 * 64 + 3).await;
+    let first = archive.page(&index.extents[0]).await.unwrap().remove(0);
+    let checkpoint = archive.put_checkpoint(GROUP, 390, "state".into()).await.unwrap();
+    for number in 1..=3 {
+        // Only the oldest backup has the first object.
+        let log_start = (number > 1).then(|| extents::start_after(&first));
+        let partition = PartitionBackup { log_start, checkpoint: Some(checkpoint.clone()), ..partition(index.clone()) };
+        let mut backup = ClusterBackup { number, partitions: vec![partition], ..Default::default() };
+        archive.put_backup(&mut backup, "metadata".into(), None, None).await.unwrap();
+    }
+    let intact = check(&archive, 0, &[]).await;
+    assert_eq!((intact.result.object_count, intact.result.lost_count, intact.needs_full_backup), (137, 0, false));
+
+    let [page, missing, short, flipped] = [1, 2, 3, 4].map(|at| extents::object_of(&index.extents[at]).clone());
+    let lost = [checkpoint.name, crate::backup::manifest_name(2), extents::object_of(&first).name.clone()];
+    for name in lost.iter().chain([&page.name, &missing.name]) {
+        store.delete(name).await.unwrap();
+    }
+    store.put(&short.name, "short".into(), PutMode::Overwrite).await.unwrap();
+    store.put(&flipped.name, vec![0; flipped.size as usize].into(), PutMode::Overwrite).await.unwrap();
+    let Findings { result, needs_full_backup } = check(&archive, 384, std::slice::from_ref(&flipped.name)).await;
+    assert_eq!(Vec::from_iter(result.lost.iter().map(|it| it.name.clone())), lost);
+    assert_eq!((result.repaired_count, result.lost_count, needs_full_backup), (4, 3, true));
+    for object in [page, missing, short, flipped] {
+        archive.get(&object).await.unwrap();
     }
 }

@@ -131,6 +131,8 @@ pub struct Verified {
     pub size: u64,
     /// One for each missing or damaged object, and for a gap.
     pub problems: Vec<Error>,
+    /// The names of the damaged entries and checkpoints.
+    pub damaged: Vec<String>,
 }
 
 /// Reads every object of a partition, and checks that together they hold all its retained entries.
@@ -141,10 +143,10 @@ pub async fn verify(archive: &Archive, partition: &PartitionBackup) -> Result<Ve
     let mut verified = Verified::default();
     let retained = match retained_extents(archive, partition).await {
         Ok(retained) => retained,
-        Err(error) => return verified.record(Err(error)).map(|()| verified),
+        Err(error) => return verified.record(None, Err(error)).map(|()| verified),
     };
     if let Some(checkpoint) = &partition.checkpoint {
-        verified.record(archive.get(checkpoint).await.map(|_| checkpoint.size))?;
+        verified.record(Some(checkpoint), archive.get(checkpoint).await.map(drop))?;
     }
     let leaves: Vec<_> = retained.into_iter().filter(|extent| extent.level == 0).collect();
     let late_start = leaves.first().filter(|first| first.first_index > extents::first_index(partition.log_start));
@@ -152,20 +154,24 @@ pub async fn verify(archive: &Archive, partition: &PartitionBackup) -> Result<Ve
         let name = &object_of(extent).name;
         verified.problems.push(Error::of_object(ErrorKind::Missing, archive.url(), name, "follows a gap in the index"));
     }
-    let read = |extent: Extent| async move { archive.entries(&extent).await.map(|_| object_of(&extent).size) };
+    let read = |extent: Extent| async move { (archive.entries(&extent).await.map(drop), extent) };
     let mut reads = stream::iter(leaves).map(read).buffered(TRANSFER_COUNT_MAX);
-    while let Some(read) = reads.next().await {
-        verified.record(read)?;
+    while let Some((read, extent)) = reads.next().await {
+        verified.record(extent.object.as_ref(), read)?;
     }
     Ok(verified)
 }
 
 impl Verified {
-    fn record(&mut self, size: Result<u64, Error>) -> Result<(), Error> {
-        match size {
-            Ok(size) => (self.object_count, self.size) = (self.object_count + 1, self.size + size),
+    fn record(&mut self, object: Option<&ArchiveObject>, read: Result<(), Error>) -> Result<(), Error> {
+        let size = object.map_or(0, |object| object.size);
+        match read {
+            Ok(()) => (self.object_count, self.size) = (self.object_count + 1, self.size + size),
             Err(error) if error.kind == ErrorKind::Unavailable => return Err(error),
-            Err(error) => self.problems.push(error),
+            Err(error) => {
+                self.damaged.extend(object.filter(|_| error.kind == ErrorKind::Damaged).map(|it| it.name.clone()));
+                self.problems.push(error);
+            }
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! This node's access to the cluster's archive: the store, and the limits that all partitions share.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError, atomic::AtomicU64},
     time::Duration,
 };
 
@@ -32,6 +32,8 @@ pub struct NodeArchive {
     pub(crate) config: config::Archive,
     pub(crate) key: Option<BackupKey>,
     pub(crate) cache: Arc<Cache>,
+    /// Lost objects that this node has uploaded again.
+    pub(crate) repaired_count: AtomicU64,
     connector: Arc<dyn Connector>,
     /// The archive, and the URLs of the sources that it was opened with.
     opened: Mutex<(Archive, Vec<String>)>,
@@ -57,6 +59,7 @@ impl NodeArchive {
             opened: Mutex::new((Archive::new(store), Vec::new())),
             uploads: Semaphore::new(UPLOAD_SIZE_MAX as usize),
             owner: Mutex::default(),
+            repaired_count: AtomicU64::new(0),
         })
     }
 

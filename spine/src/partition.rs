@@ -46,7 +46,6 @@ use self::{
     queue::{Joins, ScheduleRunner, release_joins},
 };
 use arqon_proto::Session;
-use futures_util::future::join3;
 use roaring::RoaringTreemap;
 use std::sync::{Arc, Mutex};
 
@@ -135,7 +134,7 @@ impl Parts {
         let leader_tasks = term::in_each_term(replica.clone(), submissions.downgrade(), closed.clone(), {
             let (replica, size_limits, policies) = (replica.clone(), size_limits.clone(), policies.clone());
             let (circuits, consumer_groups, uploader) = (circuits.clone(), consumer_groups.clone(), uploader.clone());
-            let queue = queue.clone();
+            let (queue, retention) = (queue.clone(), retention.clone());
             move |leading| {
                 let circuits = circuits.clone().run(leading.clone());
                 let consumers = consumer_groups.clone().run(leading.clone());
@@ -159,10 +158,11 @@ impl Parts {
                 let replays = replay_progress::report(replica.clone());
                 let artifacts = artifacts.clone().run();
                 let uploads = uploader.clone().run(leading.clone());
+                let expiry = retention.clone().expire_batches(leading.clone());
                 let metadata = MetadataSync::new(replica.clone(), leading).run();
                 Box::pin(
                     join5(
-                        join3(metadata, artifacts, uploads),
+                        join4(metadata, artifacts, uploads, expiry),
                         circuits,
                         consumers,
                         futures_util::future::OptionFuture::from(jobs),
@@ -175,6 +175,7 @@ impl Parts {
         let mut tasks = vec![
             replica.spawn("proposing entries", proposer.run(submitted, closed.clone())),
             replica.spawn("running retention", retention.clone().run(submissions.downgrade(), closed.clone())),
+            replica.spawn("erasing expired events", retention.clone().erase(closed.clone())),
             replica.spawn("running circuits, consumer groups, schedules or replays", leader_tasks),
         ];
         if replica.class == TopicClass::Jobs {
@@ -288,7 +289,18 @@ impl Partition {
         let edges = self.parts.circuits.statuses();
         let (raft_group, backlogs) = (self.group_id().0, backlog::queue_backlogs(self.replica()));
         let archive = self.archive_status();
-        wire::PartitionStatus { archive, holders, refuses, dropped_unworked, edges, raft_group, backlogs, ..status }
+        let layouts = self.replica().machine.lock().state.layouts().to_vec();
+        wire::PartitionStatus {
+            layouts,
+            archive,
+            holders,
+            refuses,
+            dropped_unworked,
+            edges,
+            raft_group,
+            backlogs,
+            ..status
+        }
     }
 
     /// The answer to a request that names an artifacts topic.
@@ -371,6 +383,16 @@ impl Partition {
             pending_size: archived.pending_size,
             lag_ms: if archived.has_uploaded(u64::MAX) { 0 } else { now_ms.saturating_sub(archived.pending_since_ms) },
         })
+    }
+
+    /// Uploads a lost object again, and returns whether this replica has its entries.
+    pub(crate) async fn upload_again(&self, extent: &wire::Extent) -> Result<bool, Error> {
+        self.replica().upload_again(extent).await
+    }
+
+    /// Why this replica keeps entries beyond their local retention, if it does.
+    pub(crate) fn confirmation_problem(&self) -> Option<String> {
+        self.parts.retention.confirmation_problem()
     }
 
     /// Why uploads fail, if this replica leads and they do.
@@ -591,6 +613,12 @@ impl Partition {
     /// Writes the outputs of a circuit edge, if they directly follow those already stored.
     pub async fn derive(&self, before: Predecessor, batch: Batch) -> Result<Derived, Error> {
         self.parts.edge_sink.write(before, batch).await
+    }
+
+    /// Fails with OVERLOADED until the log has this partition count, which must precede the outputs partitioned by it.
+    pub(crate) fn require_partition_count(&self, count: u32) -> Result<(), Error> {
+        let logged = self.replica().machine.lock().state.partition_count();
+        if logged < count { Err(self.replica().partition_count_pending()) } else { Ok(()) }
     }
 }
 

@@ -14,7 +14,8 @@ use crate::{Failure, change, confirm, output};
 pub enum ArchiveCommand {
     /// Show the newest backup, what is archived, and how far uploads are behind
     #[command(after_help = "Example: arqon archive status\n\n\
-        Exits with 1 if uploads or backups fail. Requires the admin:cluster permission.")]
+        Exits with 1 if uploads or backups fail, or objects are lost or not checked yet.\n\
+        Requires the admin:cluster permission.")]
     Status(status::StatusArgs),
     /// Read every object of the newest backup and check it against its checksum
     #[command(after_help = "Examples:\n  arqon archive verify\n  arqon archive verify s3://backups/2031-05-01\n\n\

@@ -2,8 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
+use arqon_archive::check::NAMED_COUNT_MAX;
 use arqon_proto::{
-    FORMAT_ARCHIVE, OPERATOR_TOPIC, Session,
+    FORMAT_ARCHIVE, FORMAT_ZONES, OPERATOR_TOPIC, Session,
     wire::{self, metadata_command::Command, read_backup_request::Step},
 };
 use tokio::time::timeout;
@@ -15,12 +16,15 @@ use crate::{
     error::{Error, ErrorKind, error, invalid, not_found},
     peer::{
         call_all,
-        requests::{ArchiveReport, GetArchiveReport},
+        requests::{ArchiveReport, GetArchiveReport, LostExtent, StartArchiveCheck},
     },
     routing::{Router, leader_requests::ReadBackup, statuses::PartitionStatuses},
 };
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+const START_TIMEOUT: Duration = Duration::from_secs(15);
+/// Lost objects that are listed among the problems.
+const LISTED_COUNT_MAX: usize = 20;
 const STORE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Serves client requests about the archive and backups.
@@ -35,10 +39,24 @@ pub(crate) struct ArchiveApi {
 impl ArchiveApi {
     /// What only this node knows.
     pub(crate) fn report(&self) -> ArchiveReport {
-        let status = self.backups.as_ref().and_then(|backups| backups.status()).unwrap_or_default();
+        let status = self.backups.as_ref().and_then(|backups| backups.status());
+        let is_checking = status.as_ref().is_some_and(|status| !status.check.is_idle);
+        let status = status.unwrap_or_default();
+        let unconfirmed = self.router.replicas.open().iter().find_map(|partition| partition.confirmation_problem());
         let upload_problem = self.router.replicas.open().iter().find_map(|partition| partition.upload_problem());
-        let problems = [status.backup_problem, status.key_problem, status.upkeep_problem, upload_problem];
-        ArchiveReport { is_configured: self.backups.is_some(), problems: problems.into_iter().flatten().collect() }
+        let problems = [
+            status.backup_problem,
+            status.key_problem,
+            status.upkeep_problem,
+            status.check.problem,
+            upload_problem,
+            unconfirmed,
+        ];
+        ArchiveReport {
+            is_configured: self.backups.is_some(),
+            is_checking,
+            problems: problems.into_iter().flatten().collect(),
+        }
     }
 
     /// The reports of the nodes that respond, by node.
@@ -61,6 +79,7 @@ impl ArchiveApi {
         let mut status =
             wire::ArchiveStatusResponse { archive: published.state.archive().cloned(), ..Default::default() };
         for (node, report) in self.reports().await {
+            status.checking |= report.is_checking;
             let unconfigured = status.archive.as_ref().filter(|_| !report.is_configured);
             let unconfigured = unconfigured.map(|_| "its configuration has no [archive] section".to_owned());
             let problems = unconfigured.into_iter().chain(report.problems);
@@ -70,7 +89,19 @@ impl ArchiveApi {
             let (archive, config) = (backups.node.archive(), backups.node.config.clone());
             (status.endpoint, status.region) = (config.endpoint.unwrap_or_default(), config.region.unwrap_or_default());
             archive.url().clone_into(&mut status.url);
-            match timeout(STORE_TIMEOUT, archive.backup_before(u64::MAX)).await {
+            let (newest, check) = tokio::join!(
+                timeout(STORE_TIMEOUT, archive.backup_before(u64::MAX)),
+                timeout(STORE_TIMEOUT, archive.last_check())
+            );
+            match check {
+                _ if !status.archive.as_ref().is_some_and(|archive| archive.claimed) => {}
+                Ok(Ok(Some(check))) => status.problems.extend(losses(status.check.insert(check))),
+                // The metadata leader may have a version without checks.
+                Ok(Ok(None)) if !status.checking && published.state.format() < FORMAT_ZONES => {}
+                Ok(Ok(None)) => status.problems.push("the objects have not been checked yet".to_owned()),
+                _ => status.problems.push("the result of the last check cannot be read".to_owned()),
+            }
+            match newest {
                 Ok(Ok(backup)) if status.archive.as_ref().is_some_and(|own| own.id == backup.archive_id) => {
                     (status.backup_number, status.backup_time_ms) = (backup.number, backup.time_ms);
                     status.stale_partitions =
@@ -106,6 +137,43 @@ impl ArchiveApi {
         Ok(status)
     }
 
+    /// Has the metadata leader check and repair the objects now.
+    pub(crate) async fn repair(
+        &self,
+        session: &Session,
+        request: wire::RepairArchiveRequest,
+    ) -> Result<wire::RepairArchiveResponse, Error> {
+        authorize(session, &request)?;
+        if request.suspects.len() > NAMED_COUNT_MAX {
+            return Err(invalid(
+                "suspects",
+                format!("{} objects are named, the limit is {NAMED_COUNT_MAX}", request.suspects.len()),
+            ));
+        }
+        self.router.require_started()?;
+        if !self.router.metadata.published().state.archive().is_some_and(|archive| archive.claimed) {
+            return Err(invalid("archive", "the cluster has no archive in use"));
+        }
+        if let Some(started) = self.start_check_here(&request) {
+            return Ok(started);
+        }
+        let mut started =
+            call_all::<StartArchiveCheck>(START_TIMEOUT, &self.router.host, self.router.others(), &request).await;
+        let problem =
+            "no check was started: the metadata leader is unavailable, is not upgraded or has no [archive] section";
+        started.pop().map(|(_, started)| started).ok_or_else(|| error(ErrorKind::Overloaded, problem))
+    }
+
+    /// `None` unless this node is the metadata leader.
+    pub(crate) fn start_check_here(&self, request: &wire::RepairArchiveRequest) -> Option<wire::RepairArchiveResponse> {
+        Some(wire::RepairArchiveResponse { time_ms: self.backups.as_ref()?.request_check(&request.suspects)? })
+    }
+
+    pub(crate) async fn upload_again(&self, lost: &LostExtent) -> bool {
+        let Some(backups) = &self.backups else { return false };
+        backups.upload_from_here(lost).await
+    }
+
     /// Makes the cluster forget its archive, and with it the events that only the archive has.
     pub(crate) async fn disable(
         &self,
@@ -122,6 +190,23 @@ impl ArchiveApi {
         if let Some(id) = self.router.metadata.published().state.archive().map(|archive| archive.id) {
             let disabled = wire::ClusterArchive { id, disabled: true, ..Default::default() };
             self.router.metadata.submit(Command::Archive(disabled)).await?;
+            self.router.propagate_metadata().await;
+        }
+        Ok(wire::ClusterChangeResponse {})
+    }
+
+    /// Lets the restored topics expire by age.
+    pub(crate) async fn release_retention(
+        &self,
+        session: &Session,
+        request: wire::ReleaseRetentionRequest,
+    ) -> Result<wire::ClusterChangeResponse, Error> {
+        authorize(session, &request)?;
+        if !self.router.metadata.refresh().await {
+            return Err(error(ErrorKind::Overloaded, "the cluster has no metadata leader; retry later"));
+        }
+        if self.router.metadata.published().state.restore_hold().is_some() {
+            self.router.metadata.submit(Command::ReleaseRetention(request)).await?;
             self.router.propagate_metadata().await;
         }
         Ok(wire::ClusterChangeResponse {})
@@ -159,4 +244,13 @@ impl ArchiveApi {
         let placement = placement.ok_or_else(|| not_found("partition", &format!("of group {}", request.group)))?;
         self.router.call_at_leader::<ReadBackup>(placement, &request).await
     }
+}
+
+/// One line for each of the first lost objects, and one for the rest.
+fn losses(check: &wire::ArchiveCheck) -> Vec<String> {
+    let mut lines = Vec::from_iter(check.lost.iter().take(LISTED_COUNT_MAX).map(|lost| lost.problem.clone()));
+    if check.lost_count > lines.len() as u64 {
+        lines.push(format!("{} objects are lost in all; `arqon archive status --json` lists more", check.lost_count));
+    }
+    lines
 }

@@ -67,7 +67,9 @@ const CHANGES: &[(&str, Class, &[&str])] = &[
     ("MovePartition", Repair, &["/tenant", "/topic", "/partition"]),
     ("TransferLeader", Repair, &["/tenant", "/topic", "/partition"]),
     ("FinishUpgrade", Ordinary, &[]),
+    ("RepairArchive", Repair, &[]),
     ("DisableArchive", Ordinary, &[]),
+    ("ReleaseRetention", Ordinary, &[]),
     // It changes nothing, but a backup reads the data of all tenants.
     ("BackUpMetadata", Repair, &[]),
 ];

@@ -44,12 +44,20 @@ requests! {
     GetProcessId = "life": () => Numbers<1>;
     /// Asks the leader of a group (the first number) to transfer leadership to a node (the second).
     TransferLeader = "transfer-leader": Numbers<2> => ();
+    /// Announces that the sender has transferred leaderships.
+    AnnounceTransfers = "announce-transfers": () => ();
+    /// Announces that a node is shutting down, and should not be made a leader.
+    AnnounceShutdown = "announce-shutdown": Numbers<1> => ();
     /// Health check.
     GetHealth = "health": () => HealthReport;
     /// Asks for a node's part of the tenants' use.
     GetUsage = "usage": UsageRequest => UsageReport;
     /// Asks what a node knows about the archive.
     GetArchiveReport = "archive": () => ArchiveReport;
+    /// Has the metadata leader start a check of the archive. Other nodes refuse.
+    StartArchiveCheck = "check-archive": wire::RepairArchiveRequest => wire::RepairArchiveResponse;
+    /// Has a node upload a lost object from its replica, and returns whether it did.
+    UploadAgain = "upload-again": LostExtent => bool;
     /// Asks for a node's status report.
     GetReport = "report": () => Report;
     /// Asks for the status of a node's replicas.
@@ -107,6 +115,18 @@ pub(crate) struct ArchiveReport {
     /// What fails there, one line each.
     #[prost(string, repeated, tag = "2")]
     pub problems: Vec<String>,
+    /// It is checking the archive's objects.
+    #[prost(bool, tag = "3")]
+    pub is_checking: bool,
+}
+
+/// Entries whose object the archive has lost.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct LostExtent {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(message, required, tag = "2")]
+    pub extent: wire::Extent,
 }
 
 /// Failed results on their way from a results partition to its jobs partition, as a request or a response.

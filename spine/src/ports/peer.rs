@@ -1,7 +1,11 @@
 //! The peer port's requests other than Raft's own: dispatches each kind to the component that serves it.
 
 use crate::routing::leader_requests::{AddGroup, FindResults, OpenJobs, ScheduleStates};
-use crate::{api::ArchiveApi, peer::requests::GetArchiveReport, routing::leader_requests::ReadBackup};
+use crate::{
+    api::ArchiveApi,
+    peer::requests::{GetArchiveReport, StartArchiveCheck, UploadAgain},
+    routing::leader_requests::ReadBackup,
+};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -15,9 +19,9 @@ use crate::{
     peer::{
         Body, Rpc,
         requests::{
-            AnnounceStop, Derive, GetCommitted, GetHealth, GetReplicaStatus, GetReport, GetStatus, GetUsage,
-            HasSeenToken, LookUpNode, LookUpNodeOnLeader, RefetchKeys, RefreshMetadata, Rejoin, ReviewCanary,
-            RoutedProduce, SubmitCommand, TransferLeader,
+            AnnounceShutdown, AnnounceStop, AnnounceTransfers, Derive, GetCommitted, GetHealth, GetReplicaStatus,
+            GetReport, GetStatus, GetUsage, HasSeenToken, LookUpNode, LookUpNodeOnLeader, RefetchKeys, RefreshMetadata,
+            Rejoin, ReviewCanary, RoutedProduce, SubmitCommand, TransferLeader,
         },
     },
     quotas::Quotas,
@@ -83,6 +87,14 @@ impl PeerPort {
             TransferLeader::KIND => {
                 TransferLeader::reply(transfer_leadership(&self.router, TransferLeader::read(request)?).await)
             }
+            AnnounceTransfers::KIND => {
+                self.router.remote_leaders_stale.notify_one();
+                AnnounceTransfers::reply(Ok::<_, String>(()))
+            }
+            AnnounceShutdown::KIND => {
+                self.router.record_shutdown(AnnounceShutdown::read(request)?.0[0].into());
+                AnnounceShutdown::reply(Ok::<_, String>(()))
+            }
             GetReport::KIND => GetReport::reply(Ok::<_, String>(self.reports.own())),
             GetReplicaStatus::KIND => GetReplicaStatus::reply(Ok::<_, String>(self.balancer.replica_status())),
             HasSeenToken::KIND => {
@@ -107,6 +119,13 @@ impl PeerPort {
             }
             Derive::KIND => Derive::reply(Ok::<_, String>(derive_here(&self.router, Derive::read(request)?).await)),
             GetArchiveReport::KIND => GetArchiveReport::reply(Ok::<_, String>(self.archive.report())),
+            StartArchiveCheck::KIND => {
+                let started = self.archive.start_check_here(&StartArchiveCheck::read(request)?);
+                StartArchiveCheck::reply(started.ok_or_else(|| "this node is not the metadata leader".to_owned()))
+            }
+            UploadAgain::KIND => UploadAgain::reply(Ok::<_, String>(
+                Box::pin(self.archive.upload_again(&UploadAgain::read(request)?)).await,
+            )),
             ReadBackup::KIND => self.handle_as_leader::<ReadBackup>(request).await,
             ObserveCanary::KIND => self.handle_as_leader::<ObserveCanary>(request).await,
             RelayFailedResults::KIND => self.handle_as_leader::<RelayFailedResults>(request).await,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use arqon_admin::format_time;
-use arqon_proto::wire::{ArchiveStatusResponse, TopicArchiveStatus};
+use arqon_proto::wire::{ArchiveCheck, ArchiveStatusResponse, TopicArchiveStatus};
 use humantime::format_duration;
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
@@ -43,6 +43,21 @@ fn sources(status: &ArchiveStatusResponse) -> &[String] {
     status.archive.as_ref().map_or(&[], |archive| &archive.sources)
 }
 
+pub(super) fn check_document(check: &ArchiveCheck) -> Value {
+    json!({
+        "time_ms": check.time_ms,
+        "objects": check.object_count,
+        "repaired": check.repaired_count,
+        "lost": check.lost_count,
+        "lost_objects": Vec::from_iter(check.lost.iter().map(|it| json!({ "name": it.name, "problem": it.problem }))),
+    })
+}
+
+pub(super) fn check_summary(check: &ArchiveCheck) -> String {
+    let objects = output::counted(check.object_count, "object");
+    format!("{objects}, {} repaired, {} lost", check.repaired_count, check.lost_count)
+}
+
 fn document(status: &ArchiveStatusResponse, age_ms: u64) -> Value {
     let topic = |topic: &TopicArchiveStatus| {
         json!({
@@ -61,6 +76,8 @@ fn document(status: &ArchiveStatusResponse, age_ms: u64) -> Value {
         "enabled": is_enabled(status),
         "url": (!status.url.is_empty()).then_some(&status.url),
         "backup": (status.backup_number > 0).then_some(backup),
+        "check": status.check.as_ref().map(check_document),
+        "checking": status.checking,
         "copying_from": sources(status),
         "stale_partitions": status.stale_partitions,
         "problems": status.problems,
@@ -82,6 +99,12 @@ fn show(status: &ArchiveStatusResponse, age_ms: u64) -> Result<(), Failure> {
             format!("newest backup: {number}, of {} ({} ago)", format_time(status.backup_time_ms), seconds(age_ms))
         }
     })?;
+    if is_enabled(status) {
+        let last =
+            status.check.as_ref().map(|check| format!("{}: {}", format_time(check.time_ms), check_summary(check)));
+        let running = if status.checking { " (a check is running)" } else { "" };
+        output::line(format_args!("last check: {}{running}", last.as_deref().unwrap_or("unknown")))?;
+    }
     for source in sources(status) {
         output::line(format_args!("restored history is still being copied from {source}; do not delete it yet"))?;
     }

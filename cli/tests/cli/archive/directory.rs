@@ -229,3 +229,90 @@ fn objects_are_swept_checked_and_protected_from_other_clusters() {
     }
     cluster.stop();
 }
+
+/// The store loses objects while the node has their events, and again when it no longer does.
+#[test]
+fn lost_objects_are_uploaded_again_or_reported_and_trims_do_not_need_the_store() {
+    let folder = tempfile::tempdir().unwrap();
+    let (data, archive) = (prepare(folder.path(), "bus"), folder.path().join("bus-archive"));
+    let config = data.join("node-1.toml");
+    let keeps_backups = fs::read_to_string(&config).unwrap().replace("retention_ms = 2000", "retention_ms = 3600000");
+    fs::write(config, keeps_backups).unwrap();
+    let cluster = Cluster::start(1, &data);
+    let publish = |cluster: &Cluster, name| {
+        large_lines(name).lines().for_each(|line| drop(text(cluster, "publish kept", line)));
+    };
+    text(&cluster, "topic create kept --local-retention 1h", "");
+    publish(&cluster, "old");
+    wait_for_backup(|| status(&cluster));
+    let lose = || files_with(&archive, "old").iter().for_each(|path| fs::remove_file(path).unwrap());
+    lose();
+    text(&cluster, "archive verify --repair", "");
+
+    lose();
+    text(&cluster, "topic alter kept --local-retention 1s", "");
+    wait_until_remote(&cluster, "kept");
+    assert!(text(&cluster, "consume kept --from 0 --stop-at-end", "") == large_lines("old"));
+
+    lose();
+    assert_eq!(run(&mut command(&cluster, "archive verify --repair"), b"").status.code(), Some(1));
+    cluster.stop();
+    let cluster = Cluster::start(1, &data);
+    assert_eq!(run(&mut command(&cluster, "archive status"), b"").status.code(), Some(1));
+    let is_reported = || status(&cluster)["problems"].to_string().contains("kept/0, offsets 0..");
+    eventually("the loss is reported", TIMEOUT, is_reported);
+    cluster.stop();
+
+    fs::remove_dir_all(&archive).unwrap();
+    let cluster = Cluster::start(1, &data);
+    publish(&cluster, "new");
+    text(&cluster, "topic trim kept --partition 0 --before 16", "");
+    let is_freed = || topic_status(&cluster, "kept")["local_bytes"].as_u64().is_some_and(|size| size < 100_000);
+    eventually("events that were never uploaded leave the disk", TIMEOUT, is_freed);
+    cluster.stop();
+}
+
+#[test]
+fn one_tenant_is_restored_and_keeps_its_old_events_until_retention_is_released() {
+    let folder = tempfile::tempdir().unwrap();
+    let (old, new) = (folder.path().join("old"), prepare(folder.path(), "new"));
+    let (cluster, backup) = (Cluster::start(1, &old), folder.path().join("backup"));
+    let mint = "token --key token.pem --tenant rival-0-x --subject eve --role admin";
+    let rival = succeed(command(&cluster, mint).current_dir(&old), b"");
+    for line in
+        ["topic create a", "publish a", "consume a --group g --from earliest --limit 1", "token revoke --subject bob"]
+    {
+        let input = |name| if line == "publish a" { format!("{name}-0-x\n") } else { String::new() };
+        succeed(command(&cluster, line).env("ARQON_TOKEN", rival.trim()), input("rival").as_bytes());
+        text(&cluster, line, &input("own"));
+    }
+    let tenant = one(&cluster, "quota show")["tenant"].as_str().unwrap().to_owned();
+    succeed(command(&cluster, "cluster backup --to").arg(&backup), b"");
+    cluster.stop();
+
+    assert!(fail(restore(&new, "../backup").args(["--tenant", "nobody"]), b"", 1).contains("--tenant"));
+    let (object, aside) = (files_with(&backup, "own").remove(0), folder.path().join("aside"));
+    fs::rename(&object, &aside).unwrap();
+    let error = fail(&mut restore(&new, "../backup"), b"", 1);
+    assert!(error.contains("is missing"), "{error}");
+    fs::rename(&aside, &object).unwrap();
+    succeed(restore(&new, "../backup").args(["--tenant", &tenant]), b"");
+    assert!(!files_with(&backup, "rival").is_empty());
+    [old, backup].iter().for_each(|directory| fs::remove_dir_all(directory).unwrap());
+    assert_eq!(files_with(folder.path(), "rival"), [] as [PathBuf; 0]);
+
+    let cluster = Cluster::start(1, &new);
+    assert!(text(&cluster, "audit", "").contains("RestoreCluster"));
+    assert!(text(&cluster, "cluster status", "").contains("retention is held"));
+    assert!(text(&cluster, "group list a --json", "").contains("\"g\""));
+    text(&cluster, "topic alter a --retention 1s", "");
+    // A topic that is created after the restore is not held, and shows that retention has run.
+    text(&cluster, "topic create later --retention 1s", "");
+    text(&cluster, "publish later", "event\n");
+    let has_expired = |topic| one(&cluster, &format!("topic describe {topic}"))["leaders"][0]["log_start"] == 1;
+    eventually("the new event expires", TIMEOUT, || has_expired("later"));
+    assert_eq!(text(&cluster, "consume a --from earliest --stop-at-end", ""), "own-0-x\n");
+    assert_eq!(one(&cluster, "cluster release-retention --yes")["changed"], true);
+    eventually("the restored event expires", TIMEOUT, || has_expired("a"));
+    cluster.stop();
+}

@@ -2,12 +2,14 @@
 //!
 //! The leader finds whole segments that have expired, or receives a trim request, and proposes a new log start. Each
 //! replica trims its own log when it applies that entry. The log start is therefore the same on all replicas and never
-//! moves backwards, even after a leader change.
+//! moves backwards, even after a leader change. With strict retention it also moves within segments: see `strict.rs`.
 //!
 //! A tenant at its stored-bytes quota cannot write, so its active segments never fill. For tenants with that quota, the
 //! active segment is therefore trimmed too, once none of its records is needed.
 
 mod archived;
+mod confirmed;
+mod strict;
 
 use std::{
     sync::{
@@ -21,7 +23,7 @@ use arqon_proto::{Offset, RaftIndex, Term, TopicClass, planted, wire};
 use arqon_storage::LogPosition;
 use tokio::{
     sync::watch,
-    time::{MissedTickBehavior, interval, timeout},
+    time::{Instant, MissedTickBehavior, interval, timeout},
 };
 
 use super::{Holds, SubmitQueue, WeakSubmitQueue};
@@ -35,6 +37,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a trim response waits for the leader's own segments to be deleted.
 const TRIM_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a trim waits for the batch at which it ends.
+const BOUNDARY_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// The records that a trim deletes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TrimBefore {
@@ -47,12 +52,17 @@ pub enum TrimBefore {
 /// Advances the log start of one partition, and trims the local log to it.
 pub(crate) struct Retention {
     replica: Arc<Replica>,
-    holds: Arc<Holds>,
+    pub(super) holds: Arc<Holds>,
+    /// When this replica last purged its log.
+    purged_at: Mutex<Option<Instant>>,
     dropped_unworked: AtomicU64,
     /// Bytes of expired entries that the archive's index still covers, because they share a page with others.
     expired_size: AtomicU64,
     /// The result of `Log::purged_size`, and the position that it was computed for.
     purged_size: Mutex<(Option<LogPosition>, u64)>,
+    confirmed: watch::Sender<confirmed::Confirmed>,
+    /// The last entry that may expire while a backup is in progress, and when that backup was last heard of.
+    backup_hold: Mutex<Option<(u64, Instant)>>,
 }
 
 impl Retention {
@@ -60,9 +70,12 @@ impl Retention {
         Self {
             replica,
             holds,
+            purged_at: Mutex::default(),
             dropped_unworked: AtomicU64::new(0),
             expired_size: AtomicU64::new(0),
             purged_size: Mutex::default(),
+            confirmed: watch::Sender::default(),
+            backup_hold: Mutex::default(),
         }
     }
 
@@ -83,11 +96,20 @@ impl Retention {
     }
 
     /// Runs until `closing` turns true or the replica halts.
-    pub(crate) async fn run(self: Arc<Self>, submissions: WeakSubmitQueue, mut closing: watch::Receiver<bool>) {
+    pub(crate) async fn run(self: Arc<Self>, submissions: WeakSubmitQueue, closing: watch::Receiver<bool>) {
+        tokio::select! {
+            biased;
+            () = self.run_rounds(submissions, closing) => {}
+            () = self.confirm_objects() => {}
+        }
+    }
+
+    async fn run_rounds(&self, submissions: WeakSubmitQueue, mut closing: watch::Receiver<bool>) {
         let replica = &self.replica;
         let mut log_start = replica.machine.log_start();
         let mut archive_index = replica.machine.watch_archive_index();
         let mut settings = replica.settings.subscribe();
+        let mut confirmed = self.confirmed.subscribe();
         let mut ticks = interval(CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -97,13 +119,15 @@ impl Retention {
                 _ = log_start.changed() => false,
                 _ = archive_index.changed() => true,
                 _ = settings.changed() => true,
+                _ = confirmed.changed() => true,
                 _ = ticks.tick() => true,
             };
             if replica.group.halted().is_some() {
                 return;
             }
             let start = *log_start.borrow_and_update();
-            let target = archive_index.borrow_and_update().as_ref().map_or(start, |index| index.local_start);
+            let index = archive_index.borrow_and_update().clone();
+            let target = index.map_or(start, |index| self.limit_to_confirmed(index.local_start));
             let round = async {
                 if is_tick {
                     self.propose_log_start(&submissions).await;
@@ -117,8 +141,8 @@ impl Retention {
         }
     }
 
-    /// Moves the log start to the last segment boundary at or before `before`, which may be the current start. Returns
-    /// the first retained offset. `only_check` makes this a dry run.
+    /// Moves the log start to the last segment boundary at or before `before`, or with strict retention to the last batch
+    /// boundary. Returns the first retained offset. `only_check` makes this a dry run.
     ///
     /// # Errors
     /// NOT_LEADER; VALIDATION_ERROR naming the retention hold that still needs records before `before`;
@@ -131,22 +155,34 @@ impl Retention {
     ) -> Result<Offset, Error> {
         let replica = &self.replica;
         let term = replica.require_leader()?;
-        let before = self.trim_offset(before).await?;
+        let (before, inexact) = self.trim_offset(before).await?;
         let log_start = replica.log_start();
         let point = self.end_of_log().filter(|(_, end)| *end <= before);
         let point = point.or_else(|| self.segment_boundary_at_or_before(before));
         let local = point.map(|(at, offset)| wire::LogStart { term: at.term.0, index: at.index.0, offset: offset.0 });
         let is_archived = replica.machine.archive_index().is_some();
         let remote = if is_archived { self.object_boundary_at_or_before(before).await? } else { None };
-        let start = local.into_iter().chain(remote).max_by_key(|start| start.index);
-        let Some(start) = start.filter(|start| start.offset > log_start.0 && !only_check) else { return Ok(log_start) };
-        self.propose_start(submissions, term, start).await?;
-        if !is_archived {
-            // The next read on the leader sees the new start. Followers trim when they apply the entry.
-            let position = LogPosition { term: Term(start.term), index: RaftIndex(start.index) };
-            timeout(TRIM_TIMEOUT, replica.group.trimmed(position)).await.ok();
+        if only_check {
+            return Ok(log_start);
         }
-        Ok(Offset(start.offset))
+        let whole = local.into_iter().chain(remote).max_by_key(|start| start.index);
+        let mut batch = Ok(None);
+        if replica.settings().strict_retention && whole.is_none_or(|start| start.offset < before.0) {
+            let found = timeout(BOUNDARY_TIMEOUT, Box::pin(self.batch_boundary_at_or_before(before))).await;
+            batch = found.unwrap_or_else(|_| Err(replica.moved_error()));
+        }
+        let start = whole.into_iter().chain(batch.clone().ok().flatten()).max_by_key(|start| start.index);
+        if let Some(start) = start.filter(|start| start.offset > log_start.0) {
+            self.propose_start(submissions, term, start).await?;
+            if !is_archived && local.is_some() {
+                // Followers free their disks when they apply the entry.
+                let position = LogPosition { term: Term(start.term), index: RaftIndex(start.index) };
+                timeout(TRIM_TIMEOUT, replica.group.trimmed(position)).await.ok();
+            }
+        }
+        // If the last batch cannot be read, the trim has gone as far as it could, but is not complete.
+        batch?;
+        inexact.filter(|_| replica.settings().strict_retention).map_or_else(|| Ok(replica.log_start()), Err)
     }
 
     /// The last committed segment boundary at or before `offset`, as a trim position and the resulting log start.
@@ -170,12 +206,26 @@ impl Retention {
         self.replica.group.log().offset_at_time(cutoff_ms, position.index).is_ok_and(|newer| newer >= end)
     }
 
-    /// Resolves `before` to an offset, and checks that it is committed and that no hold blocks the trim.
-    async fn trim_offset(&self, before: TrimBefore) -> Result<Offset, Error> {
+    /// Resolves `before` to an offset, and checks that it is committed and that no hold blocks the trim. If the store does
+    /// not deliver the object that holds a time, returns the start of that object and the error.
+    async fn trim_offset(&self, before: TrimBefore) -> Result<(Offset, Option<Error>), Error> {
+        let mut inexact = None;
         let readable = *self.replica.group.readable().borrow();
         let before = match before {
             TrimBefore::Offset(offset) => offset,
-            TrimBefore::TimeMs(time_ms) => self.replica.offset_at_time(time_ms).await?.min(readable.next_offset),
+            TrimBefore::TimeMs(time_ms) => {
+                let found = timeout(BOUNDARY_TIMEOUT, self.replica.offset_at_time(time_ms)).await;
+                match found.unwrap_or_else(|_| Err(self.replica.moved_error())) {
+                    Err(cause) if self.replica.is_remote(self.replica.log_start()) => {
+                        inexact = Some(cause);
+                        let (last, _) =
+                            self.replica.archive_reader()?.last_expired(|it, _| it.last_time_ms < time_ms).await;
+                        Offset(last.map_or(0, |last| last.next_offset))
+                    }
+                    found => found?,
+                }
+                .min(readable.next_offset)
+            }
         };
         if before > readable.next_offset {
             let message = format_args!(
@@ -191,7 +241,7 @@ impl Retention {
                 let message = format!("{name} cannot be trimmed to {before}: it is held by {hold}; {remedy}");
                 Err(invalid("before", message))
             }
-            _ => Ok(before),
+            _ => Ok((before, inexact)),
         }
     }
 
@@ -203,9 +253,11 @@ impl Retention {
                 // The next round retries.
                 submissions.propose_control(term, record).await.ok();
             }
-            return;
+            Box::pin(self.expire_archived(&submissions, term)).await.ok();
         }
         let (age_ms, size) = self.limits(&self.replica.settings());
+        // The local log does not show the age of events that are only in the archive.
+        let age_ms = age_ms.filter(|_| !self.replica.is_remote(self.replica.log_start()));
         let floor = self.holds.lowest_blocking_trim().map_or(Offset(u64::MAX), |hold| hold.floor);
         let point =
             self.end_of_log().filter(|end| end.1 <= floor && age_ms.is_some_and(|age| self.has_expired(*end, age)));
@@ -214,7 +266,9 @@ impl Retention {
         let Some((position, offset)) = point.and_then(|point| self.limit_to_replay_holds(point)) else { return };
         let start = wire::LogStart { term: position.term.0, index: position.index.0, offset: offset.0 };
         let applied_start = *self.replica.machine.log_start().borrow();
-        if applied_start.is_some_and(|applied_start| applied_start.index >= start.index) {
+        if applied_start.is_some_and(|applied_start| applied_start.index >= start.index)
+            || start.index > self.backup_floor()
+        {
             return;
         }
         if let Err(cause) = self.drop_before(&submissions, term, start).await {
@@ -226,9 +280,9 @@ impl Retention {
     /// The limits on age and size that may be applied now.
     fn limits(&self, settings: &Settings) -> (Option<u64>, Option<u64>) {
         let limit = |value: u64| (value > 0).then_some(value);
-        // With a wrong clock, everything could look old.
-        let age_ms = limit(settings.retention_ms).filter(|_| self.replica.services.is_clock_trusted());
-        (age_ms, limit(settings.retention_bytes).filter(|_| self.holds.allow_size_retention()))
+        let is_free = self.holds.allow_size_retention();
+        let may_expire = self.replica.may_expire() && (is_free || !settings.strict_retention);
+        (limit(settings.retention_ms).filter(|_| may_expire), limit(settings.retention_bytes).filter(|_| is_free))
     }
 
     /// Like [`Self::propose_start`], and counts the jobs that no worker has received.
@@ -286,8 +340,15 @@ impl Retention {
         if self.replica.group.log().purged() >= Some(through) {
             return;
         }
+        {
+            let mut purged_at = self.purged_at.lock().unwrap_or_else(PoisonError::into_inner);
+            if !self.is_purge_due(through, *purged_at) {
+                return;
+            }
+            *purged_at = Some(Instant::now());
+        }
         match self.replica.group.trim(through).await {
-            Ok(()) => tracing::info!(
+            Ok(()) => tracing::debug!(
                 topic = self.replica.topic.name,
                 partition = self.replica.partition.0,
                 log_start = start.offset,

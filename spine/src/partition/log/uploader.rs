@@ -3,19 +3,24 @@
 //! Full objects are uploaded as they fill up, and the rest when a backup asks for it. A leader that fails in between
 //! leaves objects that nothing names, which a sweep deletes. Uploads never delay writes: they only read the log.
 
-use std::{ops::RangeInclusive, sync::Arc, time::Duration};
+use std::{
+    ops::RangeInclusive,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use arqon_archive::{
     Encoded,
     extents::{self, OBJECT_SIZE},
 };
 use arqon_proto::{
-    FORMAT_ARCHIVE, Offset, RaftIndex,
+    FORMAT_ARCHIVE, RaftIndex,
     planted::{self, Bug},
     wire::{self, ArchiveIndex, archive_command::Command},
 };
 use arqon_raft::run_blocking;
 use arqon_storage::{Log, ReadError};
+use futures_util::FutureExt;
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
@@ -32,9 +37,11 @@ use crate::{
 const OBJECT_COUNT_MAX: u64 = 4;
 /// How often a partition that is being written checks whether an object is full.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Older objects are not merged with new entries.
+const MERGED_AGE_MS_MAX: u64 = 3_600_000;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long one request waits for an upload. It is shorter than the timeout of requests between nodes.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Uploads one partition.
 pub(crate) struct Uploader {
@@ -115,17 +122,29 @@ impl Uploader {
                 shared.state.archived().map(|state| (state.index.clone(), state.pending_size, is_wanted(state)));
             (state, shared.state.format())
         };
+        let mut log_start = replica.machine.log_start();
+        let first_retained = extents::first_index(*log_start.borrow());
         let command = match state {
             None if archive_id == 0 || format < FORMAT_ARCHIVE => return Ok(false),
-            None => Command::Begin(wire::ArchiveBegin { archive_id, size: replica.group.log().size_from(Offset(0)) }),
+            None => Command::Begin(wire::ArchiveBegin {
+                archive_id,
+                size: replica.group.log().size_from(replica.log_start()),
+            }),
             Some((index, ..)) if index.archive_id != archive_id => {
                 self.require_local_work(&index)?;
                 Command::End(true)
             }
+            // Retention has overtaken the uploads. The index begins again at the log start, which frees the disks.
+            Some((index, ..)) if first_retained > index.next_index => Command::End(true),
             Some((_, pending_size, false)) if pending_size < OBJECT_SIZE as u64 => return Ok(false),
             Some((index, pending_size, is_wanted)) => {
                 let skipped_count = u64::from(index.next_index > 0 && std::mem::take(skips_entry));
-                Command::Append(self.upload(&index, pending_size, is_wanted, skipped_count).await?)
+                let overtaken = log_start.wait_for(|start| extents::first_index(*start) > index.next_index).map(drop);
+                tokio::select! {
+                    biased;
+                    uploaded = self.upload(&index, pending_size, is_wanted, skipped_count) => Command::Append(uploaded?),
+                    () = overtaken => return Ok(true),
+                }
             }
         };
         let record = wire::ControlRecord {
@@ -163,6 +182,9 @@ impl Uploader {
         let _permit = node.upload_permit(pending_size.min(count * OBJECT_SIZE as u64)).await;
         let archive = node.writable(index.archive_id).await?;
         let merged = extents::first_to_merge(&index.extents, pending_size, extents::first_index(index.local_start));
+        // Merging would keep old events in the store until the new ones expire.
+        let merged =
+            merged.filter(|extent| extent.last_time_ms.saturating_add(MERGED_AGE_MS_MAX) > replica.services.now_ms());
         let first = merged.map_or(index.next_index, |extent| extent.first_index) + skipped_count;
         let (log, last) = (replica.group.log().clone(), replica.group.readable().borrow().index.unwrap_or_default().0);
         let encoded = run_blocking(log.store_has_threads(), move || encode(&log, first..=last, count)).await;
@@ -174,6 +196,29 @@ impl Uploader {
         let mut extents = archive.append(group, index.extents.clone(), &objects).await?;
         extents.drain(..extents.iter().zip(&index.extents).take_while(|(new, old)| new == old).count());
         Ok(wire::ExtentPage { extents })
+    }
+}
+
+impl Replica {
+    /// Uploads a lost object again. Returns false unless this replica's entries give the same name, size and checksum.
+    pub(in crate::partition) async fn upload_again(&self, extent: &wire::Extent) -> Result<bool, Error> {
+        let (log, range) = (self.group.log().clone(), extent.first_index..=extent.last_index);
+        let is_local = log.purged().is_none_or(|purged| purged.index.0 < extent.first_index);
+        let Some(index) = self.machine.archive_index().filter(|_| is_local) else { return Ok(false) };
+        let node = self.services.archive()?.ok_or_else(not_configured)?;
+        let _permit = node.upload_permit(extent.size).await;
+        let encoded = run_blocking(log.store_has_threads(), move || encode(&log, range, 1)).await;
+        let objects =
+            encoded.map_err(|cause| error(ErrorKind::Internal, cause))?.map_err(|cause| self.read_error(cause))?;
+        let Some(same) = objects.first().filter(|it| it.extent.object == extent.object) else { return Ok(false) };
+        node.writable(index.archive_id).await?.replace(same).await?;
+        node.repaired_count.fetch_add(1, Relaxed);
+        tracing::warn!(
+            partition = self.name(),
+            object = extents::object_of(extent).name,
+            "uploaded a lost object again"
+        );
+        Ok(true)
     }
 }
 
