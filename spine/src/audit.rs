@@ -38,7 +38,10 @@ use self::{
     record::{AuditRecord, Outcome},
     writer::Writer,
 };
-pub(crate) use self::{change::Change, record::Origin};
+pub(crate) use self::{
+    change::Change,
+    record::{Origin, restore_record},
+};
 use crate::{
     cluster::Health,
     error::{Error, ErrorKind, error},

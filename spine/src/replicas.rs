@@ -291,6 +291,8 @@ impl Replicas {
                     partition_count: topic.partitions.len() as u32,
                     recoveries: placement.recoveries,
                     keeps_unworked: topic.keeps_unworked,
+                    strict_retention: topic.strict_retention,
+                    is_held_by_restore: state.is_held_by_restore(topic),
                     format: state.format(),
                     archive_id: if topic.config.name == OPERATOR_TOPIC { 0 } else { archive_id },
                     queue: topic.queue,

@@ -10,17 +10,23 @@
 //!   partition.rs  a partition's state at that end
 //!   jobs.rs       the jobs that were open
 //!   metadata.rs   the metadata, for the new nodes
+//!   tenant.rs     what a restore of one tenant keeps
+//!   objects.rs    whether the store has all objects
+//!   audit.rs      the audit records of the restore
 //! ```
 
+mod audit;
 mod cut;
 mod jobs;
 mod metadata;
+mod objects;
 mod partition;
 mod source;
+mod tenant;
 
 use std::{collections::BTreeMap, fmt::Display};
 
-use arqon_archive::{Archive, BackupKey, Connector, ErrorKind};
+use arqon_archive::{Archive, BackupKey, Connector, ErrorKind, upkeep};
 use arqon_proto::{
     FORMAT_NEWEST, GroupId, NodeId, Offset, RaftIndex, ReplicaId, Term,
     wire::{self, ClusterBackup, PartitionBackup},
@@ -103,24 +109,41 @@ pub async fn restore_into(
     let ((backup, warning), key) = (source.choose(&original).await?, settings.key().map_err(failed)?);
     let nodes = config.nodes(&config.listen_addresses().map_err(failed)?);
     let id = archive_id(&backup, config, own.url());
-    if own.backups().await?.is_empty() {
+    if own.newest_number().await?.is_none() {
         let sources = [&[original.url().to_owned()], &backup.sources[..]].concat();
         let original = original.with_sources(stores, &backup.sources)?;
         let old = original.metadata(&backup, source.key.as_ref().or(key.as_ref())).await?;
-        let old = wire::MetadataState::decode(old).map_err(failed)?;
+        let mut old = wire::MetadataState::decode(old).map_err(failed)?;
         if old.format > FORMAT_NEWEST {
             return Err(failed(format_args!(
                 "the backup has the cluster format {}, which needs a newer release",
                 old.format
             )));
         }
+        let only_tenant = source.tenant.as_deref();
+        if let Some(only) = only_tenant {
+            tenant::filter_metadata(&mut old, only)?;
+        }
         let archive = wire::ClusterArchive { id, claimed: true, sources, disabled: false };
-        let plan = Plan::new(&original, backup, old, archive, nodes.clone(), Vec::from_iter(warning)).await?;
+        let mut plan =
+            Plan::new(&original, backup, old, archive, nodes.clone(), &source, Vec::from_iter(warning)).await?;
         own.claim(id).await?;
+        if only_tenant.is_some() {
+            // The new nodes then need no access to the source, which has the other tenants' data.
+            match upkeep::copy_from_sources(&own.with_sources(stores, &plan.manifest.sources)?, &plan.manifest).await {
+                Err(cause)
+                    if source.allows_missing && matches!(cause.kind, ErrorKind::Missing | ErrorKind::Damaged) => {}
+                copied => {
+                    copied?;
+                    plan.metadata.archive.get_or_insert_default().sources.clear();
+                }
+            }
+        }
+        plan.audit(&own, config.node_id(), clock::now_ms()).await?;
         plan.publish(&own, &config.cluster, key.as_ref()).await?;
     }
     own.check_owner(id).await?;
-    let restored = first_backup(&own, &nodes).await?;
+    let restored = first_backup(&own, &nodes, source.tenant.as_deref()).await?;
     let metadata = MetadataState::decode(&own.metadata(&restored, key.as_ref()).await?).map_err(failed)?;
     install(store, config.node_id(), &own, &restored, &metadata).await?;
     Ok(restored)
@@ -133,7 +156,11 @@ fn archive_id(backup: &ClusterBackup, config: &Config, url: &str) -> u64 {
 }
 
 /// The restored state, unless the cluster has moved on: a replica that has ever run must not start from it again.
-async fn first_backup(own: &Archive, nodes: &[wire::NodeInfo]) -> Result<ClusterBackup, RestoreError> {
+async fn first_backup(
+    own: &Archive,
+    nodes: &[wire::NodeInfo],
+    tenant: Option<&str>,
+) -> Result<ClusterBackup, RestoreError> {
     let backup = own.backup_before(u64::MAX).await?;
     let Some(restored) = &backup.restored else {
         return Err(failed(format_args!(
@@ -145,6 +172,14 @@ async fn first_backup(own: &Archive, nodes: &[wire::NodeInfo]) -> Result<Cluster
     if !nodes.iter().map(|info| info.node).eq(restored.nodes.iter().copied()) {
         let problem = format_args!("peers: {} holds a restore for the nodes {:?}", own.url(), restored.nodes);
         return Err(failed(problem));
+    }
+    let stored = Some(restored.tenant.as_str()).filter(|name| !name.is_empty());
+    if stored != tenant {
+        let what = stored.map_or("all tenants".to_owned(), |name| format!("only the tenant {name:?}"));
+        return Err(failed(format_args!(
+            "--tenant: {} holds a restore of {what}; use the same on all nodes",
+            own.url()
+        )));
     }
     Ok(backup)
 }
@@ -164,6 +199,7 @@ impl Plan {
         old: wire::MetadataState,
         archive: wire::ClusterArchive,
         nodes: Vec<wire::NodeInfo>,
+        source: &RestoreSource,
         mut warnings: Vec<String>,
     ) -> Result<Self, RestoreError> {
         let state = MetadataState::decode(&old.encode_to_vec()).map_err(failed)?;
@@ -171,7 +207,8 @@ impl Plan {
         let mut tails: Vec<Tail> = stream::iter(reads).buffered(CONCURRENT_COUNT).try_collect().await?;
         cut::make_consistent(&mut tails, backup.time_ms)?;
         let restoring = Restoring::new(&state, tails, archive.id, clock::now_ms())?;
-        let (partitions, checkpoints) = restoring.finish(&mut warnings)?;
+        let (partitions, checkpoints) = restoring.finish(source.tenant.as_deref(), &mut warnings)?;
+        warnings.extend(objects::check(original, &partitions, source.allows_missing).await?);
         let node_ids = nodes.iter().map(|info| info.node).collect();
         let (archive_id, sources) = (archive.id, archive.sources.clone());
         let metadata = metadata::restored(old, archive, nodes, &backup, &mut warnings);
@@ -180,6 +217,7 @@ impl Plan {
             backup_time_ms: backup.time_ms,
             nodes: node_ids,
             warnings,
+            tenant: source.tenant.clone().unwrap_or_default(),
         };
         let manifest = ClusterBackup { number: 1, archive_id, partitions, sources, restored: Some(restored), ..backup };
         Ok(Self { manifest, metadata, checkpoints })

@@ -155,6 +155,7 @@ impl LogCore {
             }
             // On failure the log is either unchanged or closed for writing.
             Op::Repair { repair, done } => done.send(self.repair(&repair)),
+            Op::Erase { segment, erasure, done } => done.send(self.erase(&segment, &erasure)),
             Op::Delete(done) => {
                 self.lock().gate.close();
                 self.fail_queue("the log was deleted");
@@ -243,6 +244,7 @@ impl LogCore {
         io.unsynced_since = None;
         if let Some(before) = io.marked.replace(Arc::clone(segment)) {
             before.end_writes();
+            before.erase_stale_tail();
             engine.request_index(self, &before);
         }
         let manifest = Manifest { tail: Some(base), ..io.manifest.clone() };
@@ -459,6 +461,7 @@ impl LogCore {
                 | Op::Restart { done, .. }
                 | Op::Vote { done, .. }
                 | Op::Repair { done, .. }
+                | Op::Erase { done, .. }
                 | Op::Mark(Some(done)) => done.send(Err(error())),
                 Op::Roll(_) | Op::Mark(None) => {}
             }

@@ -70,12 +70,20 @@ pub struct SegmentInspection {
     pub base: (u64, u64, u64),
     /// The byte at which a truncation sealed it.
     pub sealed_at: Option<u64>,
+    first_retained: u64,
     file: Arc<dyn File>,
 }
 
 /// One batch of a segment, or the end of what can be read.
 #[derive(Debug)]
 pub enum BatchInspection {
+    /// A purged batch of which only the header is left.
+    Erased {
+        /// Its first byte in the file.
+        at: u64,
+        /// Its header.
+        header: Header,
+    },
     /// A batch that continues the chain and whose bytes match their CRCs.
     Whole {
         /// Byte of its header.
@@ -214,6 +222,7 @@ fn inspect_log(disk: &dyn Disk, group: GroupId, replica: ReplicaId) -> io::Resul
             is_stale: header.generation < generation,
             base: (header.base_index.0, header.base_offset.0, header.chain),
             sealed_at: mark.and_then(|mark| mark.sealed_at),
+            first_retained: crate::position::index_after(log.purged),
             file,
         });
     }
@@ -264,6 +273,7 @@ impl SegmentInspection {
             chain = Header::chain_value(&bytes);
             Some(match read_batch(self.file.as_ref(), at, &header) {
                 Ok(batch) => BatchInspection::Whole { at, batch },
+                Err(_) if header.index.0 < self.first_retained => BatchInspection::Erased { at, header },
                 Err(reason) => BatchInspection::DamagedRecords { at, header, reason },
             })
         })

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   purge: unused, uncut, full size ─────> DIR/pool/N.spare ──> new segment of the same owner
-//!             │ otherwise                      │ pool full, low space, next start
+//!             │ otherwise                      │ pool full, low space, too old, next start
 //!             └──> removed                     └──> removed
 //! ```
 //!
@@ -12,6 +12,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use arqon_proto::{GroupId, ReplicaId};
 
@@ -20,6 +21,8 @@ use crate::layout::POOL_DIR;
 use crate::metrics::Metrics;
 
 const SUFFIX: &str = ".spare";
+/// A spare file holds purged data, so it is removed if no log needs it within this time.
+const AGE_MAX: Duration = Duration::from_secs(4 * 60);
 
 /// The owner of the data in a file. A file is reused only by logs with the same owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +41,7 @@ pub(crate) struct Spare {
     /// Blocks up to here are allocated and were written; in bytes.
     pub durable_end: u64,
     owner: Owner,
+    added_at: Instant,
 }
 
 #[derive(Default)]
@@ -87,7 +91,7 @@ impl FilePool {
     pub fn put(&self, path: String, durable_end: u64, owner: Owner) -> Vec<Spare> {
         let mut files = self.lock();
         files.size += durable_end;
-        files.spares.push_back(Spare { path, durable_end, owner });
+        files.spares.push_back(Spare { path, durable_end, owner, added_at: Instant::now() });
         let mut evicted = Vec::new();
         while files.size > self.size_max
             && let Some(oldest) = files.spares.pop_front()
@@ -114,11 +118,18 @@ impl FilePool {
 
     /// Removes the files of `owner`, or all files. Returns whether there were any.
     pub fn clear(&self, disk: &dyn Disk, owner: Option<&Owner>) -> bool {
+        self.evict(disk, |spare| owner.is_none_or(|owner| spare.owner == *owner))
+    }
+
+    /// Removes the files that are too old at `now`.
+    pub fn expire(&self, disk: &dyn Disk, now: Instant) {
+        self.evict(disk, |spare| now >= spare.added_at + AGE_MAX);
+    }
+
+    fn evict(&self, disk: &dyn Disk, is_evicted: impl Fn(&Spare) -> bool) -> bool {
         let evicted: Vec<Spare> = {
             let mut files = self.lock();
-            let (evicted, kept): (Vec<_>, Vec<_>) = std::mem::take(&mut files.spares)
-                .into_iter()
-                .partition(|spare| owner.is_none_or(|owner| spare.owner == *owner));
+            let (evicted, kept): (Vec<_>, Vec<_>) = std::mem::take(&mut files.spares).into_iter().partition(is_evicted);
             files.spares = kept.into();
             files.size = files.spares.iter().map(|spare| spare.durable_end).sum();
             self.note_size(&files);
@@ -175,6 +186,19 @@ mod tests {
         assert_eq!(pool.take(&named("beta"), SIZE).map(|spare| spare.path), Some(second));
         assert!(pool.take(&named("beta"), SIZE).is_none());
         assert_eq!(metrics.pool_size.load(Ordering::Relaxed), 0);
+    }
+
+    #[test]
+    fn unused_files_are_removed_after_a_while() {
+        let (pool, disk) = (FilePool::new(Arc::default(), SIZE, SIZE), crate::MemoryDisk::new());
+        let (path, before) = (pool.next_path(), Instant::now());
+        prepare(&disk).unwrap();
+        disk.create(&path).unwrap();
+        pool.put(path, SIZE, named("alpha"));
+        for (now, count) in [(before, 1), (Instant::now() + AGE_MAX, 0)] {
+            pool.expire(&disk, now);
+            assert_eq!(disk.list(POOL_DIR).unwrap().len(), count);
+        }
     }
 
     #[test]

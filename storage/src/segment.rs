@@ -1,7 +1,7 @@
 //! A segment file, and sequential scans of its batches.
 
 use std::io;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
@@ -50,6 +50,11 @@ pub(crate) struct Segment {
     filled: Condvar,
     /// Which of the two slots holds the newest mark; the next one goes to the other.
     slot: AtomicUsize,
+    /// The file has no data of an earlier segment from this byte on.
+    pub stale_end: AtomicU64,
+    /// The first entry that is not known to be erased, and its byte.
+    pub erased_index: AtomicU64,
+    pub erased_end: AtomicU64,
 }
 
 /// Write state, kept while the segment accepts batches.
@@ -88,6 +93,9 @@ impl Segment {
     pub fn new(dir: &str, header: SegmentHeader) -> Self {
         Self {
             dir: dir.to_owned(),
+            stale_end: AtomicU64::new(0),
+            erased_index: AtomicU64::new(header.base_index.0),
+            erased_end: AtomicU64::new(SEGMENT_DATA_AT),
             header,
             file: RwLock::default(),
             tail: Mutex::default(),
@@ -101,6 +109,7 @@ impl Segment {
     pub fn opened(dir: &str, header: SegmentHeader, file: Arc<dyn File>, slot: usize) -> Self {
         let segment = Self::new(dir, header);
         segment.slot.store(slot, Ordering::Relaxed);
+        segment.stale_end.store(u64::MAX, Ordering::Relaxed);
         segment.set_file(file);
         segment
     }
@@ -131,6 +140,9 @@ impl Segment {
         drop(fill);
         *self.lock_tail() = Tail::default();
         self.set_file(file);
+        // The repair may have brought back entries that were purged meanwhile.
+        self.erased_index.store(self.header.base_index.0, Ordering::Relaxed);
+        self.erased_end.store(SEGMENT_DATA_AT, Ordering::Relaxed);
     }
 
     /// Creates the file with its header, first mark and zeroes. Durable on return. No batch may be written earlier,
@@ -171,6 +183,7 @@ impl Segment {
         disk.rename(&spare.path, &self.path())?;
         planted::crash_point("recycle-named");
         disk.sync_dir(&self.dir)?;
+        self.stale_end.store(spare.durable_end, Ordering::Relaxed);
         self.begin(file, handles, spare.durable_end, fill_size);
         Ok(())
     }
@@ -192,6 +205,21 @@ impl Segment {
             Fill { allowed: true, blocks: Some(fill_blocks), durable_end, reusable: true, step, ..Fill::default() };
         self.lock_tail().blocks = Some(blocks);
         assert!(self.set_file(file).is_none(), "a segment is created once");
+    }
+
+    /// Zeroes the rest of a full recycled file, which is smaller than a batch. Otherwise old data could pass from segment
+    /// to segment, each too short-lived for the [`Eraser`](crate::Eraser).
+    pub fn erase_stale_tail(&self) {
+        let Fill { reusable, reserved_end, .. } = *self.lock_fill();
+        let size = usize::try_from(self.stale_end.load(Ordering::Relaxed).saturating_sub(reserved_end)).unwrap_or(0);
+        if !reusable || reserved_end < SEGMENT_DATA_AT || size == 0 {
+            return;
+        }
+        // No sync is needed, because the tails of all segments are checked after a restart.
+        match self.file().and_then(|file| file.write_at(&[vec![0; size].into()], reserved_end)) {
+            Ok(()) => self.stale_end.store(0, Ordering::Relaxed),
+            Err(_) => self.forbid_reuse(),
+        }
     }
 
     /// Prevents recycling of the file, because it was truncated or the disk may be failing.

@@ -42,7 +42,7 @@ pub enum TopicCommand {
     /// Change the settings of a topic
     #[command(after_help = "Example: arqon topic alter demo.events --retention 30d --partitions 6")]
     Alter(AlterArgs),
-    /// Delete old events; only whole segments are deleted, so some events before the cutoff may remain
+    /// Delete old events; a batch, or without strict retention a segment, is only deleted whole
     #[command(
         after_help = "Examples: arqon topic trim demo.events --before-time 36h\n          arqon topic trim demo.events --partition 0 --before 120000"
     )]
@@ -84,13 +84,33 @@ pub async fn topic(command: TopicCommand) -> Result<(), Failure> {
     }
 }
 
+/// Says so if the topic keeps key order.
+fn print_key_order(topic: &wire::TopicDescription) -> Result<(), Failure> {
+    if !topic.keep_key_order {
+        return Ok(());
+    }
+    crate::output::line("keeps key order: consumer groups read added partitions only after the earlier events")
+}
+
+/// Fails if the cluster is too old for `--keep-key-order`, which an older node would ignore.
+fn check_key_order(is_wanted: bool, topic: &wire::TopicDescription) -> Result<(), Failure> {
+    if is_wanted && topic.format < arqon_proto::FORMAT_ZONES {
+        return Err(Failure::failed(format!(
+            "{} cannot keep key order yet: upgrade all nodes and run `arqon cluster finish-upgrade`",
+            topic.topic
+        )));
+    }
+    Ok(())
+}
+
 /// Describes what retention does with unprocessed jobs, for a jobs topic with a limit.
 fn unprocessed_jobs(topic: &wire::TopicDescription) -> Option<String> {
     if topic.class != TopicClass::Jobs.name() {
         return None;
     }
     let age = format_duration(Duration::from_millis(topic.retention_ms));
-    let by_age = (topic.retention_ms > 0).then(|| format!("dropped after {age}"));
+    let verb = if topic.strict_retention && topic.keeps_unworked { "kept beyond" } else { "dropped after" };
+    let by_age = (topic.retention_ms > 0).then(|| format!("{verb} {age}"));
     let by_size = match (topic.retention_bytes, topic.keeps_unworked) {
         (0, _) => None,
         (bytes, true) => Some(format!("kept at the size limit of {bytes} bytes, where new jobs are rejected")),
@@ -101,7 +121,11 @@ fn unprocessed_jobs(topic: &wire::TopicDescription) -> Option<String> {
 }
 
 fn retention(topic: &wire::TopicDescription) -> String {
-    let total = limits(topic.retention_ms, topic.retention_bytes);
+    let mut total = limits(topic.retention_ms, topic.retention_bytes);
+    if !topic.strict_retention && topic.format >= arqon_proto::FORMAT_ZONES && topic.class != TopicClass::System.name()
+    {
+        total.push_str(" (not strict)");
+    }
     match (topic.local_retention_ms, topic.local_retention_bytes) {
         (0, 0) => total,
         (time_ms, size) => format!("{total} (local: {})", limits(time_ms, size)),
@@ -139,8 +163,10 @@ fn description(topic: &wire::TopicDescription) -> Value {
         "local_retention_ms": topic.local_retention_ms,
         "local_retention_bytes": topic.local_retention_bytes,
         "attempts_max": topic.attempts_max,
+        "strict_retention": topic.strict_retention,
         "keeps_unworked": topic.keeps_unworked,
         "exclusive": topic.exclusive,
+        "keep_key_order": topic.keep_key_order,
         "queue": (topic.class == TopicClass::Jobs.name()).then(|| super::queue::settings::document(&topic.queue.as_deref().copied().unwrap_or_default())),
         "results_topic": topic.results_topic,
         "artifacts_topic": topic.artifacts_topic,

@@ -38,6 +38,12 @@ pub struct UpArgs {
     /// Start a new cluster from the backup at URL; --archive must be another, unused URL
     #[arg(long, value_name = "URL", requires = "archive", conflicts_with = "prepare")]
     restore_from: Option<String>,
+    /// Restore only this tenant [default: all]
+    #[arg(long, value_name = "TENANT", requires = "restore_from")]
+    restore_tenant: Option<String>,
+    /// Restore a backup that has lost objects; their events cannot be read
+    #[arg(long, requires = "restore_from")]
+    allow_missing: bool,
     /// The key that encrypts the backups' metadata, and decrypts that of --restore-from; DIR remembers its path
     #[arg(long, value_name = "FILE", requires = "archive")]
     key_file: Option<PathBuf>,
@@ -72,7 +78,14 @@ pub async fn up(args: UpArgs) -> Result<(), Failure> {
         let layout = Layout::open(&data, node_count, true)?;
         layout.set_archive(url, args.key_file.as_deref())?;
         match args.restore_from {
-            Some(source) => restore_all(&layout, &source, args.json).await?,
+            Some(url) => {
+                let source = || RestoreSource {
+                    tenant: args.restore_tenant.clone(),
+                    allows_missing: args.allow_missing,
+                    ..RestoreSource::newest(&url, IfStale::Earlier)
+                };
+                restore_all(&layout, source, args.json).await?;
+            }
             None => layout.check_new_archive().await.map_err(|failure| failure.at("--archive"))?,
         }
     }
@@ -97,11 +110,10 @@ pub async fn up(args: UpArgs) -> Result<(), Failure> {
     result.and(cluster.stop().await)
 }
 
-async fn restore_all(layout: &Layout, url: &str, json: bool) -> Result<(), Failure> {
+async fn restore_all(layout: &Layout, source: impl Fn() -> RestoreSource, json: bool) -> Result<(), Failure> {
     let mut restored = Default::default();
     for file in layout.node_files() {
-        let source = RestoreSource { url: url.to_owned(), before_ms: u64::MAX, if_stale: IfStale::Earlier, key: None };
-        restored = restore::restore_node(&file, None, source).await?;
+        restored = restore::restore_node(&file, None, source()).await?;
     }
     if json {
         // Standard output has only the document that announces the cluster.

@@ -126,7 +126,7 @@ fn topic_commands_show_what_retention_does_with_unprocessed_jobs() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
     let create = |more: &[&str]| succeed(cluster.arqon(&["topic", "create"]).args(more), b"");
-    assert!(create(&["a.jobs"]).contains("unprocessed jobs are dropped after 7d"));
+    assert!(create(&["a.jobs"]).contains("unprocessed jobs are kept beyond 7d"));
     assert!(!create(&["a.events"]).contains("unprocessed"));
     let limited = ["b.jobs", "--retention", "0s", "--retention-bytes", "5000000"];
     assert!(create(&limited).contains("kept at the size limit of 5000000 bytes, where new jobs are rejected"));

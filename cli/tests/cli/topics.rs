@@ -49,11 +49,17 @@ fn a_topic_is_altered_and_trimmed_while_it_is_used() {
     let error = fail(&mut cluster.arqon(&["topic", "alter", "a.events", "--partitions", "2"]), b"", 1);
     assert!(error.contains("VALIDATION_ERROR") && error.contains("never fewer"), "{error}");
 
-    // The active segment is never deleted, so a small topic loses nothing, and the output shows that.
+    // Without strict retention the active segment is never deleted, so a small topic loses nothing.
+    let reported = succeed(&mut cluster.arqon(&["topic", "alter", "a.events", "--strict-retention", "false"]), b"");
+    assert!(reported.contains("(not strict)"), "{reported}");
     let args = ["topic", "trim", "a.events", "--before-time", "0s", "--json"];
     let trimmed = &documents(&mut cluster.arqon(&args), b"")[0];
     assert_eq!(trimmed["partitions"][0]["log_start"], 0);
     assert_eq!(trimmed["partitions"].as_array().unwrap().len(), 3);
+    succeed(&mut cluster.arqon(&["topic", "alter", "a.events", "--strict-retention"]), b"");
+    crate::running::eventually("an exact trim", std::time::Duration::from_secs(60), || {
+        documents(&mut cluster.arqon(&args), b"")[0]["partitions"][0]["log_start"] == 2
+    });
     let error = fail(&mut cluster.arqon(&["topic", "trim", "a.events", "--partition", "0", "--before", "9"]), b"", 1);
     assert!(error.contains("OFFSET_OUT_OF_RANGE") && error.contains("a.events/0 ends at offset 2"), "{error}");
 

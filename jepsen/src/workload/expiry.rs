@@ -1,7 +1,7 @@
 //! A topic with 30 minutes of retention, which is longer than a run and shorter than a clock jump. No record may be
 //! deleted.
 //!
-//! Retention deletes only whole segments, so each partition is first written at full speed until some segments are
+//! Segments and batches expire separately, so each partition is first written at full speed until some segments are
 //! full, and then at the normal rate. A long run raises the retention before any record reaches it.
 
 use std::{sync::Arc, time::Duration};

@@ -23,6 +23,10 @@ pub struct TopicSettings {
     pub config: wire::TopicConfig,
     /// Whether unprocessed jobs are exempt from the size limit.
     pub keeps_unworked: bool,
+    /// Whether retention is also an upper bound. `None` leaves it as it is, or means that it is as in a new topic.
+    /// Backups omit it, because a restored topic is new.
+    #[serde(skip)]
+    pub strict_retention: Option<bool>,
     /// Of an exclusive queue. An absent limit is unchanged, and the highest number removes a limit.
     #[serde(with = "Budget")]
     pub budget: wire::Budget,
@@ -70,9 +74,11 @@ impl From<wire::TopicDescription> for TopicSettings {
             queue,
             local_retention_ms,
             local_retention_bytes,
+            keep_key_order,
             topic_id: _,
             first_partition_count: _,
-            format: _,
+            format,
+            strict_retention,
             artifacts_topic: _,
             identified: _,
         } = topic;
@@ -90,6 +96,7 @@ impl From<wire::TopicDescription> for TopicSettings {
             exclusive,
             local_retention_ms,
             local_retention_bytes,
+            keep_key_order,
         };
         let wire::QueueSettings { concurrency, rate, key_concurrency, key_rate, fair, large_payloads, require_silence } =
             queue.as_deref().copied().unwrap_or_default();
@@ -102,7 +109,8 @@ impl From<wire::TopicDescription> for TopicSettings {
             large_payloads: large_payloads.then_some(true),
             require_silence: require_silence.then_some(true),
         };
-        Self { config, keeps_unworked, budget: wire::Budget::default(), queue, schedules: None }
+        let strict_retention = (format >= arqon_proto::FORMAT_ZONES && !strict_retention).then_some(false);
+        Self { config, keeps_unworked, strict_retention, budget: wire::Budget::default(), queue, schedules: None }
     }
 }
 
@@ -131,7 +139,7 @@ impl TopicSettings {
     /// # Errors
     /// The cluster is unreachable or rejects a request.
     pub async fn configure(&self, client: &Client, control: &mut Control) -> Result<(), Error> {
-        let Self { config, keeps_unworked, budget, queue, schedules: _ } = self;
+        let Self { config, keeps_unworked, budget, queue, schedules: _, strict_retention: _ } = self;
         if config.class != TopicClass::Jobs.name() {
             return Ok(());
         }
@@ -239,6 +247,8 @@ struct Config {
     exclusive: bool,
     local_retention_ms: u64,
     local_retention_bytes: u64,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    keep_key_order: bool,
 }
 
 #[derive(Serialize, Deserialize)]

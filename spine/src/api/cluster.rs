@@ -2,7 +2,7 @@
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
-use arqon_proto::{FORMAT_NEWEST, NodeId, Session, wire};
+use arqon_proto::{FORMAT_NEWEST, FORMAT_ZONES, NodeId, Session, wire};
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 use wire::metadata_command::Command;
@@ -58,12 +58,17 @@ impl ClusterApi {
             let report = reports.iter().find(|(node, _)| node.0 == info.node).map(|(_, report)| report.clone());
             let reachable = is_reachable(NodeId(info.node));
             let report = report.unwrap_or_default();
+            let settings = published.state.node_settings(info.node);
+            let differences = published.state.differences(info.node);
             wire::NodeStatus {
                 info: Some(info.clone()),
                 reachable,
                 leader_count: report.led.len() as u32,
                 replica_count: report.replica_count,
-                problems: report.problems,
+                zone: settings.map(|settings| settings.zone.clone()).unwrap_or_default(),
+                settings_known: settings.is_some(),
+                differing_settings: differences.iter().map(|difference| difference.key.to_owned()).collect(),
+                problems: report.problems.into_iter().chain(differences.into_iter().map(|it| it.text)).collect(),
                 voter: voters.values().any(|node| node.0 == info.node),
                 program: report.program,
                 peer_version_max: report.peer_version_max,
@@ -87,8 +92,10 @@ impl ClusterApi {
                 move_statuses(published.state.topics_of(&session.tenant), &reports)
             },
             unsafe_recoveries: published.state.unsafe_recoveries().to_vec(),
+            zone_risks: zone_risks(&published.state, &reports),
             format: published.state.format(),
             format_newest: FORMAT_NEWEST,
+            restore_hold: published.state.restore_hold(),
             caller: Some(wire::Caller {
                 tenant: session.tenant.clone(),
                 admin: session.admin,
@@ -255,6 +262,36 @@ impl ClusterApi {
             sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+/// One line for each reason why the cluster may not survive the loss of a zone.
+fn zone_risks(state: &MetadataState, reports: &[(NodeId, Report)]) -> Vec<String> {
+    let mut configured = reports.iter().filter_map(|(_, report)| report.settings.as_ref());
+    if state.format() < FORMAT_ZONES && configured.any(|settings| !settings.zone.is_empty()) {
+        return vec!["zones have no effect until `arqon cluster finish-upgrade`".to_owned()];
+    }
+    let unknown = |node| format!("node {node} has no zone; replicas move between zones only once all nodes have one");
+    let mut lines: Vec<_> = state.nodes_without_zone().into_iter().map(unknown).collect();
+    let mut placements = state.topics().flat_map(|topic| &topic.partitions);
+    let remedy = if !lines.is_empty() {
+        "give every node a zone"
+    } else if placements.any(|at| !at.target.is_empty()) || !state.zone_moves(|_| true).is_empty() {
+        "replicas are moved while their nodes are healthy and others have capacity"
+    } else {
+        "add nodes in other zones"
+    };
+    for risk in state.zone_risks() {
+        let (zone, count) = (risk.zone, risk.partition_count);
+        if risk.metadata {
+            lines.push(format!(
+                "if zone {zone} fails, the metadata loses its quorum; keep fewer than half of the nodes in each zone"
+            ));
+        }
+        if count > 0 {
+            lines.push(format!("if zone {zone} fails, {count} of the partitions lose their quorum; {remedy}"));
+        }
+    }
+    lines
 }
 
 /// Counts topics, partitions, and the partitions that are leaderless according to `reports`.

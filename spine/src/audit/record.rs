@@ -123,6 +123,18 @@ impl AuditRecord {
     }
 }
 
+/// The record that shows `tenant` that the cluster was restored.
+pub(crate) fn restore_record(tenant: &str, parameters: &Value, node: NodeId, time_ms: u64) -> Record {
+    let document = json!({
+        "subject": "(cluster)",
+        "operation": "RestoreCluster",
+        "object": "",
+        "parameters": parameters,
+        "outcome": Outcome::Succeeded,
+    });
+    AuditRecord { tenant: tenant.to_owned(), document }.encode(node, time_ms)
+}
+
 /// The most specific code of an error.
 #[expect(clippy::disallowed_types, reason = "a record names the code that the client saw")]
 fn exact_code(error: &wire::Error) -> wire::ErrorCode {

@@ -131,8 +131,9 @@ impl MetadataState {
         // Leave space for a second replay, the baseline.
         let is_full = self.replays_of(tenant).count() + 1 >= REPLAY_COUNT_MAX;
         self.replays_of(tenant).filter(move |replay| {
+            let results = self.topic(&spec(replay).tenant, &spec(replay).results);
             let kept_ms =
-                self.topic(&spec(replay).tenant, &spec(replay).results).map(|topic| topic.config.retention_ms);
+                results.map(|topic| if self.is_held_by_restore(topic) { 0 } else { topic.config.retention_ms });
             let results_expired =
                 kept_ms.is_none_or(|kept_ms| kept_ms > 0 && replay.ended_ms.saturating_add(kept_ms) < now_ms);
             is_full && has_ended(replay) && results_expired

@@ -7,13 +7,16 @@ mod alter;
 mod archive;
 mod format;
 mod lease_claims;
+mod node_settings;
 mod queue_settings;
 mod schedules;
 mod stops;
 mod topic_identity;
+mod zones;
 
 use std::{collections::BTreeMap, sync::Arc};
 
+pub(crate) use node_settings::{REQUIRE_APPROVAL, requires_approval};
 pub use topic_identity::ExpectedTopic;
 
 use arqon_proto::{
@@ -52,6 +55,8 @@ pub struct Topic {
     pub is_identified: bool,
     /// For jobs topics: whether size-based retention keeps unprocessed jobs.
     pub keeps_unworked: bool,
+    /// Whether retention is also an upper bound.
+    pub strict_retention: bool,
     /// The partition count at creation; 0 if the topic was created before this was recorded.
     pub first_partition_count: u32,
     /// For jobs topics: limits and other delivery settings.
@@ -82,6 +87,7 @@ impl Topic {
             partitions: self.partitions.clone(),
             request_id: self.request_id.clone(),
             keeps_unworked: self.keeps_unworked,
+            strict_retention: self.strict_retention,
             first_partition_count: self.first_partition_count,
             queue: self.queue_settings(),
             schedules: self.schedules.to_vec(),
@@ -96,6 +102,7 @@ impl Topic {
             partitions: topic.partitions,
             is_identified: identified_from > 0 && topic.topic_id >= identified_from,
             keeps_unworked: topic.keeps_unworked,
+            strict_retention: topic.strict_retention,
             first_partition_count: topic.first_partition_count,
             queue: topic.queue.unwrap_or_default(),
             schedules: Arc::new(topic.schedules),
@@ -108,6 +115,7 @@ impl Topic {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct MetadataState {
     pub(super) nodes: Vec<wire::NodeInfo>,
+    node_settings: BTreeMap<u64, Arc<wire::NodeSettings>>,
     // By tenant and then name, so that a look-up needs no owned key.
     pub(super) topics: BTreeMap<String, BTreeMap<String, Arc<Topic>>>,
     lease_keys: Vec<wire::LeaseKeyState>,
@@ -124,6 +132,7 @@ pub struct MetadataState {
     pub(super) operator_versions: OperatorVersions,
     operator_stops: Vec<wire::OperatorStop>,
     archive: Option<wire::ClusterArchive>,
+    restore_hold: Option<wire::RestoreHold>,
     /// 0 until the format is first raised.
     format: u32,
     /// Topics with this id or higher have `is_identified` set; 0: none do.
@@ -195,6 +204,7 @@ impl MetadataState {
             Some(Command::CancelMove(command)) => self.cancel_move(command.group).map(|()| None),
             Some(Command::ReplaceReplica(command)) => self.replace_replica(&command).map(|()| None),
             Some(Command::FinishMove(command)) => self.finish_move(&command).map(|()| None),
+            Some(Command::RecordSettings(command)) => self.record_settings(command.nodes).map(|()| None),
             Some(Command::NodeSeen(command)) => self.node_seen(&command).map(|()| None),
             Some(Command::ExtendPartition(command)) => self.extend_partition(command.group).map(|()| None),
             Some(Command::UnsafeRecovery(command)) => self.recover_unsafely(command).map(|()| None),
@@ -222,6 +232,7 @@ impl MetadataState {
             Some(Command::SetQuota(command)) => self.set_quota(command).map(|()| None),
             Some(Command::ChangeOperatorVersion(command)) => self.change_operator_version(command).map(|()| None),
             Some(Command::Schedule(command)) => self.change_schedule(command).map(|()| None),
+            Some(Command::ReleaseRetention(_)) => self.release_retention().map(|()| None),
             Some(Command::Archive(archive)) => self.set_archive(archive).map(|()| None),
             None => Err(invalid("command", "the command is empty, or this version does not support it")),
         }
@@ -321,6 +332,9 @@ impl MetadataState {
         config.partitions = config.partitions.max(1);
         if config.local_retention_ms > 0 || config.local_retention_bytes > 0 {
             self.require_format(FORMAT_ARCHIVE)?;
+        }
+        if config.keep_key_order {
+            self.check_key_order(class.name())?;
         }
         if config.exclusive {
             self.require_format(FORMAT_RIGS)?;
@@ -454,19 +468,14 @@ impl MetadataState {
         Ok(())
     }
 
-    // Round robin over the nodes by group number, so that preferred leaders are spread evenly
-    // over the partitions of all topics.
     fn place_partition(&mut self, replication: u32) -> wire::PartitionPlacement {
-        let nodes: Vec<_> = self.nodes.iter().filter(|info| !info.leaving).cloned().collect();
         let group = self.next_group;
         self.next_group += 1;
         // An internal topic gets its missing replicas when nodes are added.
-        let count = u64::from(replication).min(nodes.len() as u64);
-        let replicas = (0..count).map(|turn| {
-            let info = &nodes[((group + turn) % nodes.len() as u64) as usize];
+        let replicas = self.choose_nodes(group, replication as usize).into_iter().map(|info| {
             let replica = self.next_replica;
             self.next_replica += 1;
-            wire::ReplicaNode { replica, node: info.node, peer_address: info.peer_address.clone() }
+            wire::ReplicaNode { replica, node: info.node, peer_address: info.peer_address }
         });
         wire::PartitionPlacement { group, replicas: replicas.collect(), ..Default::default() }
     }
@@ -478,6 +487,7 @@ impl MetadataState {
             id: self.next_topic,
             partitions,
             is_identified: self.identified_from > 0,
+            strict_retention: self.format() >= arqon_proto::FORMAT_ZONES && config.tenant != SYSTEM_TENANT,
             keeps_unworked: self.format() >= FORMAT_IDENTITY && config.class == TopicClass::Jobs.name(),
             first_partition_count: if self.format() >= FORMAT_IDENTITY { config.partitions } else { 0 },
             config: Arc::new(config),
@@ -496,9 +506,11 @@ impl MetadataState {
         self.to_wire().encode_to_vec().into()
     }
 
-    /// Like [`Self::encode`], for a backup. A restored cluster makes new lease keys.
+    /// Like [`Self::encode`], for a backup. A restored cluster makes new lease keys, and records its own settings.
     pub(crate) fn encode_without_secrets(&self) -> Bytes {
-        wire::MetadataState { lease_keys: Vec::new(), ..self.to_wire() }.encode_to_vec().into()
+        let mut state = wire::MetadataState { lease_keys: Vec::new(), ..self.to_wire() };
+        state.node_settings.iter_mut().flat_map(|node| &mut node.shared).for_each(|it| it.fingerprint.clear());
+        state.encode_to_vec().into()
     }
 
     fn to_wire(&self) -> wire::MetadataState {
@@ -507,6 +519,7 @@ impl MetadataState {
         let (policies, policy_bindings) = self.policies.encode();
         wire::MetadataState {
             nodes: self.nodes.clone(),
+            node_settings: self.node_settings.values().map(|settings| (**settings).clone()).collect(),
             topics: self.topics().map(|topic| topic.to_wire()).collect(),
             lease_keys: self.lease_keys.clone(),
             next_group: self.next_group,
@@ -530,6 +543,7 @@ impl MetadataState {
             quotas: self.quotas.encode(),
             operator_versions: self.operator_versions.encode(),
             archive: self.archive.clone(),
+            restore_hold: self.restore_hold,
         }
     }
 
@@ -547,6 +561,7 @@ impl MetadataState {
         }
         Ok(Self {
             nodes: state.nodes,
+            node_settings: state.node_settings.into_iter().map(|settings| (settings.node, settings.into())).collect(),
             topics,
             lease_keys: state.lease_keys,
             next_group: state.next_group,
@@ -562,6 +577,7 @@ impl MetadataState {
             quotas: Quotas::new(state.quotas),
             operator_versions: OperatorVersions::new(state.operator_versions),
             archive: state.archive,
+            restore_hold: state.restore_hold,
             format: state.format,
             identified_from: state.identified_from,
         })

@@ -20,6 +20,10 @@ pub struct PartitionSpec {
     pub recoveries: u32,
     /// Jobs topics only: whether size retention keeps jobs that no group has worked on.
     pub keeps_unworked: bool,
+    /// Whether retention is also an upper bound.
+    pub strict_retention: bool,
+    /// Whether a restore keeps everything from expiring by age.
+    pub is_held_by_restore: bool,
     /// The format version enabled for the cluster.
     pub format: u32,
     /// The id of the archive that the partition is uploaded to; 0: none.
@@ -55,6 +59,8 @@ pub struct EdgeSettings {
     pub is_earliest: bool,
     /// Partitions that the source had when the edge was made.
     pub first_partition_count: u32,
+    /// Events that were written with up to this many partitions never wait for the source's other partitions.
+    pub ungated_partition_count: u32,
     /// Whether the edge is paused.
     pub is_paused: bool,
     /// How many times the edge has been resumed.
@@ -77,6 +83,8 @@ pub(crate) struct Settings {
     pub partition_count: u32,
     pub recoveries: u32,
     pub keeps_unworked: bool,
+    pub strict_retention: bool,
+    pub is_held_by_restore: bool,
     pub format: u32,
     pub queue: wire::QueueSettings,
 }
@@ -95,6 +103,8 @@ impl From<&PartitionSpec> for Settings {
             partition_count: facts.partition_count,
             recoveries: facts.recoveries,
             keeps_unworked: facts.keeps_unworked,
+            strict_retention: facts.strict_retention,
+            is_held_by_restore: facts.is_held_by_restore,
             format: facts.format,
             queue: facts.queue,
         }

@@ -1,11 +1,11 @@
 //! The metadata of a restored cluster: its new nodes and replicas, and what must not continue by itself.
 
 use arqon_proto::{
-    OPERATOR_TOPIC, SYSTEM_TENANT,
+    FORMAT_ZONES, OPERATOR_TOPIC, SYSTEM_TENANT,
     wire::{self, ClusterBackup, PartitionPlacement, ReplayPhase, ReplicaNode},
 };
 
-use crate::metadata::{REPLICATION_DEFAULT, has_ended, replay_spec};
+use crate::metadata::{REPLICATION_DEFAULT, has_ended, replay_spec, requires_approval};
 
 /// Ids are skipped by this many, because kept events may name topics, edges or replays created after the metadata's copy.
 const SKIPPED_ID_COUNT: u64 = 1_000;
@@ -62,8 +62,17 @@ pub(super) fn restored(
         let wire::ReplaySpec { tenant, name, .. } = replay_spec(replay);
         warnings.push(format!("{tenant}: the replay {name} is cancelled, because it has side effects"));
     }
+    // The hold needs this format. The partitions keep theirs, and their leaders raise it as in an upgrade.
+    state.format = state.format.max(FORMAT_ZONES);
+    state.restore_hold = Some(wire::RestoreHold { backup_time_ms: backup.time_ms, next_topic: state.next_topic });
     for next in [&mut state.next_topic, &mut state.next_edge, &mut state.next_replay] {
         *next += SKIPPED_ID_COUNT;
+    }
+    // The new nodes record their own settings when they start.
+    if std::mem::take(&mut state.node_settings).iter().any(requires_approval) {
+        warnings.push(
+            "the original cluster required approval; check that these nodes set auth.require_approval".to_owned(),
+        );
     }
     state.nodes = nodes.into_iter().map(|info| wire::NodeInfo { seen: true, ..info }).collect();
     wire::MetadataState { archive: Some(archive), lease_keys: Vec::new(), ..state }

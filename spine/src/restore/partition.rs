@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use arqon_archive::extents;
 use arqon_proto::{
-    BatchKind,
+    BatchKind, SYSTEM_TENANT,
     wire::{self, LogStart, PartitionBackup, edge_command},
 };
 use prost::Message;
@@ -19,7 +19,7 @@ use prost::Message;
 use super::{
     RestoreError,
     cut::{Key, Tail},
-    failed, jobs,
+    failed, jobs, tenant,
 };
 use crate::{metadata::MetadataState, state::PartitionState};
 
@@ -54,6 +54,7 @@ impl<'a> Restoring<'a> {
     /// The manifest entries and the checkpoint of each. Adds what the administrator must know to `warnings`.
     pub(super) fn finish(
         self,
+        only_tenant: Option<&str>,
         warnings: &mut Vec<String>,
     ) -> Result<(Vec<PartitionBackup>, Vec<wire::Checkpoint>), RestoreError> {
         let (mut partitions, mut checkpoints) = (Vec::new(), Vec::new());
@@ -73,7 +74,10 @@ impl<'a> Restoring<'a> {
                 }
             }
             self.carry_over(tail, &mut state);
-            let (partition, checkpoint) = self.seal(tail, state);
+            let (partition, checkpoint) = match only_tenant.filter(|_| tail.topic.config.tenant == SYSTEM_TENANT) {
+                Some(only) => self.seal(tail, tenant::filter_system_state(state, only), Vec::new(), 0),
+                None => self.seal(tail, state, tail.extents(), tail.next_offset()),
+            };
             if tail.backup.stale {
                 warnings.push(format!(
                     "{} was unavailable during the backup and is older than the others: results and derived events \
@@ -139,8 +143,14 @@ impl<'a> Restoring<'a> {
     }
 
     /// Puts the state at the end of the kept entries, all of which are in the archive only.
-    fn seal(&self, tail: &Tail, mut state: wire::PartitionState) -> (PartitionBackup, wire::Checkpoint) {
-        let (extents, next_offset, log_start) = (tail.extents(), tail.next_offset(), state.log_start);
+    fn seal(
+        &self,
+        tail: &Tail,
+        mut state: wire::PartitionState,
+        extents: Vec<wire::Extent>,
+        next_offset: u64,
+    ) -> (PartitionBackup, wire::Checkpoint) {
+        let log_start = state.log_start;
         let known = extents.last().map(extents::start_after).into_iter().chain(log_start);
         let (term, index) = known.fold((1, 0), |(term, index), at| (at.term.max(term), at.index.max(index)));
         let local_start = LogStart { term, index, offset: next_offset };
@@ -190,14 +200,16 @@ fn apply_events(tail: &Tail, revisions: &BTreeMap<u64, u64>) -> Result<Partition
         match entry.header.kind {
             BatchKind::Data => drop(state.apply(entry).map_err(failed)?),
             BatchKind::Control => {
-                let mut edges = wire::ControlRecord::decode(entry.records.clone()).map_err(failed)?.edges;
+                let wire::ControlRecord { mut edges, partition_count, .. } =
+                    wire::ControlRecord::decode(entry.records.clone()).map_err(failed)?;
                 edges.retain(|edge| match (&edge.command, revisions.get(&edge.edge_id)) {
                     (Some(edge_command::Command::Apply(apply)), Some(revision)) => {
                         apply.definition.as_ref().is_some_and(|definition| definition.revision <= *revision)
                     }
                     _ => false,
                 });
-                state.apply_control(wire::ControlRecord { edges, ..Default::default() }, &entry.header);
+                state
+                    .apply_control(wire::ControlRecord { edges, partition_count, ..Default::default() }, &entry.header);
             }
             BatchKind::Raft => {}
         }

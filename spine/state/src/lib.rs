@@ -38,6 +38,7 @@ mod history;
 mod in_flight;
 mod jobs;
 mod lanes;
+pub mod layouts;
 mod offsets;
 mod order;
 mod priorities;
@@ -54,8 +55,8 @@ mod tests;
 
 use arqon_proto::planted::{self, Bug};
 use arqon_proto::{
-    Batch, BatchKind, DecodeError, FORMAT_NEWEST, FORMAT_OPEN_PULSES, FORMAT_RETRIES, decode_job_stamps, decode_stamps,
-    may_have_causes, wire, wire::queue_command::Command,
+    Batch, BatchKind, DecodeError, FORMAT_NEWEST, FORMAT_OPEN_PULSES, FORMAT_RETRIES, FORMAT_ZONES, decode_job_stamps,
+    decode_stamps, may_have_causes, wire, wire::queue_command::Command,
 };
 use arqon_proto::{Header, wire::archive_command::Command as ArchiveCommand};
 use bytes::Bytes;
@@ -202,9 +203,31 @@ impl PartitionState {
         }
         Ok(match (batch.header.kind, record) {
             (BatchKind::Data, _) => self.apply_data(batch),
-            (_, Some(record)) => self.apply_control(record, &batch.header),
+            (_, Some(mut record)) => {
+                if self.format >= FORMAT_ZONES {
+                    self.keep_open_jobs_retained(&mut record);
+                }
+                self.apply_control(record, &batch.header)
+            }
             (_, None) => Bytes::new(),
         })
+    }
+
+    /// A group's first grant and a new log start can be in flight together. The one that is applied second gives way.
+    fn keep_open_jobs_retained(&self, record: &mut wire::ControlRecord) {
+        let kept = self.log_start.map_or(0, |start| start.offset);
+        record.log_start.take_if(|start| self.live_queues().any(|(_, queue)| queue.floor().max(kept) < start.offset));
+        for command in record.queue.iter_mut().filter(|command| !command.group.starts_with(REPLAY_GROUP)) {
+            match &mut command.command {
+                Some(Command::Grant(grant)) => {
+                    grant.start = grant.start.map(|start| start.max(kept));
+                    grant.ordered.retain(|job| job.offset >= kept);
+                }
+                Some(Command::Hold(hold)) => hold.jobs.retain(|job| job.offset >= kept),
+                Some(Command::Pass(pass)) => (pass.start, pass.end) = (pass.start.max(kept), pass.end.max(kept)),
+                _ => {}
+            }
+        }
     }
 
     /// Applies the record of the control entry with this header.

@@ -516,3 +516,24 @@ proptest! {
         }
     }
 }
+
+/// A new group's first grant and an expiry are proposed at the same time.
+#[test]
+fn no_open_job_is_left_before_the_log_start() {
+    let log_start = Some(wire::LogStart { term: 1, index: 1, offset: 2 });
+    let expiry =
+        Batch::internal(BatchKind::Control, ControlRecord { log_start, ..Default::default() }.encode_to_vec().into());
+    let first =
+        Command::Grant(QueueGrant { ranges: ranges_of([(1, 1), (2, 1)]), start: Some(0), ..Default::default() });
+    let new_state = || PartitionState { format: FORMAT_ZONES, ..Default::default() };
+
+    let mut state = new_state();
+    assert_eq!(run(&mut state, first.clone()), []);
+    state.apply(&expiry).unwrap();
+    assert_eq!(state.log_start(), None);
+
+    let mut state = new_state();
+    state.apply(&expiry).unwrap();
+    assert_eq!(run(&mut state, first), ranges_of([(1, 1)]));
+    assert_eq!(state.queue(GROUP).unwrap().floor(), 2);
+}

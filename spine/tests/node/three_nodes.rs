@@ -129,7 +129,8 @@ async fn a_topic_deleted_while_a_node_is_down_is_removed_from_its_disk() {
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_letters_are_forwarded_to_leaders_on_other_nodes() {
     let cluster = Cluster::start(3).await;
-    let config = wire::TopicConfig { name: "nvm.jobs".into(), retention_ms: 1, attempts_max: 1, ..Default::default() };
+    let config =
+        wire::TopicConfig { name: "nvm.jobs".into(), retention_ms: 3_600_000, attempts_max: 1, ..Default::default() };
     let mut control = cluster.control(0).await;
     let create = wire::CreateTopicRequest { config: Some(config) };
     control.create_topic(authorized(create, &cluster.admin())).await.unwrap();

@@ -164,7 +164,7 @@ async fn check_replica(cluster: &Cluster, node: usize, topic: &str, start: u64, 
 /// most of the other. The trimmed events, and no others, are gone from every replica and stay gone after a leader
 /// change.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_trim_is_durable_and_ends_at_the_same_segment_boundary_on_all_replicas() {
+async fn a_trim_is_durable_and_ends_at_the_same_offset_on_all_replicas() {
     let mut cluster = Cluster::start(3).await;
     for (topic, count) in [("far.events", 3), ("near.events", 35)] {
         cluster.create(0, topic, 1).await.unwrap();
@@ -190,7 +190,7 @@ async fn a_trim_is_durable_and_ends_at_the_same_segment_boundary_on_all_replicas
     for (topic, count) in [("far.events", 37), ("near.events", 5)] {
         fill_from(&cluster, via, topic, 0, count).await;
         let start = trim(&cluster, via, request(topic, 30)).await.unwrap()[0];
-        assert!(start > 3 && start <= 30, "{topic}: {start}");
+        assert_eq!(start, 30, "{topic}");
         assert_eq!(status(&cluster, via, topic).await.log_start, start);
         // Trimming to an earlier offset changes nothing, and trimming beyond the end is an error.
         assert_eq!(trim(&cluster, via, request(topic, 1)).await.unwrap(), [start]);
@@ -264,5 +264,52 @@ async fn a_trim_by_time_is_rejected_if_any_partition_has_unsettled_jobs() {
     let one = wire::TrimTopicRequest { partition: Some(0), ..request };
     let starts = trim(&cluster, 0, one).await.unwrap();
     assert!(starts[0] > 0, "{starts:?}");
+    cluster.shutdown().await;
+}
+
+/// The source grows twice under a paused edge, to counts that also move keys between old partitions. Then the target grows.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_circuit_keeps_key_order_when_its_source_and_target_grow() {
+    const KEY_COUNT: usize = 20;
+    let cluster = Cluster::start(1).await;
+    cluster.create(0, "from", 2).await.unwrap();
+    cluster.create(0, "to", 2).await.unwrap();
+    let (mut control, admin, name) = (cluster.control(0).await, cluster.admin(), || "copy".to_owned());
+    let edge =
+        wire::EdgeSpec { name: name(), from: "from".into(), to: "to".into(), earliest: true, ..Default::default() };
+    let apply = wire::ApplyCircuitRequest { name: name(), edges: vec![edge], ..Default::default() };
+    control.apply_circuit(authorized(apply, &admin)).await.unwrap();
+    let pause = wire::PauseCircuitRequest { name: name(), ..Default::default() };
+    control.pause_circuit(authorized(pause, &admin)).await.unwrap();
+    let client = Client::connect(Options::new([cluster.addresses[0].client.to_string()], admin.clone())).await.unwrap();
+    let producer = client.producer("from", ProducerOptions::default()).await.unwrap();
+    let publish = async |round: u32| {
+        for key in 0..KEY_COUNT {
+            drop(producer.send(NewEvent::new(round.to_string()).key(key.to_string())).await.unwrap());
+        }
+        producer.flush().await.unwrap();
+    };
+    let grow = async |topic: &str, count| {
+        let change = wire::AlterTopicRequest { topic: topic.into(), partitions: Some(count), ..Default::default() };
+        alter(&cluster, 0, change).await
+    };
+    for round in 0..3 {
+        grow("from", 2 + round).await.unwrap();
+        publish(round).await;
+    }
+    until("the paused edge is named", async || grow("to", 3).await.unwrap_err().message().contains("circuit resume"))
+        .await;
+    let resume = wire::ResumeCircuitRequest { name: name(), ..Default::default() };
+    control.resume_circuit(authorized(resume, &admin)).await.unwrap();
+    until("the target has grown", async || grow("to", 3).await.is_ok()).await;
+    publish(3).await;
+    let mut consumer = client.consumer("to", arqon_sdk::ConsumerOptions::default()).await.unwrap();
+    let mut rounds = std::collections::BTreeMap::<Vec<u8>, Vec<u8>>::new();
+    for _ in 0..4 * KEY_COUNT {
+        let next = tokio::time::timeout(std::time::Duration::from_secs(120), consumer.next()).await.unwrap();
+        let event = next.unwrap().unwrap();
+        rounds.entry(event.key.to_vec()).or_default().extend_from_slice(&event.payload);
+    }
+    assert!(rounds.values().all(|rounds| rounds == b"0123"), "{rounds:?}");
     cluster.shutdown().await;
 }

@@ -72,6 +72,7 @@ impl Engine {
         let mut space_at = Instant::now();
         loop {
             if space_at.elapsed() >= self.space_interval() {
+                self.files.expire(self.disk.as_ref(), Instant::now());
                 self.refresh_space();
                 space_at = Instant::now();
             }

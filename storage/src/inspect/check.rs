@@ -149,6 +149,7 @@ impl Checker<'_> {
                 }
                 &batch.header
             }
+            BatchInspection::Erased { header, .. } => header,
             BatchInspection::DamagedRecords { at, header, reason } => {
                 self.fault(&segment.path, Some(*at), (header.index.0, header.index.0), reason.clone());
                 header

@@ -132,7 +132,9 @@ impl Opener<'_> {
                 jump(&std::mem::take(&mut points), &mut walk, &mut state, end);
                 continue;
             }
-            let stop = match self.read_next(&mut walk, &segment, end, data_end, mark.next_index).map_err(failed)? {
+            // Purged entries were durable even if a power cut has left an older mark, and may be erased.
+            let durable_end = mark.next_index.max(start);
+            let stop = match self.read_next(&mut walk, &segment, end, data_end, durable_end).map_err(failed)? {
                 Ok((header, next)) => {
                     if header.index.0 >= mark.next_index {
                         walked.unmarked_count += 1;

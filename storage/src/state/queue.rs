@@ -10,6 +10,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use crate::checkpoint::CheckpointKind;
+use crate::erase::Erasure;
 use crate::log::OnFlushed;
 use crate::position::LogPosition;
 use crate::repair::Repair;
@@ -177,6 +178,12 @@ pub(crate) enum Op {
     /// Restore damaged entries.
     Repair {
         repair: Box<Repair>,
+        done: Done,
+    },
+    /// Overwrite some data that is no longer in the log.
+    Erase {
+        segment: Arc<Segment>,
+        erasure: Erasure,
         done: Done,
     },
     /// Remove the log.

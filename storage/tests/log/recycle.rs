@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use crate::support::*;
 use arqon_proto::{Batch, BatchKind, GroupId, Header, Offset, RaftIndex, ReplicaId, Term};
 use arqon_storage::{
-    Backend, BatchInspection, Disk, DiskSpace, FaultyDisk, Log, MemoryDisk, Operation, Options, SpaceState, Store,
-    inspect_on,
+    Backend, BatchInspection, Disk, DiskSpace, Eraser, FaultyDisk, Log, MemoryDisk, Operation, Options, SpaceState,
+    Store, inspect_on,
 };
 
 const SEGMENT_SIZE: u64 = 32 << 10;
@@ -346,4 +346,50 @@ fn control_entries_work_in_recycled_files() {
     let entries = read_entries(&log, start, 10_000);
     assert!(entries.iter().all(|batch| batch.header.kind == BatchKind::Control));
     assert_eq!(read_data(&log, log.log_start().0, 10_000).last().unwrap().header.index.0, start - 1);
+}
+
+/// The lowest index whose payload is in any of the log's files.
+fn oldest_payload(disk: &dyn Disk) -> Option<u64> {
+    let inspection = inspect_on(disk).unwrap();
+    let oldest = inspection.logs[0].segments.iter().filter_map(|segment| {
+        let mut bytes = vec![0; SEGMENT_SIZE as usize];
+        disk.open(&segment.path).unwrap().read_at(&mut bytes, 0).unwrap();
+        let text = String::from_utf8_lossy(&bytes);
+        text.split("entry 1-").skip(1).filter_map(|rest| rest.strip_suffix(' ')?.parse::<u64>().ok()).min()
+    });
+    oldest.min()
+}
+
+#[test]
+fn purged_entries_and_stale_tails_are_erased() {
+    for fixture in fixtures() {
+        for restarts in [false, true] {
+            let (mut store, mut log, _) = fixture.open();
+            fill_pool(&store, &log, 2);
+            let before = recycled_count(&store);
+            repeat_while(|| recycled_count(&store) == before, || append_many(&log, 1, 1, 900));
+            append_many(&log, 1, 2, 200);
+            let first = next_index(&log) - 1;
+            block_on(log.purge_through(position(1, first - 1))).unwrap();
+            if restarts {
+                close(store, log);
+                (store, log, _) = fixture.open();
+            }
+            let mut eraser = Eraser::new(log.clone());
+            block_on(eraser.round(true)).unwrap();
+            assert!(oldest_payload(&*fixture.disk()).unwrap() < first - 2, "the file has a stale tail");
+            block_on(eraser.round(false)).unwrap();
+            assert_eq!(oldest_payload(&*fixture.disk()), Some(first - 2));
+            block_on(eraser.round(true)).unwrap();
+            // This entry shares its block with the erased ones.
+            append_many(&log, 1, 1, 200);
+            assert_eq!(oldest_payload(&*fixture.disk()), Some(first));
+            drop(eraser);
+            close(store, log);
+            let check = inspect_on(&*fixture.disk()).unwrap().logs[0].check(|_, _| ControlFlow::Continue(()));
+            let (_store, log, recovery) = fixture.open();
+            assert_eq!((check.faults, recovery.cut, recovery.damaged), (vec![], None, vec![]));
+            assert_eq!(read_entries(&log, first, 10_000).len(), 2);
+        }
+    }
 }

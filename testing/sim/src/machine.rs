@@ -177,7 +177,7 @@ impl Machine {
         self.shared = Arc::default();
         let (store, stores) = (self.open_store(), self.object_stores.clone());
         let (config, shared, random) = (self.config.clone(), self.shared.clone(), self.random.fork());
-        let source = RestoreSource { url: url.to_owned(), before_ms: u64::MAX, if_stale: IfStale::Earlier, key: None };
+        let source = RestoreSource::newest(url, IfStale::Earlier);
         world.boot(self.host(), async move {
             let restored = async {
                 let (store, stores) = (store.map_err(|error| error.to_string())?, stores.ok_or("no archive")?);

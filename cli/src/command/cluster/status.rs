@@ -38,7 +38,7 @@ pub async fn status(args: StatusArgs) -> Result<(), Failure> {
         "{}: {} topics, {} partitions ({} without leader), {leader}; as seen by node {}",
         status.cluster, status.topic_count, status.partition_count, status.leaderless_count, status.answered_by
     ))?;
-    let rows: Vec<Vec<String>> = status
+    let mut rows: Vec<Vec<String>> = status
         .nodes
         .iter()
         .map(|node| {
@@ -59,9 +59,27 @@ pub async fn status(args: StatusArgs) -> Result<(), Failure> {
             ]
         })
         .collect();
-    output::table(&["NODE", "STATE", "LEADERS", "REPLICAS", "ADDRESS", "VERSION", "PROBLEMS"], &rows)?;
+    let mut header = vec!["NODE", "STATE", "LEADERS", "REPLICAS", "ADDRESS", "VERSION", "PROBLEMS"];
+    if status.nodes.iter().any(|node| !node.zone.is_empty()) {
+        header.insert(2, "ZONE");
+        for (row, node) in rows.iter_mut().zip(&status.nodes) {
+            row.insert(2, if node.zone.is_empty() { "-".to_owned() } else { node.zone.clone() });
+        }
+    }
+    output::table(&header, &rows)?;
+    status.zone_risks.iter().try_for_each(output::line)?;
+    if status.format < arqon_proto::FORMAT_ZONES {
+        output::line("whether the nodes' settings agree is unknown until the cluster is upgraded")?;
+    }
     if let Some(message) = upgrade(&status) {
         output::line(message)?;
+    }
+    if let Some(hold) = status.restore_hold {
+        output::line(format_args!(
+            "retention is held: nothing in the topics restored from the backup of {} expires by age until `arqon cluster \
+             release-retention`",
+            arqon_admin::format_time(hold.backup_time_ms)
+        ))?;
     }
     status.moves.iter().try_for_each(|change| output::line(describe(change)))?;
     status.unsafe_recoveries.iter().try_for_each(|recovery| {
@@ -126,6 +144,8 @@ fn cluster_document(status: &wire::ClusterStatusResponse) -> Value {
                 "peer_version_max": node.peer_version_max,
                 "format_max": node.format_max.max(1),
                 "problems": node.problems,
+                "zone": (!node.zone.is_empty()).then_some(&node.zone),
+                "differing_settings": node.settings_known.then_some(&node.differing_settings),
                 "not_ready": if node.not_ready.is_empty() { Value::Null } else { node.not_ready.as_str().into() },
             })
         })
@@ -159,6 +179,8 @@ fn cluster_document(status: &wire::ClusterStatusResponse) -> Value {
         "format": status.format.max(1),
         "format_newest": status.format_newest.max(1),
         "nodes": nodes,
+        "restore_hold": status.restore_hold.map(|hold| json!({ "backup_time_ms": hold.backup_time_ms })),
+        "zone_risks": status.zone_risks,
         "unsafe_recoveries": status.unsafe_recoveries.iter().map(recovery).collect::<Vec<_>>(),
         "moves": status.moves.iter().map(change).collect::<Vec<_>>(),
     })

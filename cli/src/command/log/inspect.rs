@@ -40,6 +40,7 @@ impl Totals {
                     self.records += u64::from(batch.header.record_count);
                 }
             }
+            BatchInspection::Erased { .. } => self.batches += 1,
             BatchInspection::DamagedRecords { at, header, reason } => {
                 self.batches += 1;
                 self.damaged.push(format!("byte {at}, index {}: {reason}", header.index));
@@ -179,6 +180,7 @@ fn segment_document(segment: &SegmentInspection, totals: &Totals) -> Value {
 fn parts(batch: &BatchInspection) -> Result<(u64, &Header, Option<&str>), (u64, &str)> {
     match batch {
         BatchInspection::Whole { at, batch } => Ok((*at, &batch.header, None)),
+        BatchInspection::Erased { at, header } => Ok((*at, header, None)),
         BatchInspection::DamagedRecords { at, header, reason } => Ok((*at, header, Some(reason))),
         BatchInspection::FirstBadByte { at, reason } => Err((*at, reason)),
     }

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use arqon_admin::key_order::GroupsAtRisk;
 use arqon_proto::{quantity::parse_size, wire};
 
-use super::{UnprocessedJobs, description, retention, unprocessed_jobs};
+use super::{UnprocessedJobs, check_key_order, description, print_key_order, retention, unprocessed_jobs};
 use crate::connect::ConnectControl;
 use crate::time::{millis, parse_duration};
 use crate::{Failure, change, output};
@@ -27,13 +28,20 @@ pub struct AlterArgs {
     /// With an archive: how much of each partition also stays on the nodes' disks, e.g. 10GB; 0 for the default
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     local_retention_bytes: Option<u64>,
+    /// Make retention an upper bound too: expired events become unreadable and are erased, as in new topics
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    strict_retention: Option<bool>,
     /// Maximum attempts before a job is dead-lettered
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     attempts_max: Option<u32>,
     /// Number of partitions; can only be increased, and for a jobs topic only while it is empty
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     partitions: Option<u32>,
-    /// What to do with unprocessed jobs at the size limit: `drop` deletes them, `keep` rejects new jobs instead
+    /// Make consumer groups read added partitions only after the earlier events, which keeps each key's order; the
+    /// partition count can then only be multiplied
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    keep_key_order: Option<bool>,
+    /// What to do with unprocessed jobs at a retention limit: `drop` deletes them, `keep` rejects new jobs if full
     #[arg(long, value_name = "WHAT")]
     unworked_jobs: Option<UnprocessedJobs>,
     #[command(flatten)]
@@ -41,6 +49,18 @@ pub struct AlterArgs {
     /// Print one JSON document
     #[arg(long)]
     json: bool,
+}
+
+/// A warning if events are retained from before an increase that moved keys between existing partitions.
+fn uneven_increase(leaders: &[wire::PartitionStatus]) -> Option<String> {
+    let mut increases =
+        leaders.iter().flat_map(|leader| leader.layouts.windows(2).filter(|pair| pair[1].offset > leader.log_start));
+    let pair = increases.find(|pair| !pair[1].partition_count.is_multiple_of(pair[0].partition_count))?;
+    Some(format!(
+        "the earlier change from {} to {} partitions moved keys between existing partitions; groups that have yet to \
+         read past it can still get those keys out of order",
+        pair[0].partition_count, pair[1].partition_count
+    ))
 }
 
 /// Changes the settings of a topic.
@@ -55,28 +75,57 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
         local_retention_ms: args.local_retention.map(millis),
         local_retention_bytes: args.local_retention_bytes,
         attempts_max: args.attempts_max,
+        strict_retention: args.strict_retention,
         partitions: args.partitions,
+        keep_key_order: args.keep_key_order,
         keeps_unworked: args.unworked_jobs.map(|unprocessed_jobs| unprocessed_jobs == UnprocessedJobs::Keep),
     };
     if change == (wire::AlterTopicRequest { topic: change.topic.clone(), ..Default::default() }) {
         return Err(Failure::usage(
-            "nothing to change: specify --retention, --retention-bytes, --local-retention, \
-             --local-retention-bytes, --attempts-max, --partitions or --unworked-jobs",
+            "nothing to change: specify --retention, --retention-bytes, --strict-retention, --local-retention, \
+             --local-retention-bytes, --attempts-max, \
+             --keep-key-order, --partitions or --unworked-jobs",
         ));
     }
     let mut control = args.connect.control().await?;
     let request = control.request(wire::DescribeTopic { topic: change.topic.clone() });
-    let before = control.client().describe_topic(request).await.ok().and_then(|status| status.into_inner().description);
+    let before = control.client().describe_topic(request).await.map(tonic::Response::into_inner).unwrap_or_default();
+    let (before, leaders) = (before.description, before.leaders);
+    let wants_order = args.keep_key_order == Some(true);
+    before.iter().try_for_each(|before| check_key_order(wants_order, before))?;
     let request = control.request(change);
     let topic = control.client().alter_topic(request).await?.into_inner();
+    check_key_order(wants_order, &topic)?;
+    let has_grown = args.partitions.is_some()
+        && before.as_ref().is_none_or(|before| before.partitions.len() < topic.partitions.len());
+    let mut at_risk = GroupsAtRisk(Some(Vec::new()));
+    if has_grown && !topic.keep_key_order {
+        at_risk = GroupsAtRisk::find(&mut control, &topic.topic, &topic.class).await;
+    }
+    let remedy = format!("stop them and run `arqon topic alter {} --keep-key-order`", topic.topic);
+    if let Some(warning) = at_risk.warning(&remedy).or_else(|| uneven_increase(&leaders).filter(|_| wants_order)) {
+        eprintln!("arqon: warning: {warning}");
+    }
+    if args.strict_retention.is_some_and(|wanted| wanted != topic.strict_retention) {
+        return Err(Failure::failed("UPGRADE_UNFINISHED: the node's version has ignored --strict-retention"));
+    }
     let settings = |topic: &wire::TopicDescription| {
         let retention =
             [topic.retention_ms, topic.retention_bytes, topic.local_retention_ms, topic.local_retention_bytes];
-        (retention, topic.attempts_max, topic.partitions.len(), topic.keeps_unworked)
+        (
+            retention,
+            topic.strict_retention,
+            topic.keep_key_order,
+            topic.attempts_max,
+            topic.partitions.len(),
+            topic.keeps_unworked,
+        )
     };
     let changed = before.map(|before| settings(&before) != settings(&topic));
     if args.json {
-        return change::json(description(&topic), changed);
+        let mut document = description(&topic);
+        document["groups_at_risk"] = serde_json::json!(at_risk.0);
+        return change::json(document, changed);
     }
     let attempts = match topic.attempts_max {
         0 => String::new(),
@@ -88,6 +137,7 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
         output::counted(topic.partitions.len(), "partition"),
         retention(&topic)
     ))?;
+    print_key_order(&topic)?;
     if let Some(policy) = unprocessed_jobs(&topic) {
         output::line(policy)?;
     }

@@ -32,10 +32,13 @@ pub struct CreateArgs {
     /// With an archive: how much of each partition also stays on the nodes' disks, e.g. 10GB [default: as configured]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     local_retention_bytes: Option<u64>,
+    /// Make consumer groups keep each key's order when partitions are added later
+    #[arg(long)]
+    keep_key_order: bool,
     /// Maximum attempts before a job is dead-lettered
     #[arg(long, value_name = "N", value_parser = parse_count)]
     attempts_max: Option<u32>,
-    /// What to do with unprocessed jobs at the size limit: `drop` deletes them, `keep` rejects new jobs instead
+    /// What to do with unprocessed jobs at a retention limit: `drop` deletes them, `keep` rejects new jobs if full
     #[arg(long, value_name = "WHAT", default_value = "keep")]
     unworked_jobs: UnprocessedJobs,
     /// Use this topic to store the artifacts of TOPIC's jobs and results; the first `arqon artifact put` also creates
@@ -88,6 +91,7 @@ pub async fn create(args: CreateArgs) -> Result<(), Failure> {
         attempts_max: args.attempts_max.unwrap_or(0),
         artifacts_of: args.artifacts_of,
         exclusive: args.exclusive,
+        keep_key_order: args.keep_key_order,
         results_topic: args.results,
         ..Default::default()
     };
@@ -97,6 +101,7 @@ pub async fn create(args: CreateArgs) -> Result<(), Failure> {
     let name = config.name.clone();
     let request = control.request(wire::CreateTopicRequest { config: Some(config) });
     let mut topic = control.client().create_topic(request).await?.into_inner();
+    super::check_key_order(args.keep_key_order, &topic)?;
     if args.exclusive && !topic.exclusive {
         return Err(Failure::failed(format!(
             "{name} was created, but is not exclusive, because the node runs an older version; delete the topic and upgrade the cluster"

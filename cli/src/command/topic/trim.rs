@@ -31,7 +31,7 @@ pub struct TrimArgs {
     json: bool,
 }
 
-/// Deletes old segments.
+/// Deletes old events.
 ///
 /// # Errors
 /// The control plane is unreachable or rejects the request.
@@ -43,8 +43,8 @@ pub async fn trim(args: TrimArgs) -> Result<(), Failure> {
     };
     let mut control = args.connect.control().await?;
     let request = control.request(wire::DescribeTopic { topic: args.topic.clone() });
-    let leaders =
-        control.client().describe_topic(request).await.map(|status| status.into_inner().leaders).unwrap_or_default();
+    let wire::TopicStatus { leaders, description, .. } =
+        control.client().describe_topic(request).await.map(tonic::Response::into_inner).unwrap_or_default();
     let request =
         control.request(wire::TrimTopicRequest { topic: args.topic.clone(), partition: args.partition, before });
     let partitions = control.client().trim_topic(request).await?.into_inner().partitions;
@@ -60,7 +60,12 @@ pub async fn trim(args: TrimArgs) -> Result<(), Failure> {
         output::line(format_args!("{}/{} starts at offset {}", args.topic, at.partition, at.log_start))
     })?;
     if changed == Some(false) {
-        return change::unchanged("only whole segments are deleted, and none ends before that point");
+        return change::unchanged(match description.is_some_and(|topic| topic.strict_retention) {
+            true => "only whole batches are deleted, and none ends before that point",
+            false => {
+                "only whole segments are deleted, and none ends before that point; see `arqon topic alter --strict-retention`"
+            }
+        });
     }
     Ok(())
 }

@@ -135,9 +135,10 @@ fn is_as_created(objects: &Objects, topic: &Topic, users: &[&Topic]) -> bool {
                 && local_retention(config) == (0, 0)
                 && config.partitions == 1
         }
-        [Topic { config: jobs, .. }] => {
+        [Topic { config: jobs, strict_retention, .. }] => {
             let is_of_replays = config.name.trim_end_matches(".results").ends_with(".replays");
             retention(config) == retention(jobs)
+                && topic.strict_retention == *strict_retention
                 && local_retention(config) == local_retention(jobs)
                 && (is_of_replays || (config.partitions, config.replication) == (jobs.partitions, jobs.replication))
         }

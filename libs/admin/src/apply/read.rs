@@ -148,6 +148,7 @@ fn topic(document: &Document) -> Result<Topic, Error> {
         attempts_max: document.optional("attempts_max", positive)?.unwrap_or(attempts_max),
         results_topic: document.optional("results", topic_name)?.unwrap_or(results),
         artifacts_of: artifacts_of.unwrap_or_default(),
+        keep_key_order: document.optional("keep_key_order", boolean)?.unwrap_or(false),
         exclusive,
         name,
         tenant: String::new(),
@@ -170,7 +171,8 @@ fn topic(document: &Document) -> Result<Topic, Error> {
     let schedule = |item: &Document| Ok((item.required("name", text)?, super::schedule::read(item)?));
     let schedules = document.schedules()?.iter().map(schedule).collect::<Result<_, Error>>()?;
     let schedules = document.has("schedules").then_some(schedules);
-    Ok(Topic { config, keeps_unworked: keeps_unworked.unwrap_or(is_jobs), budget, queue, schedules })
+    let strict_retention = document.optional("strict_retention", boolean)?;
+    Ok(Topic { config, strict_retention, keeps_unworked: keeps_unworked.unwrap_or(is_jobs), budget, queue, schedules })
 }
 
 fn policy(document: &Document, directory: &Path) -> Result<wire::PolicyState, Error> {

@@ -234,8 +234,10 @@ impl Action {
                 partitions: request.partitions,
                 empty: true,
                 keeps_unworked: request.keeps_unworked,
+                strict_retention: request.strict_retention,
                 local_retention_ms: request.local_retention_ms,
                 local_retention_bytes: request.local_retention_bytes,
+                keep_key_order: request.keep_key_order,
             }),
             Self::DeleteTopic(request) => {
                 Command::DeleteTopic(wire::DeleteTopicCommand { tenant, name: request.topic, topic_id: 0 })

@@ -23,7 +23,7 @@ pub fn non_empty(text: &str) -> Option<String> {
 }
 
 pub fn topic(topic: &Topic) -> Fields {
-    let Topic { config, keeps_unworked, budget, queue, schedules: _ } = topic;
+    let Topic { config, keeps_unworked, strict_retention, budget, queue, schedules: _ } = topic;
     let wire::QueueSettingsChange {
         concurrency,
         rate,
@@ -45,8 +45,10 @@ pub fn topic(topic: &Topic) -> Fields {
         ("replication", (config.replication > 0).then(|| config.replication.to_string())),
         ("retention", Some(duration(config.retention_ms))),
         ("retention_bytes", (config.retention_bytes > 0).then(|| size(config.retention_bytes))),
+        ("strict_retention", strict_retention.map(|is_strict| is_strict.to_string())),
         ("local_retention", (config.local_retention_ms > 0).then(|| duration(config.local_retention_ms))),
         ("local_retention_bytes", (config.local_retention_bytes > 0).then(|| size(config.local_retention_bytes))),
+        ("keep_key_order", switch(config.keep_key_order)),
         ("attempts_max", is_jobs.then(|| config.attempts_max.to_string())),
         ("unworked_jobs", is_jobs.then(|| if *keeps_unworked { "keep" } else { "drop" }.to_owned())),
         ("results", non_empty(&config.results_topic).filter(|name| *name != results_topic_of(&config.name))),

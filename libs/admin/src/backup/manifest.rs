@@ -191,6 +191,7 @@ impl Manifest {
 
     pub(super) fn set_settings(&mut self, mut settings: TopicSettings) {
         (settings.config.name, settings.config.partitions) = (String::new(), 0);
+        settings.strict_retention = None;
         settings.keeps_unworked |= settings.config.class != TopicClass::Jobs.name();
         settings.schedules.take_if(|schedules| schedules.is_empty());
         if !legacy::can_store(&settings) {

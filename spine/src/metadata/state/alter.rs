@@ -3,7 +3,7 @@
 //! | setting | allowed change |
 //! |---|---|
 //! | retention, attempts | any, but a topic must keep at least one retention limit, by time or by size |
-//! | partitions of events and streams | increase; keys map to different partitions from the next event on |
+//! | partitions of events and streams | increase, to a multiple with `keep_key_order`; keys move from the next event on |
 //! | partitions of jobs | increase before the first write, together with the results and dead-letter topics |
 //! | partitions of results and dead letters | only together with their jobs topic |
 
@@ -34,6 +34,9 @@ impl MetadataState {
         if command.local_retention_ms.or(command.local_retention_bytes).is_some() {
             self.require_format(FORMAT_ARCHIVE)?;
         }
+        if command.strict_retention.is_some() {
+            self.require_format(arqon_proto::FORMAT_ZONES)?;
+        }
         if command.queue.is_some() {
             self.require_format(FORMAT_SCHEDULES)?;
             if config.class != TopicClass::Jobs.name() {
@@ -48,6 +51,18 @@ impl MetadataState {
                     "require_silence",
                     format!("require_silence needs an exclusive queue, and {name} is not one"),
                 ));
+            }
+        }
+        if config.keep_key_order {
+            self.check_key_order(&config.class)?;
+            let (old, new) = (topic.config.partitions, config.partitions);
+            if !new.is_multiple_of(old) {
+                let problem = format!(
+                    "going from {old} to {new} partitions moves keys between existing partitions, so consumer groups \
+                     cannot keep their order; use a multiple of {old}, such as {}, or turn keep_key_order off",
+                    new.next_multiple_of(old.max(1))
+                );
+                return Err(invalid("partitions", problem));
             }
         }
         let mut growing = Vec::new();
@@ -76,7 +91,18 @@ impl MetadataState {
             self.replace(companion, config);
         }
         let keeps_unworked = command.keeps_unworked.unwrap_or(topic.keeps_unworked);
-        Ok(self.replace(&Topic { keeps_unworked, queue, ..(*topic).clone() }, config))
+        let strict_retention = command.strict_retention.unwrap_or(topic.strict_retention);
+        Ok(self.replace(&Topic { keeps_unworked, strict_retention, queue, ..(*topic).clone() }, config))
+    }
+
+    /// Checks that a topic of this class may have `keep_key_order`.
+    pub(super) fn check_key_order(&self, class: &str) -> Result<(), Error> {
+        if class != TopicClass::Events.name() && class != TopicClass::Streams.name() {
+            let problem = "keep_key_order only applies to events and streams topics; a queue gets partitions only \
+                           while it is empty";
+            return Err(invalid("keep_key_order", problem));
+        }
+        self.require_format(arqon_proto::FORMAT_ZONES)
     }
 
     /// The topic with this name, if it has the expected `id`.
@@ -93,7 +119,6 @@ impl MetadataState {
     fn topics_to_grow(&self, config: &wire::TopicConfig, empty: bool) -> Result<Vec<Arc<Topic>>, Error> {
         let (tenant, name) = (&config.tenant, &config.name);
         let own = self.topic(tenant, name).ok_or_else(|| not_found("topic", name))?.clone();
-        // Targets of circuits, once there are any, are rejected here as well.
         let is = |class: TopicClass| class.name() == config.class;
         if is(TopicClass::Events) || is(TopicClass::Streams) {
             return Ok(vec![own]);
@@ -145,6 +170,7 @@ impl MetadataState {
 /// The settings after the change.
 fn altered(known: &wire::TopicConfig, command: &wire::AlterTopicCommand) -> Result<wire::TopicConfig, Error> {
     let mut config = known.clone();
+    config.keep_key_order = command.keep_key_order.unwrap_or(config.keep_key_order);
     config.retention_ms = command.retention_ms.unwrap_or(config.retention_ms);
     config.retention_bytes = command.retention_bytes.unwrap_or(config.retention_bytes);
     config.local_retention_ms = command.local_retention_ms.unwrap_or(config.local_retention_ms);

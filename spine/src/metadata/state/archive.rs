@@ -1,8 +1,11 @@
-//! Whether the cluster has an archive.
+//! Whether the cluster has an archive, and the retention hold after a restore.
 
-use arqon_proto::{FORMAT_ARCHIVE, wire::ClusterArchive};
+use arqon_proto::{
+    FORMAT_ARCHIVE, FORMAT_ZONES,
+    wire::{ClusterArchive, RestoreHold},
+};
 
-use super::MetadataState;
+use super::{MetadataState, Topic};
 use crate::error::{Error, ErrorKind, error};
 
 impl MetadataState {
@@ -10,6 +13,22 @@ impl MetadataState {
     #[must_use]
     pub fn archive(&self) -> Option<&ClusterArchive> {
         self.archive.as_ref()
+    }
+
+    /// The hold that a restore has placed on age-based retention.
+    pub(crate) fn restore_hold(&self) -> Option<RestoreHold> {
+        self.restore_hold
+    }
+
+    /// Whether that hold applies to `topic`.
+    pub(crate) fn is_held_by_restore(&self, topic: &Topic) -> bool {
+        self.restore_hold.is_some_and(|hold| topic.id < hold.next_topic)
+    }
+
+    pub(super) fn release_retention(&mut self) -> Result<(), Error> {
+        self.require_format(FORMAT_ZONES)?;
+        self.restore_hold = None;
+        Ok(())
     }
 
     pub(super) fn set_archive(&mut self, mut archive: ClusterArchive) -> Result<(), Error> {

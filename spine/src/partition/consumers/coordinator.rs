@@ -7,7 +7,11 @@ use std::{
 
 use arqon_proto::{limits, wire};
 use arqon_raft::{Applied, ProposeError};
-use futures_util::future::{BoxFuture, OptionFuture};
+use futures_util::{
+    StreamExt,
+    future::{BoxFuture, OptionFuture},
+    stream::FuturesUnordered,
+};
 use prost::Message;
 use tokio::{
     sync::mpsc,
@@ -21,7 +25,7 @@ use super::{
 use crate::{
     error::{ErrorKind, error, invalid},
     partition::{Replica, error::overloaded, term::Leading},
-    state::{GroupKey, MemberId, QueueOutcome},
+    state::{ConsumerGroup, GroupKey, MemberId, QueueOutcome},
 };
 
 /// Resolution of session and poll timeouts.
@@ -39,6 +43,18 @@ pub(super) enum Request {
     Change { request: wire::ChangeConsumersRequest, reply: Reply<u32> },
 }
 
+type Lookup = BoxFuture<'static, (GroupKey, Vec<wire::PartitionStatus>)>;
+
+/// Asks for the layouts of the group's topic, if the group needs them now.
+fn look_up(replica: &Replica, key: &GroupKey, live: &mut LiveGroup, group: Option<&ConsumerGroup>) -> Option<Lookup> {
+    let group = group.filter(|group| live.take_layouts_due(group, Instant::now()))?;
+    let (services, key, topic) = (replica.services.clone(), key.clone(), group.topic.clone());
+    Some(Box::pin(async move {
+        let leaders = services.leader_statuses(&key.tenant, &topic).await;
+        (key, leaders)
+    }))
+}
+
 /// The in-flight entry and the requests waiting for it.
 struct InFlightEntry {
     outcome: BoxFuture<'static, Result<Applied, ProposeError>>,
@@ -54,6 +70,8 @@ pub(super) struct Coordinator<'a> {
     /// Groups with changes to write.
     changing: BTreeSet<GroupKey>,
     in_flight: Option<InFlightEntry>,
+    /// Requests for the layouts of topics, for the groups that have waiting partitions.
+    lookups: FuturesUnordered<Lookup>,
 }
 
 impl<'a> Coordinator<'a> {
@@ -63,7 +81,7 @@ impl<'a> Coordinator<'a> {
         let known = shared.state.consumers().iter().filter(|(_, group)| group.members().len() > 0);
         let groups = known.map(|(key, group)| (key.clone(), LiveGroup::new(group, now))).collect();
         drop(shared);
-        Self { replica, leading, groups, changing: BTreeSet::new(), in_flight: None }
+        Self { replica, leading, groups, changing: BTreeSet::new(), in_flight: None, lookups: FuturesUnordered::new() }
     }
 
     pub(super) async fn run(mut self, mut requests: mpsc::Receiver<Request>) -> ProposeError {
@@ -81,6 +99,7 @@ impl<'a> Coordinator<'a> {
                         Err(failure) => return failure,
                     }
                 }
+                Some((key, leaders)) = self.lookups.next() => self.on_layouts(key, leaders),
                 request = requests.recv() => match request {
                     Some(request) => {
                         self.take(request);
@@ -203,16 +222,27 @@ impl<'a> Coordinator<'a> {
             let group = shared.state.consumers().get(&key);
             waiters.into_iter().for_each(|waiter| live.settle(waiter, group, &mut refused, now));
             live.respond_to_polls(group, now);
+            self.lookups.extend(look_up(self.replica, &key, live, group));
             if live.is_idle() {
                 self.groups.remove(&key);
             }
         }
     }
 
+    fn on_layouts(&mut self, key: GroupKey, leaders: Vec<wire::PartitionStatus>) {
+        let shared = self.replica.machine.lock();
+        let group = shared.state.consumers().get(&key);
+        if self.groups.get_mut(&key).is_some_and(|live| live.set_layouts(leaders, group)) {
+            self.changing.insert(key);
+        }
+    }
+
     fn tick(&mut self, now: Instant, pause: Duration) {
         let shared = self.replica.machine.lock();
         for (key, live) in &mut self.groups {
-            if live.tick(shared.state.consumers().get(key), now, pause) {
+            let group = shared.state.consumers().get(key);
+            self.lookups.extend(look_up(self.replica, key, live, group));
+            if live.tick(group, now, pause) {
                 self.changing.insert(key.clone());
             }
         }
@@ -221,7 +251,7 @@ impl<'a> Coordinator<'a> {
     /// Deletes groups that have had no members for a week or whose topic was deleted.
     fn delete_unused(&mut self) {
         let services = &self.replica.services;
-        let now_ms = if services.is_clock_trusted() { services.now_ms() } else { 0 };
+        let now_ms = if self.replica.may_expire() { services.now_ms() } else { 0 };
         let shared = self.replica.machine.lock();
         for (key, group) in shared.state.consumers().iter().filter(|(_, group)| group.members().len() == 0) {
             let is_old = group.empty_since_ms.saturating_add(limits::CONSUMER_GROUP_EXPIRY_MS) < now_ms;

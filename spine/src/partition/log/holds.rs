@@ -2,15 +2,21 @@
 //!
 //! Replays also hold records, but only up to a size limit, so they are listed separately ([`Holds::replay_holds`]).
 
-use std::sync::Arc;
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use arqon_proto::{Offset, TopicClass, wire};
+use tokio::time::Instant;
 
 use super::ArtifactRetention;
 use crate::partition::{Replica, replay::Replay};
 
-/// A retention hold. It keeps records past the age and size limits, except that [`HoldKind::Unworked`] blocks only
-/// size retention.
+/// A backup that makes no request for this long has been abandoned.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+
+/// A retention hold. It keeps records past the age and size limits, except as [`HoldKind::Unworked`] says.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Hold {
     pub kind: HoldKind,
@@ -31,8 +37,8 @@ pub(super) enum HoldKind {
     Scheduled,
     /// Artifacts that jobs or results reference, or may still reference.
     Artifacts,
-    /// Jobs in a partition that has no queue group yet (*unworked*, as in `--unworked-jobs`). They block only size
-    /// retention; age retention and trims can drop them.
+    /// Jobs in a partition that has no queue group yet (*unworked*, as in `--unworked-jobs`). Trims can drop them,
+    /// and so can age retention unless it is strict.
     Unworked,
 }
 
@@ -102,11 +108,50 @@ impl Hold {
 pub(crate) struct Holds {
     replica: Arc<Replica>,
     pub artifacts: Arc<ArtifactRetention>,
+    backup: Mutex<Option<BackupHold>>,
+}
+
+/// An on-demand backup needs the entries after its checkpoint, so one topic's short retention could fail all of it.
+#[derive(Clone, Copy)]
+struct BackupHold {
+    floor: Offset,
+    started_ms: u64,
+    until: Instant,
 }
 
 impl Holds {
     pub(crate) fn new(replica: Arc<Replica>, artifacts: Arc<ArtifactRetention>) -> Self {
-        Self { replica, artifacts }
+        Self { replica, artifacts, backup: Mutex::default() }
+    }
+
+    /// Keeps strict retention from passing the checkpoint that an on-demand backup is about to take.
+    pub(super) fn begin_backup(&self) {
+        let floor = self.replica.group.readable().borrow().next_offset;
+        let hold =
+            BackupHold { floor, started_ms: self.replica.services.now_ms(), until: Instant::now() + BACKUP_TIMEOUT };
+        *self.backup.lock().unwrap_or_else(PoisonError::into_inner) = Some(hold);
+    }
+
+    /// Renews the hold of a backup, or releases it.
+    pub(super) fn continue_backup(&self, is_done: bool) {
+        let hold = &mut *self.backup.lock().unwrap_or_else(PoisonError::into_inner);
+        *hold = hold.filter(|_| !is_done).map(|hold| BackupHold { until: Instant::now() + BACKUP_TIMEOUT, ..hold });
+    }
+
+    /// The floor of an on-demand backup that has been running for longer than the topic's strict retention.
+    pub(super) fn backup_floor(&self) -> Option<Offset> {
+        let (settings, now_ms) = (self.replica.settings(), self.replica.services.now_ms());
+        let age_ms = Some(settings.retention_ms).filter(|age_ms| *age_ms > 0 && settings.strict_retention)?;
+        let hold = *self.backup.lock().unwrap_or_else(PoisonError::into_inner);
+        let applies =
+            |hold: &BackupHold| Instant::now() < hold.until && hold.started_ms.saturating_add(age_ms) <= now_ms;
+        hold.filter(applies).map(|hold| hold.floor)
+    }
+
+    /// The offset that strict retention may not pass.
+    pub(super) fn strict_floor(&self) -> Offset {
+        let replays = self.replay_holds().into_iter().map(|(_, floor)| floor);
+        replays.chain(self.lowest().map(|hold| hold.floor)).chain(self.backup_floor()).min().unwrap_or(Offset(u64::MAX))
     }
 
     /// All retention holds on this partition, except those of replays.
@@ -137,7 +182,7 @@ impl Holds {
         if has_no_groups
             && self.replica.class == TopicClass::Jobs
             && settings.keeps_unworked
-            && settings.retention_bytes > 0
+            && (settings.retention_bytes > 0 || settings.strict_retention)
         {
             all_holds.push(Hold { kind: HoldKind::Unworked, name: String::new(), floor: self.replica.log_start() });
         }
@@ -195,6 +240,9 @@ impl Holds {
         let replays = self.replay_holds().into_iter();
         let replays = replays
             .map(|(replay, floor)| status("replay", replay.spec().name.clone(), floor.max(self.replica.log_start())));
-        all_holds.map(|hold| status(hold.kind.name(), hold.name, hold.floor)).chain(replays).collect()
+        let restore = self.replica.settings().is_held_by_restore.then(|| self.replica.log_start());
+        let others = [("restore", restore), ("backup", self.backup_floor())].into_iter();
+        let others = others.filter_map(|(kind, floor)| Some(status(kind, String::new(), floor?)));
+        all_holds.map(|hold| status(hold.kind.name(), hold.name, hold.floor)).chain(replays).chain(others).collect()
     }
 }

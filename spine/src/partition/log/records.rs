@@ -1,6 +1,7 @@
 //! Reads of single applied records.
 
 use arqon_proto::{Batch, DecodeError, Offset, RaftIndex, Record, decode_stamps, records, wire::JobStamp};
+use arqon_storage::ReadError;
 use futures_util::FutureExt;
 
 use crate::{
@@ -10,6 +11,10 @@ use crate::{
 
 /// The batch that holds `offset`, which must be applied.
 pub(crate) async fn read_batch_containing(replica: &Replica, offset: u64) -> Result<Batch, Error> {
+    let log_start = replica.log_start();
+    if offset < log_start.0 {
+        return Err(replica.read_error(ReadError::OutOfRange { log_start }));
+    }
     let batches = if replica.is_remote(Offset(offset)) {
         replica.read_remote(Offset(offset), 1).await?
     } else {

@@ -38,9 +38,13 @@ pub(super) async fn read(replica: &Replica, request: &wire::ReadJobLog) -> Resul
         };
         let (first, end) = entries.map_or((0, 0), |entries| (*entries.start(), *entries.end() + 1));
         page.cursor = page.cursor.max(first);
+        let log_start = replica.log_start().0;
         let is_wanted = |report: &wire::JobReport| {
             let is_live = !report.group.starts_with(REPLAY_GROUP);
-            report.first == request.offset && replay_group.as_ref().map_or(is_live, |group| report.group == *group)
+            // The log of a job expires with the job.
+            report.offset >= log_start
+                && report.first == request.offset
+                && replay_group.as_ref().map_or(is_live, |group| report.group == *group)
         };
         scan(replica, &mut page, end, is_wanted).await?;
         page.at_end = page.cursor >= end;

@@ -132,7 +132,7 @@ impl Scheduler {
     fn jobs_blocking_retention(&mut self, now_ms: u64) -> Vec<u64> {
         let settings = self.replica.settings();
         let half = |limit: u64| (limit > 0).then_some(limit / 2);
-        let age_ms = half(settings.retention_ms).filter(|_| self.replica.services.is_clock_trusted());
+        let age_ms = half(settings.retention_ms).filter(|_| self.replica.may_expire());
         let size = half(settings.retention_bytes);
         let (log, end) = (self.replica.group.log(), self.replica.group.readable().borrow().next_offset.0);
         let Some((_, wanted)) = log.retention_point(now_ms, age_ms, size, Offset(u64::MAX)) else { return Vec::new() };

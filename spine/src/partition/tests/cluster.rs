@@ -76,6 +76,14 @@ impl Shared {
 }
 
 impl Services for Shared {
+    fn leader_statuses(&self, _: &str, _: &str) -> BoxFuture<'static, Vec<wire::PartitionStatus>> {
+        Box::pin(std::future::ready(Vec::new()))
+    }
+
+    fn have_edges_switched(&self, _: &wire::TopicConfig, _: u32) -> BoxFuture<'static, bool> {
+        Box::pin(std::future::ready(true))
+    }
+
     fn lease_keys(&self) -> Arc<[LeaseKey]> {
         keys()
     }
@@ -299,7 +307,14 @@ impl Cluster {
             let store = Store::open(dir.path(), identity, Options::default()).unwrap();
             let secret = vec![7; 32];
             self.hosts.push(Host::start(
-                HostOptions { node: *node, cluster: "test".into(), secret, tls: None, peer_listener },
+                HostOptions {
+                    node: *node,
+                    cluster: "test".into(),
+                    secret,
+                    alternate_secret: None,
+                    tls: None,
+                    peer_listener,
+                },
                 store,
             ));
         }
@@ -361,6 +376,8 @@ pub fn facts(topic: wire::TopicConfig) -> PartitionSpec {
         partition_count: 1,
         recoveries: 0,
         keeps_unworked: false,
+        strict_retention: false,
+        is_held_by_restore: false,
         format: arqon_proto::FORMAT_NEWEST,
         edges: Arc::default(),
         replays: Arc::default(),

@@ -234,3 +234,26 @@ async fn batch_timestamps_never_decrease() {
         assert_eq!(leader.list_offsets(at(time_ms)).await.unwrap().offset, offset, "{time_ms}");
     }
 }
+
+/// Four jobs are too old, in a log of one small segment. Each expires only when nothing holds it any more.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn strict_retention_expires_the_batches_that_are_not_held() {
+    let cluster = Cluster::start(1).await;
+    let jobs = cluster.leader(JOBS).await;
+    let by_age = wire::TopicConfig { retention_ms: 3_600_000, retention_bytes: 0, ..topic(JOBS) };
+    let strict = PartitionSpec { strict_retention: true, keeps_unworked: true, ..facts(by_age) };
+    for count in [1, 2, 1] {
+        put_jobs(&jobs, count).await;
+    }
+    cluster.shared.now_ms.fetch_add(7_200_000, Ordering::Relaxed);
+    jobs.configure(&PartitionSpec { is_held_by_restore: true, ..strict.clone() });
+    let holds: Vec<_> = jobs.full_status().holders.into_iter().map(|hold| hold.kind).collect();
+    assert_eq!(holds, ["unworked", "restore"]);
+    jobs.configure(&strict);
+    let leases = take(&jobs, 2).await;
+    assert_eq!(leases[0].offset, 0);
+    jobs.ack(ack(&leases)).await.unwrap();
+    assert_eq!(trimmed(&jobs).await, 1, "the second batch has an open job");
+    assert_eq!(code(jobs.fetch(wire::Fetch::default()).await), ErrorCode::OffsetOutOfRange);
+    assert_eq!(take(&jobs, 2).await[0].offset, 2);
+}

@@ -17,7 +17,7 @@ pub fn check(observations: &Observations) -> Vec<String> {
             Fact::Read(offset) => ("read", offset),
             _ => continue,
         };
-        // A trim removes whole segments. Records below the trim offset that survive must still be correct.
+        // A trim removes whole batches. Records below the trim offset that survive must still be correct.
         let is_cut_off = |records: &Records| records.first().is_none_or(|(first, _)| offset < *first);
         let may_be_gone = observations.finals.get(&event.topic_partition).is_none_or(is_cut_off);
         if may_be_gone

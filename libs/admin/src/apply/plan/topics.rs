@@ -7,6 +7,7 @@ use crate::Error;
 use crate::apply::objects::{Id, Kind, Topic, is, local_retention, retention};
 use crate::apply::step::{Action, Step};
 use crate::apply::{tenant, write};
+use crate::key_order::GroupsAtRisk;
 
 impl Planner<'_> {
     /// Plans the declared topics whose names are selected.
@@ -35,11 +36,14 @@ impl Planner<'_> {
             for (name, users) in &companions {
                 if matches!(users[..], [only] if only == topic) && !wanted.topics.contains_key(name) {
                     self.follow(name, topic).await?;
+                    self.strict_retention(name, topic.strict_retention)?;
                 }
             }
             // More partitions may need the higher concurrency first.
             self.queue(&topic.config.name, wire::QueueSettingsChange { large_payloads: None, ..topic.queue })?;
             self.alter(topic).await?;
+            // Last, so that a shorter old retention is never applied strictly.
+            self.strict_retention(&topic.config.name, topic.strict_retention)?;
             self.budget(topic)?;
         }
         Ok(())
@@ -81,7 +85,8 @@ impl Planner<'_> {
     async fn alter(&mut self, wanted: &Topic) -> Result<(), Error> {
         let id = Id::new(Kind::Topic, &wanted.config.name);
         let Some(current) = self.topic(&id.name) else { return Ok(()) };
-        let mut wanted = Topic { budget: current.budget, queue: current.queue, ..wanted.clone() };
+        let mut wanted =
+            Topic { budget: current.budget, queue: current.queue, strict_retention: None, ..wanted.clone() };
         let (old, new) = (&current.config, &mut wanted.config);
         for (count, unchanged) in [(&mut new.partitions, old.partitions), (&mut new.replication, old.replication)] {
             *count = if *count == 0 { unchanged } else { *count };
@@ -91,6 +96,9 @@ impl Planner<'_> {
             (&mut new.local_retention_bytes, old.local_retention_bytes),
         ] {
             *limit = if *limit == 0 { unchanged } else { *limit };
+        }
+        if self.files.omits(&id, "keep_key_order") {
+            new.keep_key_order = old.keep_key_order;
         }
         let fixed = |config: &wire::TopicConfig| {
             [
@@ -121,6 +129,10 @@ impl Planner<'_> {
                            retention that you want (`arqon export` writes the current one)";
             return Err(self.files.failure(&id, "retention", problem));
         }
+        if new.partitions > old.partitions && !new.keep_key_order && self.tenant.objects.topics.contains_key(&id.name) {
+            let groups = GroupsAtRisk::find(self.control, &id.name, &old.class).await;
+            self.plan.warnings.extend(groups.warning("set `keep_key_order: true`").map(|text| format!("{id}: {text}")));
+        }
         fn changed<T: PartialEq>(old: T, new: T) -> Option<T> {
             (old != new).then_some(new)
         }
@@ -130,6 +142,8 @@ impl Planner<'_> {
             retention_bytes: changed(old.retention_bytes, new.retention_bytes),
             attempts_max: changed(old.attempts_max, new.attempts_max),
             partitions: changed(old.partitions, new.partitions),
+            keep_key_order: changed(old.keep_key_order, new.keep_key_order),
+            strict_retention: None,
             keeps_unworked: changed(current.keeps_unworked, wanted.keeps_unworked),
             local_retention_ms: changed(old.local_retention_ms, new.local_retention_ms),
             local_retention_bytes: changed(old.local_retention_bytes, new.local_retention_bytes),
@@ -147,6 +161,17 @@ impl Planner<'_> {
             }
         }
         Ok(true)
+    }
+
+    fn strict_retention(&mut self, name: &str, wanted: Option<bool>) -> Result<(), Error> {
+        let Some(topic) = self.topic(name).filter(|_| wanted.is_some()) else { return Ok(()) };
+        let current = self.tenant.objects.topics.get(name).and_then(|topic| topic.strict_retention);
+        let current = current.or(Some(self.tenant.cluster.format >= arqon_proto::FORMAT_ZONES));
+        let fields = |strict_retention| write::topic(&Topic { strict_retention, ..topic.clone() });
+        let request =
+            wire::AlterTopicRequest { topic: name.to_owned(), strict_retention: wanted, ..Default::default() };
+        let (id, action) = (Id::new(Kind::Topic, name), Action::AlterTopic(request));
+        self.push_if_changed(Step::new(id, action, Some(fields(current)), fields(wanted)))
     }
 
     fn budget(&mut self, wanted: &Topic) -> Result<(), Error> {
