@@ -149,7 +149,7 @@ class Deployment(ExitStack):
         eventually(lambda: subprocess.run(command, check=False, capture_output=True).stderr)
 
     def start_cluster(self) -> None:
-        hosts = " ".join(f"--host {self.host}:{port}" for port in NODE_PORTS)
+        hosts = " ".join(f"--host {self.host}:{port} --zone rack-{port}" for port in NODE_PORTS)
         cluster = json.loads(self.arqon(f"cluster init {hosts} --data data --out cluster --json"))
         nodes = [Path(host["directory"]) / "node.toml" for host in cluster["hosts"]]
         for node in nodes:
@@ -217,6 +217,10 @@ class Deployment(ExitStack):
         self.arqon("circuit apply --file circuit.yaml")
         self.arqon("quota set --partitions 100 --stored-bytes 1GiB --publish-events 10000 --running-jobs 1000")
         self.arqon("operator approve embed@1.0 --stage staging --slo-success 99.9% --slo-latency 2s")
+        self.arqon("queue budget rig.jobs --runs 10 --joules 2.5")
+        self.arqon("schedule set yearly --topic embed.jobs --cron @yearly")
+        # No gateway confirms the stop.
+        self.arqon("operator stop lamp --now", code=1)
         self.arqon("publish idle.jobs", stdin="waits\n")
         self.arqon("publish broken.jobs", stdin="fails\n")
         self.arqon("work broken.jobs --group broken --exec false --limit 1")
@@ -278,9 +282,16 @@ def test_prometheus_scrapes_every_role_over_tls(deployment):
     deployment.wait_for_data({'sum(arqon_queue_ready_jobs{topic="idle.jobs"}) == 1'})
 
 
+def test_schedules_budgets_and_stops_are_reported(deployment):
+    expected = ['count(arqon_rig_budget_limit{unit="joules"} == 2.5) == 3', "sum(arqon_operator_stopped) == 3"]
+    expected.append('count(arqon_schedule_overdue_seconds{schedule="yearly"} == 0) == 1')
+    deployment.wait_for_data({*expected, "min(arqon_member_nodes) == 3"})
+
+
 def test_every_rule_returns_data(deployment):
     # With `bool`, a comparison keeps its series whatever the threshold. This Prometheus has no history to look back at.
     expressions = [re.sub(r" (<|<=|>|==) (?=\d)", r" \1 bool ", rule["expr"]) for rule in RULES]
+    expressions = [text for text in expressions if "kube_" not in text]
     deployment.wait_for_data(with_selectors([re.sub(r" offset \w+", "", text) for text in expressions]))
 
 

@@ -32,7 +32,7 @@ use crate::{
     group::Group,
     group_table::Replica,
     heartbeat,
-    liveness::Liveness,
+    liveness::{Liveness, mix},
     machine::{Machine, Raft, Readable, StateMachine},
     network::Network,
     open_failures::OpenFailures,
@@ -71,6 +71,8 @@ pub struct HostOptions {
     pub cluster: String,
     /// The shared cluster secret.
     pub secret: Vec<u8>,
+    /// A second secret that peers may authenticate with, during a rotation.
+    pub alternate_secret: Option<Vec<u8>>,
     /// Mutual TLS for the peer port. Without it only the secret authenticates peers, which is safe on loopback only.
     pub tls: Option<PeerTls>,
     /// The bound peer port.
@@ -179,7 +181,7 @@ impl Host {
     #[must_use]
     pub fn start(options: HostOptions, store: Store) -> Self {
         let supervisor = Supervisor::default();
-        let secret = Secret::new(&options.cluster, &options.secret);
+        let secret = Secret::new(&options.cluster, &options.secret).or(options.alternate_secret.as_deref());
         let peers = PeerTable::new(options.node, secret, options.tls, supervisor.clone());
         let shared = Arc::new(Shared::new(options.node, store, peers));
         let incoming = Arc::new(Semaphore::new(INCOMING_COUNT_MAX));
@@ -434,7 +436,7 @@ impl Host {
     /// Sends a request to another node's [`ForwardHandler`].
     ///
     /// # Errors
-    /// No response, or the handler's error.
+    /// No response, or the handler's error. Fails as soon as the node stops answering heartbeats.
     pub fn forward<'a>(
         &'a self,
         node: NodeId,
@@ -472,7 +474,16 @@ impl Host {
         let frame = wire::PeerFrame { body: Some(message), ..Default::default() };
         let peer = self.shared.peers.get(node);
         let unreachable = |failure: Failure| ForwardError::Unreachable { node, reason: failure.to_string() };
-        let answer = connection(&peer).call(frame, Body::Bytes(body), FORWARD_TIMEOUT).await;
+        let connection = connection(&peer);
+        let answer = tokio::select! {
+            biased;
+            answer = connection.call(frame, Body::Bytes(body), FORWARD_TIMEOUT) => answer,
+            // Only the control connection has heartbeats, so it detects a frozen peer for the others too.
+            failure = peer.control.down() => {
+                connection.reset();
+                Err(failure)
+            }
+        };
         match answer.map_err(unreachable)? {
             (wire::peer_frame::Body::ForwardReply(reply), body) if reply.ok => Ok(body),
             (wire::peer_frame::Body::ForwardReply(reply), _) => Err(ForwardError::Refused(reply.error)),
@@ -485,11 +496,17 @@ impl Host {
         self.shared.set_forward_handler(Some(handler));
     }
 
+    /// Transfers the leadership of each group led here to a voter that `may_lead`, and waits briefly for the new leaders.
+    pub async fn transfer_leaderships(&self, may_lead: &(dyn Fn(&Group, NodeId) -> bool + Sync)) {
+        let groups = self.shared.groups.running();
+        join_all(groups.iter().map(|group| transfer_leadership(self, group, may_lead))).await;
+    }
+
     /// Transfers leadership where another voter can take it, stops all groups and the transport, and closes the store.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let groups = self.shared.groups.running();
-            join_all(groups.iter().map(|group| transfer_leadership(self, group))).await;
+            self.transfer_leaderships(&|_, _| true).await;
             stream::iter(&groups).for_each_concurrent(STOP_COUNT_MAX, save_state).await;
             self.shared.stopping.send_replace(true);
             // Wait for the port to be released, so the node can be restarted immediately.
@@ -529,14 +546,22 @@ async fn save_state(group: &Group) {
     }
 }
 
-async fn transfer_leadership(host: &Host, group: &Group) {
-    let status = group.status();
-    let own = host.shared.node;
-    let successor = status.voters.iter().copied().find(|node| *node != own && host.peer_reachable(*node));
-    let (true, Some(successor)) = (status.is_leader, successor) else { return };
+async fn transfer_leadership(host: &Host, group: &Group, may_lead: &(dyn Fn(&Group, NodeId) -> bool + Sync)) {
+    let (status, own) = (group.status(), host.shared.node);
+    let mut voters = status.voters.clone();
+    voters.retain(|node| host.peer_reachable(*node));
+    if !status.is_leader || 2 * voters.len() <= status.voters.len() {
+        return;
+    }
+    voters.retain(|node| *node != own && may_lead(group, *node));
+    // The hash spreads the groups over the nodes.
+    let successor = voters.into_iter().max_by_key(|node| (group.is_caught_up(*node), mix(node.0 ^ mix(group.id().0))));
+    let Some(successor) = successor else { return };
     let mut watch = group.watch();
-    if group.transfer_leader(successor).await.is_ok() {
-        // Best effort: if the transfer fails, the others elect a leader after their election timeout.
-        timeout(LEADER_TRANSFER_TIMEOUT, watch.wait_for(|status| !status.is_leader)).await.ok();
+    // A second transfer in one term could split the vote.
+    if group.liveness().has_resigned(status.term.0) || group.transfer_leader(successor).await.is_ok() {
+        // Best effort: if the transfer fails, the others elect a leader when this process has exited.
+        let replaced = watch.wait_for(|now| now.term > status.term && now.leader.is_some());
+        timeout(LEADER_TRANSFER_TIMEOUT, replaced).await.ok();
     }
 }

@@ -242,7 +242,8 @@ impl CanaryMonitor {
     fn lost_approval(&self, canary: &wire::Canary) -> Option<Rollback> {
         let wire::Promotion { operator_type, version, matches_id, .. } = canary.promotion();
         let is_approved = self.router.metadata.published().state.is_approved(&canary.tenant, operator_type, version);
-        (self.require_approval && !matches_id && !is_approved)
+        let is_required = self.require_approval || self.router.metadata.published().state.requires_approval();
+        (is_required && !matches_id && !is_approved)
             .then(|| Rollback::new("its approval for production was withdrawn".to_owned()))
     }
 }

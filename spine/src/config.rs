@@ -3,6 +3,7 @@
 //! ```toml
 //! node = 1                              # node id, starting at 1
 //! cluster = "demo"
+//! zone = "eu-west-1a"                   # optional: see docs/operating/zones.md
 //! data = "data/node-1"                  # relative paths are resolved from this file's directory
 //! cluster_secret_file = "cluster.secret"
 //! threads = 2                           # runtime threads; default: one per core
@@ -82,6 +83,8 @@ pub const CLUSTER_SECRET_SIZE_MIN: usize = 32;
 const THREAD_COUNT_MAX: usize = 1_024;
 /// Maximum number of nodes in a cluster.
 const NODE_COUNT_MAX: usize = 31;
+/// Longest zone name, as for a Kubernetes label.
+const ZONE_SIZE_MAX: usize = 63;
 /// Entries in the metadata's log before its older half is dropped.
 const METADATA_ENTRY_COUNT_DEFAULT: u64 = 10_000;
 /// Lower bound for `metadata_entries_max`, so that a slightly lagging follower does not need a snapshot.
@@ -134,6 +137,10 @@ pub struct Config {
     pub is_node_supplied: bool,
     /// Name of the cluster, the same on all nodes. A data directory is permanently tied to one cluster. Required.
     pub cluster: String,
+    /// The availability zone or rack of this node: up to 63 letters, digits, `.`, `_` and `-`. Replicas are spread over
+    /// the zones. `arqon node --zone` or `ARQON_ZONE` can supply it instead. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
     /// Directory for this node's data. Like all paths, it is relative to the directory of the configuration file.
     /// Required.
     pub data: PathBuf,
@@ -164,6 +171,10 @@ pub struct Config {
     /// ignored. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_secret_file: Option<PathBuf>,
+    /// Path of a second secret that this node accepts from other nodes, while the cluster secret is rotated. Default:
+    /// none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_secret_alternate_file: Option<PathBuf>,
     /// The addresses that this node listens on. Default: loopback only.
     #[serde(default)]
     pub listen: Listen,
@@ -243,7 +254,7 @@ pub struct Auth {
     #[serde(default)]
     pub strict_permissions: bool,
     /// Gives live jobs only to workers whose token names an approved operator version exactly (`execute:TYPE@VERSION`).
-    /// Set it to the same value on all nodes. Default: `false`.
+    /// All nodes enforce it as long as any node has it. Default: `false`.
     #[serde(default)]
     pub require_approval: bool,
     /// Public keys that verify token signatures. List several to rotate keys. Default: none.
@@ -429,6 +440,7 @@ impl Config {
         let folder = path.parent().unwrap_or(Path::new(""));
         config.data = folder.join(&config.data);
         config.cluster_secret_file = config.cluster_secret_file.map(|file| folder.join(file));
+        config.cluster_secret_alternate_file = config.cluster_secret_alternate_file.map(|file| folder.join(file));
         config.tls = config.tls.map(|tls| tls.relative_to(folder));
         config.admin.token_file = config.admin.token_file.map(|file| folder.join(file));
         config.tracing = config.tracing.map(|tracing| tracing.relative_to(folder));
@@ -489,6 +501,7 @@ impl Config {
         if self.threads.is_some_and(|threads| !(1..=THREAD_COUNT_MAX).contains(&threads)) {
             return reject("threads", format!("must be between 1 and {THREAD_COUNT_MAX}"));
         }
+        self.zone.as_deref().map_or(Ok(()), Self::check_zone)?;
         self.check_storage()?;
         self.listen_addresses()?;
         self.check_peers()?;
@@ -509,6 +522,18 @@ impl Config {
             );
         }
         Ok(())
+    }
+
+    /// Checks the name of a zone.
+    ///
+    /// # Errors
+    /// It is empty or too long, or has a character that is not allowed.
+    pub fn check_zone(zone: &str) -> Result<(), ConfigError> {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+        if (1..=ZONE_SIZE_MAX).contains(&zone.len()) && zone.bytes().all(is_allowed) {
+            return Ok(());
+        }
+        reject("zone", format!("{zone:?} is not valid; use 1 to {ZONE_SIZE_MAX} letters, digits, '.', '_' and '-'"))
     }
 
     /// The addresses to listen on.
@@ -627,15 +652,18 @@ impl Config {
     /// # Errors
     /// The file is unreadable, or the secret is too short or publicly known.
     pub fn secret(&self) -> Result<Vec<u8>, ConfigError> {
-        let key = "cluster_secret_file";
-        let text = match (&self.cluster_secret, &self.cluster_secret_file) {
-            (Some(secret), _) => return Ok(secret.0.clone().into_bytes()),
-            (None, None) => return Ok(DEV_SECRET.into()),
-            (None, Some(file)) => std::fs::read_to_string(file)
-                .map_err(|error| ConfigError { key: key.into(), problem: format!("{}: {error}", file.display()) })?,
-        };
+        match (&self.cluster_secret, &self.cluster_secret_file) {
+            (Some(secret), _) => Ok(secret.0.clone().into_bytes()),
+            (None, None) => Ok(DEV_SECRET.into()),
+            (None, Some(file)) => self.read_secret("cluster_secret_file", file),
+        }
+    }
+
+    fn read_secret(&self, key: &str, file: &Path) -> Result<Vec<u8>, ConfigError> {
+        let text =
+            std::fs::read_to_string(file).or_else(|error| reject(key, format!("{}: {error}", file.display())))?;
         self.check_secret(key, text.trim())?;
-        self.cluster_secret_file.as_deref().inspect(|file| warn_if_public(file));
+        warn_if_public(file);
         Ok(text.trim().into())
     }
 

@@ -4,6 +4,7 @@ mod components;
 mod listeners;
 mod operator_tracker;
 mod services;
+mod settings;
 
 pub use listeners::Listeners;
 
@@ -15,7 +16,7 @@ use arqon_storage::{Identity, Store};
 use futures_util::future::BoxFuture;
 use tokio::{
     sync::watch,
-    task::JoinHandle,
+    task::{JoinHandle, JoinSet},
     time::{interval, timeout},
 };
 
@@ -24,7 +25,7 @@ use crate::{
     archive::NodeArchive,
     capacity::{Capacity, gate::GatedListener},
     clock::Clock,
-    cluster::open_metadata,
+    cluster::{hand_over, keep_handing_over, open_metadata},
     config::{Config, ListenAddresses, keys::Keys},
     error::StartError,
     extensions::{Extensions, SpanExporter},
@@ -105,7 +106,7 @@ impl Node {
 
     fn start_with(
         config: Config,
-        Keys { secret, verifier, certificates, admin_access }: Keys,
+        Keys { secret, alternate_secret, verifier, certificates, admin_access }: Keys,
         listeners: Listeners,
         clock: Clock,
         store: Store,
@@ -114,6 +115,7 @@ impl Node {
         Box::pin(async move {
             let open_archive = |archive| NodeArchive::open(archive, extensions.object_stores.clone()).map(Arc::new);
             let archive = config.archive.as_ref().map(open_archive).transpose()?;
+            let settings = settings::of(&config, &verifier, &secret, alternate_secret.as_deref());
             let certificates = certificates.map(Arc::new);
             certificates.iter().for_each(|certificates| certificates.warn());
 
@@ -140,6 +142,7 @@ impl Node {
                 node,
                 cluster,
                 secret: secret.clone(),
+                alternate_secret: alternate_secret.clone(),
                 tls: certificates.as_ref().map(|certificates| certificates.peer()),
                 peer_listener: peer,
             };
@@ -167,7 +170,8 @@ impl Node {
             };
             let control_port = GatedListener { gate: capacity.control.clone(), listener: control_port };
             let resources = Resources {
-                stops: Arc::new(Stops::new(metadata.clone(), store.clone(), &secret)),
+                stops: Arc::new(Stops::new(metadata.clone(), store.clone(), &secret, alternate_secret.as_deref())),
+                settings,
                 config,
                 configured: nodes,
                 host: host.clone(),
@@ -242,14 +246,18 @@ impl Node {
         }
     }
 
-    /// Stops accepting, lets sessions drain, hands leadership over, flushes and closes the
+    /// Hands leadership over, stops accepting, lets sessions drain, flushes and closes the
     /// data directory.
     pub fn shutdown(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let Self { components, stopping, ports, tasks, .. } = self;
             let router = &components.router;
+            let health = &components.reports.health;
+            // Clients continue at the new leaders, however long the remaining steps take.
+            hand_over(router, health).await;
+            let mut handing_over = JoinSet::new();
+            handing_over.spawn(keep_handing_over(router.clone(), health.clone()));
             stopping.send_replace(true);
-            router.replicas.stop_leasing().await;
             join(ports, "clients").await;
             // By now, jobs in responses that never reached their workers have been returned to their queues.
             router.replicas.stop_leasing().await;
@@ -264,6 +272,7 @@ impl Node {
             if timeout(SHUTDOWN_TIMEOUT, router.host.shutdown()).await.is_err() {
                 tracing::warn!("Raft groups did not stop in time");
             }
+            handing_over.shutdown().await;
             components.tracer.flush().await;
             tracing::info!(node = router.node.0, "node stopped");
         })
@@ -274,6 +283,9 @@ fn open(config: &Config) -> Result<(Keys, Store), StartError> {
     let keys = Keys::read(config)?;
     let identity = Identity { cluster: config.cluster.clone(), node: config.node_id() };
     let store = Store::open(&config.data, identity, config.storage.options())?;
+    if let Ok(Some(warning)) = arqon_storage::barrier_warning(&config.data) {
+        tracing::warn!("{warning}");
+    }
     Ok((keys, store))
 }
 

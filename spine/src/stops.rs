@@ -32,17 +32,22 @@ pub(crate) struct Stops {
     store: Store,
     /// Signs latches, so that a gateway cannot invent a stop.
     key: hmac::Key,
+    /// Verifies the latches that other nodes sign while the cluster secret is rotated.
+    alternate_key: Option<hmac::Key>,
     /// Oldest first. A stop is removed soon after it is committed.
     announced: watch::Sender<Vec<OperatorStop>>,
 }
 
 impl Stops {
-    pub(crate) fn new(metadata: MetadataGroup, store: Store, cluster_secret: &[u8]) -> Self {
-        let key = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, cluster_secret), b"arqonbus stop latch");
+    pub(crate) fn new(metadata: MetadataGroup, store: Store, cluster_secret: &[u8], alternate: Option<&[u8]>) -> Self {
+        let derive = |secret: &[u8]| {
+            let key = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), b"arqonbus stop latch");
+            hmac::Key::new(hmac::HMAC_SHA256, key.as_ref())
+        };
         let saved = store.pending_stops().and_then(|bytes| PendingStops::decode(&*bytes).map_err(io::Error::other));
         let saved = saved.inspect_err(|error| tracing::error!(%error, "cannot read the uncommitted emergency stops"));
         let announced = watch::Sender::new(saved.unwrap_or_default().stops);
-        Self { metadata, store, key: hmac::Key::new(hmac::HMAC_SHA256, key.as_ref()), announced }
+        Self { metadata, store, key: derive(cluster_secret), alternate_key: alternate.map(derive), announced }
     }
 
     /// Acts on a stop that may not be committed yet.
@@ -93,7 +98,7 @@ impl Stops {
     /// Acts on the stop in a gateway's latch, if a node has signed it.
     pub(crate) fn adopt(&self, latch: &StopLatch) {
         if let Some((mac, encoded)) = latch.token.split_at_checked(SHA256_OUTPUT_LEN)
-            && hmac::verify(&self.key, encoded, mac).is_ok()
+            && self.alternate_key.iter().chain([&self.key]).any(|key| hmac::verify(key, encoded, mac).is_ok())
             && let Ok(stop) = OperatorStop::decode(encoded)
         {
             self.announce(&stop);

@@ -98,6 +98,26 @@ fn an_added_host_gets_the_next_id_and_ends_bootstrapping() {
 }
 
 #[test]
+fn an_added_host_gets_the_edited_settings_and_their_files() {
+    let folder = tempfile::tempdir().unwrap();
+    succeed(&mut init(folder.path(), "--host a --zone x --host b --zone y --out one"), b"");
+    let edited = folder.path().join("one/hosts/b");
+    let text =
+        fs::read_to_string(edited.join("node.toml")).unwrap().replace("[auth]", "[auth]\nrequire_approval = true");
+    fs::write(edited.join("node.toml"), text + "[archive]\nurl = 's3://bus'\nkey_file = 'backup.key'\n").unwrap();
+    fs::write(edited.join("backup.key"), "the key").unwrap();
+    let args = "--from one --host c --zone z --out two";
+    assert!(fail(&mut init(folder.path(), args), b"", 1).contains("`auth` differs"));
+    succeed(&mut init(folder.path(), &format!("{args} --like 2")), b"");
+    for (host, node, zone) in [("b", 2, "y"), ("c", 3, "z")] {
+        let config = arqon_spine::Config::load(&folder.path().join(format!("two/hosts/{host}/node.toml"))).unwrap();
+        assert_eq!((config.node, config.zone.as_deref(), config.peers.len()), (node, Some(zone), 3));
+        assert!(config.auth.require_approval);
+        assert_eq!(fs::read(config.archive.unwrap().key_file.unwrap()).unwrap(), b"the key");
+    }
+}
+
+#[test]
 fn bad_input_is_named_and_changes_nothing() {
     let folder = tempfile::tempdir().unwrap();
     for out in ["good", "mixed"] {
@@ -115,6 +135,7 @@ fn bad_input_is_named_and_changes_nothing() {
         ("--host a.example --host localhost --out new", 2, "cannot reach each other"),
         ("--host a.example:65530 --out new", 2, "use 1 to 65514"),
         ("--host a.example --name a/b --out new", 2, "--name"),
+        ("--host a --host b --zone x --out new", 2, "one --zone for each"),
         ("--host a.example --ttl 4000d --out new", 2, "the CA expires"),
     ] {
         let error = fail(&mut init(folder.path(), args), b"", code);

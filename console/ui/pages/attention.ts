@@ -22,11 +22,18 @@ export function clusterFindings(cluster: Schemas["ClusterStatusResponse"]): Find
   return findings([
     [cluster.metadata_leader === "0", "bad", "The cluster has no quorum", href],
     [cluster.leaderless_count, "bad", `No leader for ${counted(cluster.leaderless_count, "partition")}`, href],
-    ...cluster.nodes.flatMap(({ info, reachable, not_ready, problems }): Candidate[] => [
+    ...cluster.nodes.flatMap(({ info, reachable, not_ready, problems, differing_settings }): Candidate[] => [
       [!reachable, "bad", `Node ${info?.node ?? ""} is unreachable`, href],
       [reachable && not_ready, "warn", `Node ${info?.node ?? ""} is not ready: ${not_ready}`, href],
       [problems[0], "bad", `Node ${info?.node ?? ""}: ${problems[0] ?? ""}`, href],
+      [
+        problems.length > 1 && differing_settings.length,
+        "warn",
+        `Node ${info?.node ?? ""} differs from other nodes in ${differing_settings.join(", ")}`,
+        href,
+      ],
     ]),
+    ...cluster.zone_risks.map((risk): Candidate => [true, "warn", `Zones: ${risk}`, href]),
     [
       cluster.format < cluster.format_newest,
       "info",

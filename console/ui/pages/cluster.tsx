@@ -50,6 +50,9 @@ function Nodes({ cluster }: { cluster: Schemas["ClusterStatusResponse"] }): JSX.
           columns={[
             { title: "Node", cell: (node) => <strong>node {node.info?.node}</strong> },
             { title: "State", cell: (node) => <Badge state={stateOf(node)} /> },
+            ...(cluster.nodes.some((node) => node.zone)
+              ? [{ title: "Zone", cell: (node: Schemas["NodeStatus"]) => node.zone }]
+              : []),
             { title: "Address", kind: "fill", cell: (node) => <span class="mono">{node.info?.client_address}</span> },
             {
               title: "Metadata",

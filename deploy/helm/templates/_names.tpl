@@ -76,6 +76,10 @@ labels: {{- include "arqonbus.labels" . | nindent 2 }}
 {{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
+{{- define "arqonbus.anyAddress" -}}
+{{ if .Values.ipv6 }}[::]{{ else }}0.0.0.0{{ end }}
+{{- end }}
+
 {{- define "arqonbus.nodeHost" -}}
 {{ .root.Release.Name }}-node-{{ .ordinal }}.{{ .root.Release.Name }}-node-headless.{{ include "arqonbus.domain" .root }}
 {{- end }}

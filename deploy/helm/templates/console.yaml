@@ -22,7 +22,7 @@ spec:
             - --server={{ include "arqonbus.servers" .root }}
             - --ca=/etc/arqonbus/ca.crt
             - --log-json
-            - --listen=0.0.0.0:7715
+            - --listen={{ include "arqonbus.anyAddress" .root }}:7715
             - {{ print "--url=" .values.url | quote }}
             {{- if .hasTls }}
             - --certificate-file=/etc/arqonbus/tls.crt

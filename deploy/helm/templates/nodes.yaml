@@ -38,6 +38,17 @@ spec:
             - name: ARQON_NODE
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            {{- if and .values.zones .values.zoneLabel }}
+            {{- fail "set either nodes.zones or nodes.zoneLabel, not both" }}
+            {{- else if .values.zones }}
+            {{- if lt (len .values.zones) (int .values.count) }}{{ fail "nodes.zones needs one zone for each node" }}{{ end }}
+            - name: ARQON_ZONE
+              value: {{ join "," .values.zones | quote }}
+            {{- else if .values.zoneLabel }}
+            - name: ARQON_ZONE
+              valueFrom:
+                fieldRef: {fieldPath: "metadata.labels['{{ .values.zoneLabel }}']"}
+            {{- end }}
           ports:
             - {name: client, containerPort: 7700}
             - {name: peer, containerPort: 7701}

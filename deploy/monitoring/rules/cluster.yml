@@ -18,8 +18,34 @@ groups:
           summary: Node {{ $labels.instance }} cannot be scraped
           runbook_url: docs/operating/runbook.md#arqonnodedown
 
+      # A Pending pod has no address, so it leaves the targets instead of being down.
+      - alert: ArqonNodeMissing
+        expr: max by (arqon_cluster) (arqon_member_nodes) - count by (arqon_cluster) (up{job="arqonbus-node"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A node of the cluster is not among the scrape targets
+          runbook_url: docs/operating/runbook.md#arqonnodemissing
+
+      # Needs kube-state-metrics, because only Kubernetes knows how many Shields and operators should run.
+      - alert: ArqonPodsUnavailable
+        expr: |
+          max by (namespace, deployment) (
+            kube_deployment_status_replicas_unavailable{deployment=~".+-(shield|console|operator-.+)"}
+          ) > 0
+          and on (namespace) up{job="arqonbus-node"}
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Deployment {{ $labels.namespace }}/{{ $labels.deployment }} has pods that are missing or not ready
+          runbook_url: docs/operating/runbook.md#arqonpodsunavailable
+
       - alert: ArqonQuorumLost
-        expr: avg by (arqon_cluster) (up{job="arqonbus-node"}) <= 0.5
+        expr: |
+          sum by (arqon_cluster) (up{job="arqonbus-node"})
+            / (max by (arqon_cluster) (arqon_member_nodes) or count by (arqon_cluster) (up{job="arqonbus-node"})) <= 0.5
+          or 0 * max by (arqon_cluster) (max_over_time(up{job="arqonbus-node"}[6h]))
+            unless on (arqon_cluster) up{job="arqonbus-node"}
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -81,6 +107,22 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} leads no partitions because its clock is wrong
           runbook_url: docs/operating/runbook.md#arqonclockskew
+
+      - alert: ArqonSettingsDiffer
+        expr: max by (arqon_cluster, member, setting) (arqon_settings_differing) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.member }} differs from the others in {{ $labels.setting }}
+          runbook_url: docs/operating/runbook.md#arqonsettingsdiffer
+
+      - alert: ArqonZoneAtRisk
+        expr: max by (arqon_cluster, failed_zone) (arqon_zone_groups_at_risk) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Losing zone {{ $labels.failed_zone }} would leave partitions or the metadata without a quorum
+          runbook_url: docs/operating/runbook.md#arqonzoneatrisk
 
       - alert: ArqonTokenKeysMissing
         expr: arqon_token_keys_lacking > 0

@@ -207,6 +207,44 @@ tests:
     alert_rule_test:
       - {alertname: ArqonClockSkew, eval_time: 15m, exp_alerts: []}
 
+  - name: ArqonSettingsDiffer fires
+    interval: 1m
+    input_series:
+      - {series: 'arqon_settings_differing{instance="a", member="2", setting="archive"}', values: 1x60}
+    alert_rule_test:
+      - alertname: ArqonSettingsDiffer
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, member: "2", setting: archive}
+            exp_annotations:
+              summary: Node 2 differs from the others in archive
+              runbook_url: docs/operating/runbook.md#arqonsettingsdiffer
+  - name: ArqonSettingsDiffer is quiet during a rolling change
+    interval: 1m
+    input_series:
+      - {series: 'arqon_settings_differing{instance="a", member="2", setting="archive"}', values: 1x10 stale}
+    alert_rule_test:
+      - {alertname: ArqonSettingsDiffer, eval_time: 10m, exp_alerts: []}
+
+  - name: ArqonZoneAtRisk fires
+    interval: 1m
+    input_series:
+      - {series: 'arqon_zone_groups_at_risk{instance="a", failed_zone="a"}', values: 1x60}
+    alert_rule_test:
+      - alertname: ArqonZoneAtRisk
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, failed_zone: a}
+            exp_annotations:
+              summary: Losing zone a would leave partitions or the metadata without a quorum
+              runbook_url: docs/operating/runbook.md#arqonzoneatrisk
+  - name: ArqonZoneAtRisk is quiet during a rolling change
+    interval: 1m
+    input_series:
+      - {series: 'arqon_zone_groups_at_risk{instance="a", failed_zone="a"}', values: 1x10 stale}
+    alert_rule_test:
+      - {alertname: ArqonZoneAtRisk, eval_time: 10m, exp_alerts: []}
+
   - name: ArqonTokenKeysMissing fires
     interval: 1m
     input_series:
@@ -244,3 +282,89 @@ tests:
       - {series: 'arqon_overloaded_total{instance="a"}', values: 0+1x60}
     alert_rule_test:
       - {alertname: ArqonBackpressure, eval_time: 25m, exp_alerts: []}
+
+  - name: ArqonNodeMissing fires from when a node leaves the targets until it is removed
+    interval: 1m
+    input_series:
+      - {series: 'up{job="arqonbus-node", arqon_cluster="c", instance="a"}', values: 1x60}
+      - {series: 'up{job="arqonbus-node", arqon_cluster="c", instance="b"}', values: 1x60}
+      - {series: 'up{job="arqonbus-node", arqon_cluster="c", instance="c"}', values: 1x10 stale}
+      - {series: 'arqon_member_nodes{arqon_cluster="c", instance="a"}', values: 3x30 2x30}
+    alert_rule_test:
+      - alertname: ArqonNodeMissing
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, arqon_cluster: c}
+            exp_annotations:
+              summary: A node of the cluster is not among the scrape targets
+              runbook_url: docs/operating/runbook.md#arqonnodemissing
+      - {alertname: ArqonNodeMissing, eval_time: 13m, exp_alerts: []}
+      - {alertname: ArqonNodeMissing, eval_time: 40m, exp_alerts: []}
+
+  - name: ArqonQuorumLost counts nodes that left the targets
+    interval: 1m
+    input_series:
+      - {series: 'up{job="arqonbus-node", arqon_cluster="c", instance="a"}', values: 1x60}
+      - {series: 'up{job="arqonbus-node", arqon_cluster="c", instance="b"}', values: 1x20 stale}
+      - {series: 'up{job="arqonbus-node", arqon_cluster="c", instance="c"}', values: 1x10 stale}
+      - {series: 'arqon_member_nodes{arqon_cluster="c", instance="a"}', values: 3x60}
+    alert_rule_test:
+      - alertname: ArqonQuorumLost
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: critical, arqon_cluster: c}
+            exp_annotations:
+              summary: At least half of the nodes cannot be scraped
+              runbook_url: docs/operating/runbook.md#arqonquorumlost
+      - {alertname: ArqonQuorumLost, eval_time: 19m, exp_alerts: []}
+
+  - name: ArqonQuorumLost fires when all nodes left the targets
+    interval: 1m
+    input_series:
+      - {series: 'up{job="arqonbus-node", arqon_cluster="c", instance="a"}', values: 1x10 stale}
+    alert_rule_test:
+      - alertname: ArqonQuorumLost
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: critical, arqon_cluster: c}
+            exp_annotations:
+              summary: At least half of the nodes cannot be scraped
+              runbook_url: docs/operating/runbook.md#arqonquorumlost
+      - {alertname: ArqonQuorumLost, eval_time: 9m, exp_alerts: []}
+      - {alertname: ArqonQuorumLost, eval_time: 7h, exp_alerts: []}
+
+  - name: ArqonPodsUnavailable fires for a Shield, but not for other applications
+    interval: 1m
+    input_series:
+      - {series: 'up{job="arqonbus-node", namespace="bus"}', values: 1x60}
+      - {series: 'kube_deployment_status_replicas_unavailable{namespace="bus", deployment="bus-shield"}', values: 1x20 0x40}
+      - {series: 'kube_deployment_status_replicas_unavailable{namespace="other", deployment="bus-shield"}', values: 1x60}
+      - {series: 'kube_deployment_status_replicas_unavailable{namespace="bus", deployment="web"}', values: 1x60}
+    alert_rule_test:
+      - alertname: ArqonPodsUnavailable
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: bus, deployment: bus-shield}
+            exp_annotations:
+              summary: Deployment bus/bus-shield has pods that are missing or not ready
+              runbook_url: docs/operating/runbook.md#arqonpodsunavailable
+      - {alertname: ArqonPodsUnavailable, eval_time: 5m, exp_alerts: []}
+      - {alertname: ArqonPodsUnavailable, eval_time: 30m, exp_alerts: []}
+
+  - name: ArqonPodsUnavailable fires for an operator, but not for other applications
+    interval: 1m
+    input_series:
+      - {series: 'up{job="arqonbus-node", namespace="bus"}', values: 1x60}
+      - {series: 'kube_deployment_status_replicas_unavailable{namespace="bus", deployment="bus-operator-helios"}', values: 1x20 0x40}
+      - {series: 'kube_deployment_status_replicas_unavailable{namespace="other", deployment="bus-operator-helios"}', values: 1x60}
+      - {series: 'kube_deployment_status_replicas_unavailable{namespace="bus", deployment="web"}', values: 1x60}
+    alert_rule_test:
+      - alertname: ArqonPodsUnavailable
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: bus, deployment: bus-operator-helios}
+            exp_annotations:
+              summary: Deployment bus/bus-operator-helios has pods that are missing or not ready
+              runbook_url: docs/operating/runbook.md#arqonpodsunavailable
+      - {alertname: ArqonPodsUnavailable, eval_time: 5m, exp_alerts: []}
+      - {alertname: ArqonPodsUnavailable, eval_time: 30m, exp_alerts: []}

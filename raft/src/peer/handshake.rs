@@ -39,6 +39,8 @@ const DOWNGRADE_MARKER: [u8; 8] = *b"ARQNDOWN";
 #[derive(Clone)]
 pub(crate) struct Secret {
     key: hmac::Key,
+    /// Accepted from peers, and never used for this node's proofs.
+    alternate: Option<hmac::Key>,
     cluster: String,
     versions: VersionRange,
 }
@@ -65,7 +67,12 @@ struct Transcript<'a> {
 impl Secret {
     pub(crate) fn new(cluster: &str, secret: &[u8]) -> Self {
         let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
-        Self { key, cluster: cluster.to_owned(), versions: PEER_VERSIONS }
+        Self { key, alternate: None, cluster: cluster.to_owned(), versions: PEER_VERSIONS }
+    }
+
+    /// Also accepts peers that have the `alternate` secret.
+    pub(crate) fn or(self, alternate: Option<&[u8]>) -> Self {
+        Self { alternate: alternate.map(|secret| hmac::Key::new(hmac::HMAC_SHA256, secret)), ..self }
     }
 
     fn message(&self, side: &str, transcript: &Transcript<'_>) -> Vec<u8> {
@@ -91,7 +98,9 @@ impl Secret {
     }
 
     fn check(&self, side: &str, transcript: &Transcript<'_>, proof: &[u8]) -> io::Result<()> {
-        hmac::verify(&self.key, &self.message(side, transcript), proof)
+        let verify = |key: &hmac::Key| hmac::verify(key, &self.message(side, transcript), proof);
+        verify(&self.key)
+            .or_else(|mismatch| self.alternate.as_ref().map_or(Err(mismatch), verify))
             .map_err(|_| reject(format!("the {side} side does not have this cluster's secret")))
     }
 

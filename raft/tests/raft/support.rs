@@ -77,7 +77,14 @@ pub async fn open_node(
     peer_listener: TcpListener,
     tls: Option<PeerTls>,
 ) -> Result<Node, OpenError> {
-    let options = HostOptions { node: NodeId(id), cluster: "test".into(), secret: vec![1; 32], tls, peer_listener };
+    let options = HostOptions {
+        node: NodeId(id),
+        cluster: "test".into(),
+        secret: vec![1; 32],
+        alternate_secret: None,
+        tls,
+        peer_listener,
+    };
     let host = Host::start(options, store);
     host.set_peers(addresses.to_vec());
     let applied = Sizes::default();

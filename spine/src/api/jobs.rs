@@ -14,7 +14,7 @@ use arqon_proto::{GroupId, Session, wire};
 
 use super::{Credentials, access::WorkerAccess, approvals::Approvals, authorize};
 use crate::{
-    error::Error,
+    error::{Error, not_leader},
     metadata::ExpectedTopic,
     operators::Operators,
     partition::{Operator, Partition, WorkReply},
@@ -114,10 +114,12 @@ impl JobApi {
         request: wire::Work,
         operator: Option<Operator>,
     ) -> WorkReply {
-        if !self.approvals.is_required {
-            return partition.lease_jobs(request, operator).await;
+        // A node that is catching up cannot check approval, but it can still redirect the worker.
+        if self.router.metadata.is_starting() && !partition.group().is_ready() {
+            let leader = partition.group().leader().filter(|leader| *leader != self.router.node);
+            return Err(not_leader(leader.and_then(|leader| self.router.client_address(leader))));
         }
-        Box::pin(self.approvals.lease(session, partition, request, operator.unwrap_or_default())).await
+        Box::pin(self.approvals.lease(session, partition, request, operator)).await
     }
 
     pub(crate) async fn ack(&self, credentials: &Credentials, request: wire::Ack) -> Result<wire::Settled, Error> {

@@ -82,7 +82,7 @@ impl LifecycleApi {
         let last: BTreeMap<_, _> = of_type.map(|(_, promotion)| (&*promotion.topic, &promotion.version)).collect();
         let queues: Vec<_> =
             last.into_iter().filter(|(_, promoted)| *promoted == version).map(|(queue, _)| queue).collect();
-        (self.approvals.is_required && !queues.is_empty()).then(|| {
+        (self.approvals.is_required() && !queues.is_empty()).then(|| {
             format!(
                 "this version is promoted on {}, so the versions that it retired get no jobs either; undo that with \
                  `arqon replay promote REPLAY --undo`, or promote another version",
@@ -108,7 +108,7 @@ impl LifecycleApi {
             true => Vec::new(),
             false => self.replay_queues(session, operator_type, queues_of_version).await,
         };
-        let require_approval = self.approvals.is_required;
+        let require_approval = self.approvals.is_required();
         Ok(Listing { response: wire::ListOperatorVersionsResponse { versions, require_approval, queues }, is_current })
     }
 

@@ -1,4 +1,4 @@
-//! Balances preferred leaders across the nodes.
+//! Balances preferred leaders across the nodes, and replicas across the zones.
 //!
 //! ```text
 //!   replicas [2 1 3]        the first replica is the preferred leader (leadership.rs)
@@ -38,6 +38,9 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of concurrent preferred leader changes.
 const CHANGE_COUNT_MAX: usize = 8;
 
+/// No replica is moved to another zone while this many partitions are moving.
+const MOVE_COUNT_MAX: usize = 4;
+
 /// A change of a group's preferred leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Change {
@@ -75,6 +78,35 @@ impl Balancer {
                 Err(error) => {
                     tracing::debug!(group, error = error.message, "cannot change the preferred leader");
                     return;
+                }
+            }
+        }
+    }
+
+    /// Moves a few replicas out of zones that their quorum depends on. Runs on the metadata leader.
+    pub(crate) async fn balance_zones(&self) {
+        let metadata = &self.router.metadata;
+        if metadata.published().state.zone_moves(|_| true).is_empty() {
+            return;
+        }
+        let mut statuses = self.statuses().await;
+        let (settled, _) = settled(&metadata.published().state, &statuses);
+        statuses.retain(|_, status| status.may_lead);
+        for _ in 0..MOVE_COUNT_MAX {
+            let published = metadata.published();
+            let placements = published.state.topics().flat_map(|topic| &topic.partitions);
+            if placements.filter(|at| !at.target.is_empty()).count() >= MOVE_COUNT_MAX {
+                return;
+            }
+            let moves = published.state.zone_moves(|node| statuses.contains_key(&node));
+            let Some(change) = moves.into_iter().find(|change| settled.contains(&change.group)) else { return };
+            let wire::MovePartitionCommand { group, from, to } = change;
+            match metadata.submit_once(Command::MovePartition(change)).await {
+                Ok(()) => tracing::info!(group, from, to, "moving a replica to another zone"),
+                Err(error) => {
+                    tracing::debug!(group, error = error.message, "cannot move a replica to another zone");
+                    // That node may be at its capacity.
+                    statuses.remove(&to);
                 }
             }
         }

@@ -7,6 +7,7 @@
 //!                      lost its data before then would be mistaken for a new node and vote again
 //!                      a replica is quarantined: ReplaceReplica, one at a time
 //!                      a partition is under-replicated: ExtendPartition, one at a time
+//!                      a quorum depends on one zone: MovePartition, a few at a time (balance.rs)
 //!                      otherwise, if leadership is unbalanced: PreferLeader, a few at a time (balance.rs)
 //! ```
 //!
@@ -225,6 +226,7 @@ pub(crate) async fn run_upkeep(reports: Arc<Reports>, balancer: Arc<Balancer>, m
             }
         }
         if to_extend.is_none() && lost.is_none() {
+            balancer.balance_zones().await;
             balancer.balance_leaders().await;
         }
     }

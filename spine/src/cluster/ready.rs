@@ -230,6 +230,10 @@ impl Readiness {
         if self.router.metadata.is_starting() || !self.router.replicas.complete(&published.state) {
             return;
         }
+        if published.state.lacks_settings(&reports.settings) {
+            self.lock().lags = Some("the node's settings are not recorded in the metadata yet".to_owned());
+            return;
+        }
         let reports = reports.collect().await;
         let open = self.router.replicas.open();
         let mut last_check = self.lock();

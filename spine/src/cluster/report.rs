@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{FORMAT_NEWEST, GroupId, NodeId, PEER_VERSIONS};
+use arqon_proto::{FORMAT_NEWEST, GroupId, NodeId, PEER_VERSIONS, wire};
 use arqon_raft::Group;
 
 use super::{
@@ -36,6 +36,7 @@ pub(crate) struct Reports {
     pub membership: Arc<Membership>,
     /// Version of the binary that runs the node.
     pub program: String,
+    pub settings: wire::NodeSettings,
 }
 
 impl Reports {
@@ -76,6 +77,7 @@ impl Reports {
             moves: self.membership.moves(),
             slow: self.health.is_slow.load(Ordering::Relaxed),
             program: self.program.clone(),
+            settings: Some(self.settings.clone()),
             peer_version_max: PEER_VERSIONS.max(),
             format_max: FORMAT_NEWEST,
             not_ready: self.readiness.not_ready().unwrap_or_default(),

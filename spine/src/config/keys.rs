@@ -11,6 +11,7 @@ use crate::clock;
 /// The credentials that the configuration refers to.
 pub(crate) struct Keys {
     pub(crate) secret: Vec<u8>,
+    pub(crate) alternate_secret: Option<Vec<u8>>,
     pub(crate) verifier: Verifier,
     pub(crate) certificates: Option<Certificates>,
     pub(crate) admin_access: Access,
@@ -26,7 +27,10 @@ impl Keys {
         config.archive.as_ref().map(super::Archive::key).transpose()?;
         let certificates = Certificates::open(config)?;
         let (secret, verifier) = (config.secret()?, config.verifier()?);
-        Ok(Self { secret, verifier, certificates, admin_access: admin::open(config)? })
+        let alternate = config.cluster_secret_alternate_file.as_deref();
+        let alternate_secret =
+            alternate.map(|file| config.read_secret("cluster_secret_alternate_file", file)).transpose()?;
+        Ok(Self { secret, alternate_secret, verifier, certificates, admin_access: admin::open(config)? })
     }
 }
 

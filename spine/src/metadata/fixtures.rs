@@ -115,6 +115,7 @@ fn format_1_matches_its_fixture() {
         exclusive: false,
         local_retention_ms: 0,
         local_retention_bytes: 0,
+        keep_key_order: false,
     };
     assert_eq!(*jobs.config, expected);
     let on = |list: &[wire::ReplicaNode]| list.iter().map(|at| at.node).collect::<Vec<_>>();
@@ -639,4 +640,52 @@ fn format_14_matches_its_fixture() {
     let state = MetadataState::decode(&bytes).unwrap();
     let canaries: Vec<_> = state.canaries().iter().map(|it| (it.phase(), it.share)).collect();
     assert_eq!(canaries, [(wire::CanaryPhase::Completed, 1_000_000), (wire::CanaryPhase::RolledBack, 50_000)]);
+}
+
+#[test]
+fn format_15_matches_its_fixture() {
+    use prost::Message;
+    let mut state = state();
+    let mut run = |command: Command| state.apply(wire::MetadataCommand { command: Some(command) }).map(drop);
+    let nodes = [(1, "a"), (2, "a"), (5, "b"), (6, "c")].map(|(node, zone)| {
+        let setting = |key: &str, is_set, fingerprint| wire::SharedSetting { key: key.into(), is_set, fingerprint };
+        let shared = vec![
+            setting("auth.require_approval", node == 2, Bytes::new()),
+            setting("auth.keys", true, Bytes::from_static(b"1234")),
+        ];
+        wire::NodeSettings { node, zone: zone.into(), shared }
+    });
+    let record = Command::RecordSettings(wire::RecordSettingsCommand { nodes: nodes.into() });
+    assert!(run(record.clone()).unwrap_err().message.contains("finish-upgrade"));
+    let add = |node| Command::AddNode(wire::AddNodeCommand { info: Some(info(node)) });
+    let ordered = wire::TopicConfig {
+        name: "c".into(),
+        partitions: 4,
+        retention_ms: 60_000,
+        keep_key_order: true,
+        ..Default::default()
+    };
+    let alter = wire::AlterTopicCommand {
+        tenant: "acme".into(),
+        name: "b".into(),
+        topic_id: self::state().topic("acme", "b").unwrap().id,
+        strict_retention: Some(true),
+        keep_key_order: Some(true),
+        ..Default::default()
+    };
+    let raise = Command::RaiseFormat(wire::RaiseFormatCommand { format: 15 });
+    for command in [raise, add(5), add(6), record, topic(ordered, b""), Command::AlterTopic(alter)] {
+        run(command).unwrap();
+    }
+    // Only a restore sets the hold.
+    let restore_hold = Some(wire::RestoreHold { backup_time_ms: TIME_MS, next_topic: 7 });
+    let encoded = wire::MetadataState { restore_hold, ..Message::decode(state.encode()).unwrap() }.encode_to_vec();
+    let bytes = state_fixture("metadata-state-v15.bin", &encoded);
+    assert_eq!(bytes, encoded);
+    let mut read = MetadataState::decode(&bytes).unwrap();
+    assert_eq!(read.encode(), encoded);
+    assert!(read.requires_approval() && read.topic("acme", "b").unwrap().config.keep_key_order);
+    let release = Command::ReleaseRetention(wire::ReleaseRetentionRequest {});
+    read.apply(wire::MetadataCommand { command: Some(release) }).unwrap();
+    assert_eq!(read.encode(), state.encode());
 }

@@ -25,8 +25,8 @@ use crate::{
     clock,
     error::{Error, ErrorKind, error},
     peer::{
-        Numbers, Opaque, call,
-        requests::{GetCommitted, SubmitCommand, format_max},
+        Numbers, Opaque, call, call_with_timeout,
+        requests::{GetCommitted, GetReport, SubmitCommand},
         rpc_error,
     },
 };
@@ -371,7 +371,7 @@ impl MetadataGroup {
             ));
         }
         let status = self.group.status();
-        let leader = status.leader.filter(|leader| *leader != self.node);
+        let leader = status.leader.filter(|leader| *leader != self.node && self.host.peer_reachable(*leader));
         match leader {
             Some(leader) if !status.is_leader => {
                 let outcome = call::<SubmitCommand>(&self.host, leader, &Opaque(command)).await.map_err(rpc_error)?;
@@ -484,6 +484,19 @@ impl MetadataGroup {
         }
     }
 
+    /// Keeps this node's settings recorded in the metadata, from the format that stores them on.
+    pub(crate) async fn record_settings(self, settings: wire::NodeSettings) {
+        self.caught_up().await;
+        let mut published = self.watch();
+        while published.wait_for(|now| now.state.lacks_settings(&settings)).await.is_ok() {
+            let command = wire::RecordSettingsCommand { nodes: vec![settings.clone()] };
+            if let Err(error) = self.submit(Command::RecordSettings(command)).await {
+                tracing::debug!(error = error.message, "cannot record the settings of this node");
+            }
+            timeout(Duration::from_secs(1), published.changed()).await.ok();
+        }
+    }
+
     /// Trims the older half of the local log whenever it has more than `entries_max` applied entries, until the group
     /// stops. Each replica does this independently: the state includes the trimmed entries, and a follower that lacks
     /// some gets the snapshot at the leader's log start.
@@ -546,26 +559,27 @@ impl MetadataGroup {
         }
     }
 
-    /// Whether the cluster has stored nothing yet and all nodes support the newest format. It can then start with that
-    /// format, without an upgrade step.
-    async fn may_start_with_newest_format(&self, state: &MetadataState) -> bool {
+    /// The next command towards the newest format, if the cluster has stored nothing yet and all nodes support it. The
+    /// nodes' settings come first, so that they apply to the internal topics and to the first request.
+    async fn start_with_newest_format(&self, state: &MetadataState) -> Option<Command> {
         if state.format() >= FORMAT_NEWEST || state.had_topics() {
-            return false;
+            return None;
         }
-        let deadline = Instant::now() + BOOTSTRAP_TIMEOUT;
-        for info in state.nodes().iter().filter(|info| info.node != self.node.0) {
+        if state.node_settings(self.node.0).is_some() {
+            return Some(Command::RaiseFormat(wire::RaiseFormatCommand { format: FORMAT_NEWEST }));
+        }
+        let (deadline, mut nodes) = (Instant::now() + BOOTSTRAP_TIMEOUT, Vec::new());
+        for info in state.nodes() {
             // Each has opened its replica and may not take requests yet.
-            let format = loop {
-                match format_max(&self.host, NodeId(info.node)).await {
-                    None if Instant::now() < deadline => sleep(RETRY_DELAY).await,
-                    format => break format,
+            let report = loop {
+                match call_with_timeout::<GetReport>(REFRESH_TIMEOUT, &self.host, NodeId(info.node), &()).await {
+                    Err(_) if Instant::now() < deadline => sleep(RETRY_DELAY).await,
+                    report => break report.ok()?,
                 }
             };
-            if format.is_none_or(|format| format < FORMAT_NEWEST) {
-                return false;
-            }
+            nodes.push(report.settings.filter(|_| report.format_max >= FORMAT_NEWEST)?);
         }
-        true
+        Some(Command::RecordSettings(wire::RecordSettingsCommand { nodes }))
     }
 
     // Returns when something went wrong and should be tried again.
@@ -580,8 +594,10 @@ impl MetadataGroup {
                     continue;
                 }
                 Command::FormCluster(wire::FormClusterCommand { nodes: nodes.to_vec() })
-            } else if published.lease_keys.is_empty() && self.may_start_with_newest_format(&published.state).await {
-                Command::RaiseFormat(wire::RaiseFormatCommand { format: FORMAT_NEWEST })
+            } else if published.lease_keys.is_empty()
+                && let Some(command) = self.start_with_newest_format(&published.state).await
+            {
+                command
             } else if published.lease_keys.is_empty() || Instant::now() >= key_due {
                 match new_lease_key(&published.state) {
                     Ok(command) => command,
@@ -596,7 +612,9 @@ impl MetadataGroup {
                 continue;
             };
             let is_key = matches!(command, Command::AddLeaseKey(_));
+            let is_settings = matches!(command, Command::RecordSettings(_));
             match self.submit(command).await {
+                Ok(()) if is_settings => {}
                 Ok(()) if is_key => key_due = Instant::now() + LEASE_KEY_LIFETIME,
                 Ok(()) => {
                     tracing::info!(

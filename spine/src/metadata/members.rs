@@ -177,6 +177,7 @@ impl MetadataState {
             return Err(invalid("node", format!("node {node} is the only node and cannot be removed")));
         }
         self.nodes.retain(|info| info.node != node);
+        self.forget_removed_nodes();
         Ok(())
     }
 
@@ -246,15 +247,15 @@ impl MetadataState {
         self.nodes.iter_mut().filter(|info| info.node == node).for_each(|info| info.leaving = leaving);
     }
 
-    /// Moves each replica on `node` to the remaining node with the fewest replicas.
+    /// Moves each replica on `node` to the least loaded node of the zones with the fewest replicas of its partition.
     fn move_all_from(&mut self, node: u64) {
-        let mut load = self.load();
+        let (mut load, zones) = (self.load(), self.zones());
         let (addresses, mut next_replica) = (self.nodes.clone(), self.next_replica);
         for placement in self.placements() {
             let mut target = wanted_replicas(placement).to_vec();
             let Some(at) = target.iter().position(|at| at.node == node) else { continue };
             let free = load.iter_mut().filter(|(_, other)| target.iter().all(|at| at.node != *other));
-            let Some(least) = free.min() else {
+            let Some(least) = free.min_by_key(|load| (zones.neighbours(load.1, &target, Some(node)), **load)) else {
                 // This is an internal topic: a node that user topics need is not allowed to leave.
                 if target.len() > 1 {
                     target.remove(at);
@@ -313,7 +314,7 @@ impl MetadataState {
         if to.leaving {
             return Err(invalid("to", format!("node {} is being decommissioned", command.to)));
         }
-        let replica = self.next_replica;
+        let (replica, zones) = (self.next_replica, self.zones());
         let placement = self.placement(command.group)?;
         if !placement.target.is_empty() {
             let message = "the partition is already being moved; wait for the move or cancel it";
@@ -325,6 +326,7 @@ impl MetadataState {
         if replica_entry_on(placement, command.to).is_some() {
             return Err(invalid("to", format!("the partition already has a replica on node {}", command.to)));
         }
+        zones.check_move(placement, command.from, command.to)?;
         placement.target = placement.replicas.clone();
         placement.target[at] = wire::ReplicaNode { replica, node: to.node, peer_address: to.peer_address };
         self.next_replica += 1;
@@ -374,7 +376,7 @@ impl MetadataState {
     pub(super) fn extend_partition(&mut self, group: u64) -> Result<(), Error> {
         let topic = self.topics().find(|topic| topic.partitions.iter().any(|at| at.group == group));
         let wanted = topic.map_or(0, |topic| topic.config.replication as usize);
-        let load = self.load();
+        let (load, zones) = (self.load(), self.zones());
         let (nodes, replica) = (self.nodes.clone(), self.next_replica);
         let placement = self.placement(group)?;
         if !placement.target.is_empty() || placement.replicas.len() >= wanted {
@@ -384,7 +386,8 @@ impl MetadataState {
             ));
         }
         let is_free = |node: &u64| placement.replicas.iter().all(|at| at.node != *node);
-        let least = load.iter().filter(|(_, node)| is_free(node)).min();
+        let free = load.iter().filter(|(_, node)| is_free(node));
+        let least = free.min_by_key(|load| (zones.neighbours(load.1, &placement.replicas, None), **load));
         let Some(info) = least.and_then(|(_, node)| nodes.iter().find(|info| info.node == *node)) else {
             return Err(invalid("group", "no node is available for another replica"));
         };
@@ -410,7 +413,7 @@ impl MetadataState {
     }
 
     /// Replica count and id of each node that is not leaving.
-    fn load(&self) -> Vec<(u64, u64)> {
+    pub(super) fn load(&self) -> Vec<(u64, u64)> {
         let remaining_nodes = self.nodes.iter().filter(|info| !info.leaving);
         let all = || self.topics().flat_map(|topic| &topic.partitions).flat_map(wanted_replicas);
         remaining_nodes.map(|info| (all().filter(|at| at.node == info.node).count() as u64, info.node)).collect()
@@ -419,6 +422,7 @@ impl MetadataState {
     /// Removes the lost nodes and reduces every partition to its surviving replicas.
     pub(super) fn recover_unsafely(&mut self, command: wire::UnsafeRecoveryCommand) -> Result<(), Error> {
         self.nodes.retain(|info| !command.lost.contains(&info.node));
+        self.forget_removed_nodes();
         // The lost nodes may have allocated ids that no survivor knows about.
         self.next_group += LOST_ID_COUNT_MAX;
         let mut next_replica = self.next_replica + LOST_ID_COUNT_MAX;

@@ -1,6 +1,6 @@
 //! What nodes report to each other about their health and their replicas.
 
-use arqon_proto::{GroupId, RaftIndex};
+use arqon_proto::{GroupId, RaftIndex, wire};
 use prost::Message;
 
 /// A node's response to a health check.
@@ -83,6 +83,9 @@ pub(crate) struct Report {
     /// The number of partition replicas that it can hold; 0 if not reported.
     #[prost(uint64, tag = "14")]
     pub replica_count_max: u64,
+    /// Absent from versions that do not report them.
+    #[prost(message, optional, tag = "30")]
+    pub settings: Option<wire::NodeSettings>,
 }
 
 impl Report {

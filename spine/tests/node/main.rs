@@ -25,6 +25,7 @@ mod ready;
 mod results;
 mod revocation;
 mod rotation;
+mod settings;
 mod shields;
 mod shutdown;
 mod stalled_clients;

@@ -1,5 +1,5 @@
-//! Rolling rotation of signing keys, certificates and the CA, as described in docs/operating/operations.md, while
-//! clients publish, consume and work.
+//! Rolling rotation of the cluster secret, signing keys, certificates and the CA, as described in
+//! docs/operating/operations.md, while clients publish, consume and work.
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::{
@@ -117,7 +117,10 @@ async fn keys_and_certificates_rotate_without_interrupting_clients() {
     let reader = tokio::spawn(read(files.client(&cluster).await, "events"));
     let worker = tokio::spawn(work(files.client(&cluster).await));
 
-    // Clients and nodes trust both CAs, and the nodes accept both keys.
+    // Clients and nodes trust both CAs, and the nodes accept both keys and both secrets.
+    let (old_secret, new_secret) = (folder.path().join("old.secret"), folder.path().join("new.secret"));
+    write(&old_secret, &cluster.configs[0].cluster_secret.as_ref().unwrap().0);
+    write(&new_secret, "another secret of at least 32 bytes");
     let both = folder.path().join("both.pem");
     write(&both, &format!("{}{}", old.ca, new.ca));
     write(&files.ca, &format!("{}{}", old.ca, new.ca));
@@ -128,10 +131,11 @@ async fn keys_and_certificates_rotate_without_interrupting_clients() {
     each_node(&mut cluster, |config| {
         config.tls.as_mut().unwrap().ca_file.clone_from(&both);
         config.auth.keys.push(key.clone());
+        config.cluster_secret_alternate_file = Some(new_secret.clone());
     })
     .await;
 
-    // Tokens are signed with the new key, and the nodes present certificates from the new CA.
+    // Tokens are signed with the new key, and the nodes present the new secret and certificates from the new CA.
     let signer = TokenSigner::from_pem(TokenAlgorithm::EdDSA, None, pair.private_key_pem.as_bytes()).unwrap();
     cluster.signer = Arc::new(signer);
     write(&files.token, &cluster.admin());
@@ -140,14 +144,17 @@ async fn keys_and_certificates_rotate_without_interrupting_clients() {
         let tls = config.tls.as_mut().unwrap();
         tls.certificate_file.clone_from(&certificates.certificate_file);
         tls.key_file.clone_from(&certificates.key_file);
+        (config.cluster_secret, config.cluster_secret_file) = (None, Some(new_secret.clone()));
+        config.cluster_secret_alternate_file = Some(old_secret.clone());
     })
     .await;
 
-    // Remove the old key and CA.
+    // Remove the old key, secret and CA.
     write(&files.ca, &new.ca);
     each_node(&mut cluster, |config| {
         config.tls.as_mut().unwrap().ca_file.clone_from(&certificates.ca_file);
         config.auth.keys.remove(0);
+        config.cluster_secret_alternate_file = None;
     })
     .await;
 

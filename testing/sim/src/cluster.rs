@@ -123,6 +123,8 @@ fn config(number: u8, count: u8, public_key_file: &Path) -> Config {
         threads: None,
         cluster_secret: Some(Secret("the nodes of a simulation know this".to_owned())),
         cluster_secret_file: None,
+        cluster_secret_alternate_file: None,
+        zone: None,
         listen: Listen {
             client: address(number, CLIENT_PORT),
             peer: address(number, PEER_PORT),

@@ -160,6 +160,8 @@ impl Cluster {
             threads: None,
             cluster_secret: Some(Secret("a secret for tests of 32 bytes or more".into())),
             cluster_secret_file: None,
+            cluster_secret_alternate_file: None,
+            zone: None,
             listen: Listen {
                 client: at.client.to_string(),
                 peer: at.peer.to_string(),

@@ -16,6 +16,7 @@
 
 mod authority;
 mod configs;
+mod earlier;
 mod inventory;
 mod tree;
 
@@ -27,6 +28,7 @@ use arqon_proto::check_tenant;
 use serde_json::json;
 
 use self::authority::{Authority, Usage};
+use self::earlier::Earlier;
 use self::inventory::{Address, Host, Inventory};
 use self::tree::Tree;
 use crate::files::file_failed;
@@ -46,13 +48,19 @@ pub struct InitArgs {
     /// and health checks and metrics PORT+20 (node) and PORT+21 (Shield).
     #[arg(long = "host", value_name = "HOST[:PORT]", required_unless_present = "from")]
     hosts: Vec<Address>,
+    /// Availability zone or rack of each --host, in the same order; repeatable
+    #[arg(long = "zone", value_name = "ZONE", requires = "hosts", value_parser = inventory::parse_zone)]
+    zones: Vec<String>,
     /// Directory to write; must be new or empty
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// Keep the hosts, CA, keys and secrets of an earlier run in DIR: renews certificates and tokens, and adds each
-    /// --host
+    /// Keep the hosts, edited configurations, CA, keys and secrets of an earlier run in DIR: renews certificates and
+    /// tokens, and adds each --host with the settings of the others
     #[arg(long, value_name = "DIR")]
     from: Option<PathBuf>,
+    /// Node whose settings each --host gets [default: the first, if all agree on the safety settings]
+    #[arg(long, value_name = "NODE", requires = "from")]
+    like: Option<u32>,
     /// Name of the cluster
     #[arg(long, default_value = "arqonbus", conflicts_with = "from")]
     name: String,
@@ -80,19 +88,20 @@ pub struct InitArgs {
 pub fn init(args: &InitArgs) -> Result<(), Failure> {
     let absolute = |path: &Path| std::path::absolute(path).map_err(|error| file_failed(path, &error));
     let now = unix_seconds();
-    let (mut inventory, authority) = match &args.from {
+    let (mut inventory, authority, earlier) = match &args.from {
         Some(from) => {
-            let inventory = Inventory::load(from)?;
+            let mut inventory = Inventory::load(from)?;
             let authority = Authority::load(from, &inventory.name)?;
-            (inventory, authority)
+            let earlier = Earlier::load(&absolute(from)?, &mut inventory.hosts, args.like)?;
+            (inventory, authority, earlier)
         }
         None => {
             check_tenant("--name", &args.name).map_err(Failure::usage)?;
-            (Inventory::new(&args.name), Authority::generate(&args.name, now)?)
+            (Inventory::new(&args.name), Authority::generate(&args.name, now)?, Earlier::default())
         }
     };
     let known_count = inventory.hosts.len();
-    inventory.add(&args.hosts, &absolute(&args.data)?, args.listen)?;
+    inventory.add(&args.hosts, &args.zones, &absolute(&args.data)?, args.listen)?;
     inventory.shield_names.extend(args.shield_names.iter().cloned());
     let validity = authority.validity(now, args.ttl)?;
 
@@ -105,8 +114,6 @@ pub fn init(args: &InitArgs) -> Result<(), Failure> {
     let shield_names: Vec<&str> = inventory.shield_names.iter().map(String::as_str).collect();
     for host in &inventory.hosts {
         let directory = Path::new("hosts").join(host.directory());
-        tree.public(directory.join("node.toml"), configs::node(&inventory, host));
-        tree.public(directory.join("shield.toml"), configs::shield(&inventory, host));
         authority.share(&mut tree, &directory);
         for (role, usage, other_names) in [("node", Usage::Peer, &[][..]), ("shield", Usage::Server, &shield_names[..])]
         {
@@ -116,6 +123,8 @@ pub fn init(args: &InitArgs) -> Result<(), Failure> {
         }
         let token = authority.token(&format!("shield-{}", host.node), "client", "shield:cluster", &validity)?;
         tree.private(directory.join("shield/token"), token);
+        earlier.write(&mut tree, host, "node.toml", &configs::node(&inventory, host))?;
+        earlier.write(&mut tree, host, "shield.toml", &configs::shield(&inventory, host))?;
     }
     tree.write(&args.out)?;
 
@@ -136,6 +145,10 @@ pub fn init(args: &InitArgs) -> Result<(), Failure> {
     output::line(format_args!("wrote {} for {count}; certificates and tokens expire at {expires}", out.display()))?;
     if inventory.hosts.len() < 3 {
         eprintln!("arqon: warning: a cluster of fewer than three nodes is unavailable while any node is down");
+    } else if let Some(zone) = inventory.critical_zone() {
+        eprintln!(
+            "arqon: warning: zone {zone} has at least half of the nodes, so the cluster is unavailable without it"
+        );
     }
     output::line(next_steps(&inventory, known_count, &out))
 }

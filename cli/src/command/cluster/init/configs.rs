@@ -12,13 +12,14 @@ pub fn node(inventory: &Inventory, host: &Host) -> String {
     let (node, cluster, data) = (host.node, &inventory.name, Value::from(host.data.as_str()));
     let [client, peer, control, admin] = [0, PEER_STEP, CONTROL_STEP, ADMIN_STEP].map(|step| host.listen_address(step));
     let bootstrap = if inventory.hosts.len() == 1 { "bootstrap = true  # remove before adding a node\n" } else { "" };
+    let zone = host.zone.as_ref().map_or_else(String::new, |zone| format!("zone = \"{zone}\"\n"));
     let peers: Vec<String> = inventory.hosts.iter().map(peer_table).collect();
     let peers = peers.join("\n");
     format!(
         r#"# Check changes with: arqon node --config node.toml --check
 node = {node}
 cluster = "{cluster}"
-data = {data}
+{zone}data = {data}
 cluster_secret_file = "node/cluster.secret"
 {bootstrap}
 [listen]

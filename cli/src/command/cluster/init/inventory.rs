@@ -31,6 +31,11 @@ pub fn parse_name(text: &str) -> Result<String, String> {
     }
 }
 
+/// Checks the name of a zone.
+pub fn parse_zone(text: &str) -> Result<String, String> {
+    arqon_spine::Config::check_zone(text).map(|()| text.to_owned()).map_err(|error| error.problem)
+}
+
 /// The value of `--host`.
 #[derive(Clone, Debug)]
 pub struct Address {
@@ -73,6 +78,9 @@ pub struct Host {
     listen: IpAddr,
     /// The node's data directory.
     pub data: String,
+    /// Its availability zone or rack.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
 }
 
 impl Host {
@@ -150,11 +158,21 @@ impl Inventory {
         Ok(format!("# Read by `arqon cluster init --from`. Delete a host here after removing its node.\n{text}"))
     }
 
-    /// Adds hosts under the next node ids.
-    pub fn add(&mut self, addresses: &[Address], data: &Path, listen: Option<IpAddr>) -> Result<(), Failure> {
+    /// Adds hosts under the next node ids. `zones` has one entry for each, or none.
+    pub fn add(
+        &mut self,
+        addresses: &[Address],
+        zones: &[String],
+        data: &Path,
+        listen: Option<IpAddr>,
+    ) -> Result<(), Failure> {
         let data = data.to_str().ok_or_else(|| Failure::usage("--data is not valid UTF-8; choose another path"))?;
+        let has_zones = !zones.is_empty() || self.hosts.iter().any(|host| host.zone.is_some());
+        if has_zones && zones.len() != addresses.len() {
+            return Err(Failure::usage("in a cluster with zones, give one --zone for each --host, in the same order"));
+        }
         let known_count = self.hosts.len();
-        for Address { host, port } in addresses {
+        for (index, Address { host, port }) in addresses.iter().enumerate() {
             let any: IpAddr =
                 if host.contains(':') { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
             self.hosts.push(Host {
@@ -163,6 +181,7 @@ impl Inventory {
                 port: *port,
                 listen: listen.or(loopback(host)).unwrap_or(any),
                 data: data.to_owned(),
+                zone: zones.get(index).cloned(),
             });
         }
         for index in known_count..self.hosts.len() {
@@ -172,6 +191,12 @@ impl Inventory {
             }
         }
         self.check().map_err(|problem| Failure::usage(problem).at("--host"))
+    }
+
+    /// A zone that has at least half of the nodes.
+    pub fn critical_zone(&self) -> Option<&str> {
+        let zones = || self.hosts.iter().filter_map(|host| host.zone.as_deref());
+        zones().find(|zone| 2 * zones().filter(|other| other == zone).count() >= self.hosts.len())
     }
 
     /// Whether `host` is a remote machine with no other node, so that the package's services can run it.
@@ -187,6 +212,7 @@ impl Inventory {
             if !(1..=PORT_MAX).contains(&host.port) {
                 return Err(format!("the port of {} is {}; use 1 to {PORT_MAX}", host.host, host.port));
             }
+            host.zone.as_deref().map(parse_zone).transpose().map_err(|problem| format!("zone: {problem}"))?;
             self.hosts[..index].iter().try_for_each(|earlier| host.check_against(earlier))?;
         }
         Ok(())

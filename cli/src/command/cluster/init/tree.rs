@@ -10,17 +10,22 @@ use crate::files::file_failed;
 
 /// Files that have not been written yet: relative path, text and mode.
 #[derive(Default)]
-pub struct Tree(Vec<(PathBuf, String, u32)>);
+pub struct Tree(Vec<(PathBuf, Vec<u8>, u32)>);
 
 impl Tree {
     /// Adds a file that holds no secret.
-    pub fn public(&mut self, path: impl Into<PathBuf>, text: impl Into<String>) {
-        self.0.push((path.into(), text.into(), 0o644));
+    pub fn public(&mut self, path: impl Into<PathBuf>, text: impl AsRef<[u8]>) {
+        self.0.push((path.into(), text.as_ref().to_vec(), 0o644));
     }
 
     /// Adds a file that only its owner may read.
-    pub fn private(&mut self, path: impl Into<PathBuf>, text: impl Into<String>) {
-        self.0.push((path.into(), text.into(), 0o600));
+    pub fn private(&mut self, path: impl Into<PathBuf>, text: impl AsRef<[u8]>) {
+        self.0.push((path.into(), text.as_ref().to_vec(), 0o600));
+    }
+
+    /// Whether a file has been added.
+    pub fn contains(&self, path: &Path) -> bool {
+        self.0.iter().any(|(added, ..)| added == path)
     }
 
     /// Writes the files into `out`, which must be new or empty.
@@ -53,7 +58,7 @@ impl Tree {
 }
 
 /// Creates a file and any missing directories above it, and appends their paths to `created`.
-fn create(path: &Path, text: &str, mode: u32, created: &mut Vec<PathBuf>) -> io::Result<()> {
+fn create(path: &Path, text: &[u8], mode: u32, created: &mut Vec<PathBuf>) -> io::Result<()> {
     let directories: Vec<&Path> = path.ancestors().skip(1).filter(|path| !path.as_os_str().is_empty()).collect();
     for directory in directories.into_iter().rev().filter(|directory| !directory.exists()) {
         DirBuilder::new().mode(0o700).create(directory)?;
@@ -61,7 +66,7 @@ fn create(path: &Path, text: &str, mode: u32, created: &mut Vec<PathBuf>) -> io:
     }
     let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
     created.push(path.to_owned());
-    file.write_all(text.as_bytes())
+    file.write_all(text)
 }
 
 /// Reads a file that an earlier run wrote to `directory`.

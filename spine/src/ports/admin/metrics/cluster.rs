@@ -21,6 +21,22 @@ pub(super) fn encode(out: &mut MetricWriter<'_>, router: &Router) -> fmt::Result
     });
     out.gauges("partitions_leaderless", "Partitions of the topic without a leader that has a quorum", leaderless)?;
 
+    let state = &published.state;
+    let differing = state.nodes().iter().filter(|_| leads).flat_map(|info| {
+        let differences = state.differences(info.node);
+        state.node_settings(info.node).into_iter().flat_map(|settings| &settings.shared).map(move |setting| {
+            let differs = differences.iter().any(|difference| difference.key == setting.key);
+            ([("member", info.node.to_string()), ("setting", setting.key.clone())], u64::from(differs))
+        })
+    });
+    let without_zone = state.nodes_without_zone().into_iter().filter(|_| leads);
+    let without_zone = without_zone.map(|node| ([("member", node.to_string()), ("setting", "zone".to_owned())], 1));
+    let help = "1 if the node `member` differs from the others in a safety setting, or lacks a zone";
+    out.gauges("settings_differing", help, differing.chain(without_zone))?;
+    let risks = if leads { state.zone_risks() } else { Vec::new() };
+    let risks = risks.iter().map(|it| ([("failed_zone", &it.zone)], it.partition_count + usize::from(it.metadata)));
+    out.gauges("zone_groups_at_risk", "Raft groups that would lose their quorum if the zone failed", risks)?;
+
     let canaries = published.state.canaries().iter().filter(|_| leads).map(|canary| {
         let wire::Promotion { topic, operator_type, version, .. } = canary.promotion();
         ([("tenant", &canary.tenant), ("topic", topic), ("operator_type", operator_type), ("version", version)], canary)

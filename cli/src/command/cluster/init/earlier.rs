@@ -1,0 +1,186 @@
+//! The configurations in the `--from` directory, which an administrator may have edited.
+//!
+//! A known host keeps its own. A new host gets those of a model host, with its own id, addresses and certificate. The
+//! files that they name are copied with them.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Component, Path, PathBuf};
+
+use toml::{Table, Value};
+
+use super::inventory::Host;
+use super::tree::Tree;
+use crate::Failure;
+use crate::files::file_failed;
+
+/// Keys that follow from the list of hosts.
+const MEMBER_KEYS: [&str; 3] = ["peers", "bootstrap", "servers"];
+/// Keys that a new host does not take from its model. A Shield's `admin` is an address, and a node's is a section.
+const NODE_KEYS: [&str; 6] = ["node", "zone", "data", "listen", "tls.certificate_file", "tls.key_file"];
+const SHIELD_KEYS: [&str; 5] = ["listen", "admin", "spine.token_file", "tls.certificate_file", "tls.key_file"];
+/// Keys in which the hosts must agree, unless the administrator chooses the model.
+const SAFETY_KEYS: [&str; 3] = ["auth", "archive", "dev"];
+/// Files that every host gets from the top of the directory.
+const SHARED_FILES: [&str; 3] = ["ca.pem", "token.pub.pem", "metrics.token"];
+
+/// One configuration file of a known host.
+struct Config {
+    node: u32,
+    name: &'static str,
+    directory: PathBuf,
+    text: String,
+    table: Table,
+}
+
+/// The configurations of an earlier run; none without `--from`.
+#[derive(Default)]
+pub struct Earlier {
+    configs: Vec<Config>,
+    /// The node that `--like` names.
+    model: Option<u32>,
+}
+
+impl Earlier {
+    /// Reads the configurations of `hosts`, and takes the zones that only those name.
+    pub fn load(from: &Path, hosts: &mut [Host], model: Option<u32>) -> Result<Self, Failure> {
+        let mut configs = Vec::new();
+        for host in hosts {
+            let directory = from.join("hosts").join(host.directory());
+            check_shared_files(from, &directory)?;
+            for name in ["node.toml", "shield.toml"] {
+                let path = directory.join(name);
+                let text = match fs::read_to_string(&path) {
+                    Err(error) if error.kind() == ErrorKind::NotFound => {
+                        eprintln!("arqon: warning: {} is missing, so its settings are not copied", path.display());
+                        continue;
+                    }
+                    read => read.map_err(|error| file_failed(&path, &error))?,
+                };
+                // The whole error would quote a line, which may hold a secret.
+                let table = toml::from_str::<Table>(&text);
+                let table = table.map_err(|error| Failure::failed(error.message()).at(path.display()))?;
+                if let Some(zone) = table.get("zone").and_then(Value::as_str) {
+                    host.zone = Some(zone.to_owned());
+                }
+                configs.push(Config { node: host.node, name, directory: directory.clone(), text, table });
+            }
+        }
+        if let Some(node) = model.filter(|node| configs.iter().all(|config| config.node != *node)) {
+            return Err(Failure::usage(format!("--like: {} has no configuration of node {node}", from.display())));
+        }
+        Ok(Self { configs, model })
+    }
+
+    /// The configuration called `name` that `host` starts from.
+    fn source(&self, host: &Host, name: &str) -> Result<Option<&Config>, Failure> {
+        let all = || self.configs.iter().filter(|config| config.name == name);
+        let of = |node: u32| all().find(|config| config.node == node);
+        if let Some(chosen) = of(host.node).or_else(|| of(self.model?)) {
+            return Ok(Some(chosen));
+        }
+        let Some(first) = all().next() else { return Ok(None) };
+        for other in all() {
+            if let Some(key) = SAFETY_KEYS.into_iter().find(|key| first.table.get(*key) != other.table.get(*key)) {
+                return Err(Failure::failed(format!(
+                    "`{key}` differs between the {name} of nodes {} and {}; make them agree, or choose the one that \
+                     node {} copies with --like NODE",
+                    first.node, other.node, host.node
+                )));
+            }
+        }
+        Ok(Some(first))
+    }
+
+    /// Adds the configuration `name` of `host` to `tree`: `generated`, with the administrator's edits.
+    pub fn write(&self, tree: &mut Tree, host: &Host, name: &str, generated: &str) -> Result<(), Failure> {
+        let directory = Path::new("hosts").join(host.directory());
+        let fresh: Table = toml::from_str(generated).map_err(Failure::failed)?;
+        let Some(source) = self.source(host, name)? else {
+            tree.public(directory.join(name), generated);
+            return Ok(());
+        };
+        let own_keys: &[&str] = match name {
+            _ if source.node == host.node => &["zone"],
+            "node.toml" => &NODE_KEYS,
+            _ => &SHIELD_KEYS,
+        };
+        let mut table = source.table.clone();
+        MEMBER_KEYS.iter().chain(own_keys).for_each(|key| replace(&mut table, &fresh, key));
+        copy_files(&mut table, &source.directory, &directory, tree)?;
+        if let Some(Value::String(url)) = table.get_mut("archive").and_then(|archive| archive.get_mut("url"))
+            && !url.contains("://")
+        {
+            *url = source.directory.join(&*url).display().to_string();
+        }
+        // An edited file may hold secrets.
+        if table == fresh {
+            tree.public(directory.join(name), generated);
+        } else if table == source.table {
+            tree.private(directory.join(name), &source.text);
+        } else {
+            tree.private(directory.join(name), toml::to_string(&table).map_err(Failure::failed)?);
+        }
+        Ok(())
+    }
+}
+
+/// Reports the files of the host in `directory` that the copies at the top of `from` would overwrite.
+fn check_shared_files(from: &Path, directory: &Path) -> Result<(), Failure> {
+    let difference = |directory: &Path, name: &str| {
+        let (own, shared) = (directory.join(name), from.join(name));
+        let differs = fs::read(&own).ok()?.trim_ascii() != fs::read(&shared).ok()?.trim_ascii();
+        differs.then(|| format!("{} differs from {}", own.display(), shared.display()))
+    };
+    for difference in SHARED_FILES.iter().filter_map(|name| difference(directory, name)) {
+        eprintln!("arqon: warning: {difference}, which replaces it");
+    }
+    match difference(&directory.join("node"), "cluster.secret") {
+        Some(difference) => Err(Failure::failed(format!("{difference}; put the secret that the nodes use in both"))),
+        None => Ok(()),
+    }
+}
+
+/// Gives a dotted `key` the value that it has in `fresh`, or none.
+fn replace(table: &mut Table, fresh: &Table, key: &str) {
+    if let Some((section, key)) = key.split_once('.') {
+        if let (Some(Value::Table(table)), Some(Value::Table(fresh))) = (table.get_mut(section), fresh.get(section)) {
+            replace(table, fresh, key);
+        }
+    } else if let Some(value) = fresh.get(key) {
+        table.insert(key.to_owned(), value.clone());
+    } else {
+        table.remove(key);
+    }
+}
+
+/// Copies the files that `table` names inside `from` to `to`, and makes its other paths absolute.
+fn copy_files(table: &mut Table, from: &Path, to: &Path, tree: &mut Tree) -> Result<(), Failure> {
+    for (key, value) in table {
+        match value {
+            Value::Table(section) => copy_files(section, from, to, tree)?,
+            Value::Array(list) => {
+                list.iter_mut().filter_map(Value::as_table_mut).try_for_each(|it| copy_files(it, from, to, tree))?;
+            }
+            Value::String(name) if key.ends_with("_file") => {
+                let (source, target) = (from.join(&*name), to.join(&*name));
+                if Path::new(name).components().any(|part| matches!(part, Component::RootDir | Component::ParentDir)) {
+                    *name = source.display().to_string();
+                } else if !tree.contains(&target) {
+                    match fs::read(&source) {
+                        Err(error) if error.kind() == ErrorKind::NotFound => {
+                            eprintln!(
+                                "arqon: warning: {} is missing; add it as {}",
+                                source.display(),
+                                target.display()
+                            );
+                        }
+                        read => tree.private(target, read.map_err(|error| file_failed(&source, &error))?),
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
