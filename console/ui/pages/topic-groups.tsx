@@ -5,7 +5,7 @@ import { post, type Schemas } from "../api";
 import { ask, Command, done } from "../components/commands";
 import { Field, type Values } from "../components/form";
 import { Card } from "../components/layout";
-import { Empty, Loaded } from "../components/states";
+import { Empty, Loaded, Notice } from "../components/states";
 import { Table } from "../components/table";
 import { Badge, Count } from "../components/values";
 import { count, counted, sum } from "../format";
@@ -67,8 +67,16 @@ function ConsumerGroup({
       )}
     </>
   );
+  const waiting = partitions.find((row) => row.waiting);
+  const awaited = partitions.find((row) => row.awaited_offset !== "0");
   return (
     <Card title={name} aside={aside} flush>
+      {waiting && (
+        <Notice severity="warn">
+          To keep key order, partitions from {waiting.partition} on wait until the older ones are committed up to the
+          change{awaited && ` (offset ${awaited.awaited_offset} in partition ${awaited.partition})`}.
+        </Notice>
+      )}
       <Table
         label={`Partitions of ${name}`}
         rows={partitions}
@@ -79,7 +87,10 @@ function ConsumerGroup({
           {
             title: "Member",
             kind: "fill",
-            cell: (row) => members.find((member) => member.id === row.owner)?.client ?? <span class="muted">none</span>,
+            cell: (row) =>
+              members.find((member) => member.id === row.owner)?.client ?? (
+                <span class="muted">{row.waiting ? "waiting" : "none"}</span>
+              ),
           },
           {
             title: "Committed offset",

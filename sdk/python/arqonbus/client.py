@@ -119,6 +119,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         results: str | None = None,
         local_retention: Seconds | None = None,
         local_retention_size: int | None = None,
+        keep_key_order: bool = False,
     ) -> Topic:
         """Creates a topic. An existing topic is left unchanged. A topic whose name ends in `.jobs` is a queue.
 
@@ -126,12 +127,13 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         attempted up to `attempts_max` times (default 5), and its result goes to the topic `results` (default:
         `X.results` for `X.jobs`). An `exclusive` queue runs one job at a time, and its jobs can `fire` hardware.
         `local_retention` and `local_retention_size` limit the archived events that also stay on the nodes' disks.
+        With `keep_key_order`, consumer groups keep each key's order when partitions are added later.
         """
         require_effects("create a topic", self)
         retention_seconds = None if retention is None else seconds(retention)
-        local = None if local_retention is None else seconds(local_retention), local_retention_size
+        rest = None if local_retention is None else seconds(local_retention), local_retention_size, keep_key_order
         return self._core.create_topic(
-            topic, partitions, replication, retention_seconds, retention_size, attempts_max, exclusive, results, *local
+            topic, partitions, replication, retention_seconds, retention_size, attempts_max, exclusive, results, *rest
         ).wait()
 
     def describe_topic(self, topic: str) -> Topic:

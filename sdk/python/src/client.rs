@@ -158,6 +158,7 @@ impl Client {
         results_topic: Option<String>,
         local_retention: Option<f64>,
         local_retention_size: Option<u64>,
+        keep_key_order: bool,
     ) -> PyResult<Pending> {
         let client = self.0.get()?.clone();
         let retention = retention.map(|seconds| seconds_of("retention", seconds)).transpose()?;
@@ -165,7 +166,7 @@ impl Client {
         let queue = QueueOptions { exclusive, results_topic };
         let local_retention = local_retention.map(|seconds| seconds_of("local_retention", seconds)).transpose()?;
         let local = crate::topic::LocalRetention { time: local_retention, size: local_retention_size };
-        Ok(Pending::new(Topic::create(client, topic, options, queue, local)))
+        Ok(Pending::new(Topic::create(client, topic, options, queue, local, keep_key_order)))
     }
 
     fn offset_at(&self, topic: String, partition: u32, start: &Bound<'_, PyAny>) -> PyResult<Pending> {

@@ -33,10 +33,11 @@ impl Topic {
         options: TopicOptions,
         queue: QueueOptions,
         local: LocalRetention,
+        keep_key_order: bool,
     ) -> Result<Self, Error> {
-        // `create_queue` cannot set a local retention. It still refuses a 0, and checks the topic that exists by then.
+        // `create_queue` cannot set these options. It still refuses a 0, and checks the topic that exists by then.
         let has_zero = [Some(options.partitions), options.replication, options.attempts_max].contains(&Some(0));
-        if (local.time.is_some() || local.size.is_some()) && !has_zero {
+        if (local.time.is_some() || local.size.is_some() || keep_key_order) && !has_zero {
             let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
             let config = TopicConfig {
                 name: name.clone(),
@@ -49,11 +50,17 @@ impl Topic {
                 exclusive: queue.exclusive,
                 local_retention_ms: local.time.map_or(0, millis),
                 local_retention_bytes: local.size.unwrap_or(0),
+                keep_key_order,
                 ..Default::default()
             };
             client.request(Body::CreateTopic(CreateTopic { config: Some(config) }), Vec::new()).await?;
         }
-        client.create_queue(&name, options, queue).await.map(Self::from)
+        let description = client.create_queue(&name, options, queue).await?;
+        if keep_key_order && !description.keep_key_order {
+            let reason = format!("is off for the existing topic; run `arqon topic alter {name} --keep-key-order`");
+            return Err(Error::Invalid { field: "keep_key_order".into(), reason });
+        }
+        Ok(description.into())
     }
 }
 

@@ -109,7 +109,9 @@ def test_every_topic_setting_can_be_set(local_bus: LocalBus, jobs: str, call: An
         "results_topic": ("results", results, results),
         "exclusive": ("exclusive", True, True),
     }
-    assert fields_of("TopicConfig") - DERIVED_SETTINGS == settings.keys()
+    assert fields_of("TopicConfig") - DERIVED_SETTINGS == settings.keys() | {"keep_key_order"}
+    events = call("create_topic", name.replace(".jobs", ".events"), keep_key_order=True).name
+    assert json.loads(local_bus.run("topic", "describe", events, "--json"))["keep_key_order"]
     topic = call("create_topic", name, **{keyword: value for keyword, value, _ in settings.values()})
     shown = json.loads(local_bus.run("topic", "describe", name, "--json")) | {"partitions": topic.partition_count}
     assert {field: shown[field] for field in settings} == {field: stored for field, (*_, stored) in settings.items()}

@@ -19,6 +19,7 @@ use crate::{
         placement,
         statuses::PartitionStatuses,
     },
+    state::layouts::{mark_above, partition_count_at, readable_partition_count},
 };
 
 /// Serves client requests for consumer groups and worker groups.
@@ -49,6 +50,7 @@ impl GroupApi {
             group: coordinator.group,
             key: Some(key(&topic, &request.group)),
             partition_count: topic.partitions.len() as u32,
+            first_ordered_partition: first_ordered_partition(&topic).unwrap_or(0),
             sync: Some(request),
         };
         self.router.call_at_leader::<SyncConsumer>(coordinator, &request).await
@@ -270,15 +272,29 @@ fn key(topic: &Topic, group: &str) -> wire::ConsumerGroupKey {
     }
 }
 
+/// The first partition that waits for older ones, if the topic keeps key order.
+fn first_ordered_partition(topic: &Topic) -> Option<u32> {
+    topic.config.keep_key_order.then_some(topic.first_partition_count.max(1))
+}
+
 /// Every partition of the topic, with the group's state for it.
 fn partitions(
     topic: &Topic,
     statuses: &[wire::PartitionStatus],
     shares: &[wire::ConsumerShareState],
 ) -> Vec<wire::ConsumerPartitionStatus> {
+    let count = topic.partitions.len() as u32;
+    let share = |partition: u32| shares.iter().find(|share| share.partition == partition);
+    let leader = |partition: u32| statuses.iter().find(|status| status.partition == partition);
+    let committed = |partition| share(partition).and_then(|share| share.position.as_ref()).map_or(0, |at| at.offset);
+    let reached = |partition| leader(partition).map_or(0, |it| partition_count_at(&it.layouts, committed(partition)));
+    let readable =
+        first_ordered_partition(topic).map_or(count, |first| readable_partition_count(count, first, reached));
+    let assigned = shares.iter().filter(|share| !share.owner.is_empty());
+    let readable = assigned.map(|share| share.partition + 1).fold(readable, u32::max);
     let status = |partition| {
-        let share = shares.iter().find(|share| share.partition == partition).cloned().unwrap_or_default();
-        let leader = statuses.iter().find(|status| status.partition == partition);
+        let (share, leader) = (share(partition).cloned().unwrap_or_default(), leader(partition));
+        let mark = leader.filter(|_| readable < count).and_then(|leader| mark_above(&leader.layouts, readable));
         wire::ConsumerPartitionStatus {
             partition,
             owner: share.owner,
@@ -286,7 +302,9 @@ fn partitions(
             log_start: leader.map_or(0, |leader| leader.log_start),
             end: leader.map_or(0, |leader| leader.committed),
             moves: share.ends,
+            waiting: partition >= readable,
+            awaited_offset: mark.filter(|mark| *mark > committed(partition)).unwrap_or(0),
         }
     };
-    (0..topic.partitions.len() as u32).map(status).collect()
+    (0..count).map(status).collect()
 }

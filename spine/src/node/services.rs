@@ -22,7 +22,7 @@ use wire::metadata_command::Command;
 use crate::{
     cluster::Health,
     error::{Error, ErrorKind, error},
-    metadata::{BoundPolicies, ExpectedTopic, replay_spec},
+    metadata::{BoundPolicies, ExpectedTopic, Topic, replay_spec},
     operators::Operators,
     panics::catch_panic,
     partition::{Derived, ReadAhead, Services},
@@ -31,6 +31,7 @@ use crate::{
     routing::{
         Router,
         forward::{derive, produce_anywhere},
+        growth::have_edges_switched,
         statuses::PartitionStatuses,
     },
     state::Predecessor,
@@ -54,6 +55,14 @@ fn running(router: &Weak<Router>) -> Result<Arc<Router>, Error> {
     router.upgrade().ok_or_else(|| error(ErrorKind::Overloaded, "the node is shutting down"))
 }
 
+impl NodeServices {
+    fn statuses_of(&self, tenant: &str, topic: &str) -> Option<(PartitionStatuses, Arc<Topic>)> {
+        let router = self.router.upgrade()?;
+        let topic = router.topic_of(tenant, topic).ok()?;
+        Some((PartitionStatuses { router, operators: self.operators.clone() }, topic))
+    }
+}
+
 impl Services for NodeServices {
     fn lease_keys(&self) -> Arc<[LeaseKey]> {
         self.router.upgrade().map(|router| router.metadata.published().lease_keys.clone()).unwrap_or_default()
@@ -66,6 +75,22 @@ impl Services for NodeServices {
     fn partition_count(&self, tenant: &str, topic: &str) -> Option<u32> {
         let published = self.router.upgrade()?.metadata.published();
         published.state.topic(tenant, topic).map(|topic| topic.partitions.len() as u32)
+    }
+
+    fn leader_statuses(&self, tenant: &str, topic: &str) -> BoxFuture<'static, Vec<wire::PartitionStatus>> {
+        let found = self.statuses_of(tenant, topic);
+        Box::pin(async move {
+            let Some((statuses, topic)) = found else { return Vec::new() };
+            catch_panic(async { Ok(statuses.leader_statuses(&topic).await) }).await.unwrap_or_default()
+        })
+    }
+
+    fn have_edges_switched(&self, topic: &wire::TopicConfig, count: u32) -> BoxFuture<'static, bool> {
+        let found = self.statuses_of(&topic.tenant, &topic.name);
+        Box::pin(async move {
+            let Some((statuses, topic)) = found else { return false };
+            catch_panic(async { Ok(have_edges_switched(&statuses, &topic, count).await) }).await.unwrap_or(false)
+        })
     }
 
     fn check_claims(&self, claims: &wire::LeaseClaims) -> Result<(), Error> {

@@ -7,12 +7,14 @@
 //!
 //!   runner.rs  reads the log once for all edges, and commits their cursors
 //!   edge.rs    progress of one edge, and which definition applies to which event
+//!   gate.rs    keeps key order when the source gets more partitions
 //!   rule.rs    deterministic transformation of one event (source.rs: its input; job_options.rs: its job headers)
 //!   outlet.rs  ordered in-flight batches for one target partition
 //!   sink.rs    writes each output exactly once
 //! ```
 
 mod edge;
+mod gate;
 mod job_options;
 mod outlet;
 mod rule;
@@ -29,7 +31,7 @@ pub use self::sink::Derived;
 pub(crate) use self::{job_options::JobOptions, rule::LANGUAGE};
 pub(super) use self::{sink::EdgeSink, source::Source};
 use super::{Replica, term::Leading};
-use crate::state;
+use crate::state::{self, layouts::partition_count_at};
 
 /// The edges that read this partition.
 #[derive(Clone)]
@@ -61,6 +63,7 @@ impl Circuits {
         let status = |(edge_id, edge): (u64, &state::Edge)| {
             let known = running.iter().find(|progress| progress.edge_id == edge_id).cloned().unwrap_or_default();
             let stopped = edge.stopped().map(|stop| vec![stop.reason.clone()]);
+            let target = edge.boundaries().first().and_then(|boundary| boundary.definition.as_ref()?.target.as_ref());
             wire::EdgeProgress {
                 edge_id,
                 next: if stopped.is_some() { edge.cursor() } else { known.next.max(edge.cursor()) },
@@ -68,6 +71,8 @@ impl Circuits {
                 problems: stopped.unwrap_or(known.problems),
                 revision: edge.definition().revision,
                 resumes: edge.resumes(),
+                source_partition_count: partition_count_at(shared.state.layouts(), edge.cursor()),
+                target_partition_count: target.map_or(0, |target| target.partition_count),
                 ..known
             }
         };

@@ -17,6 +17,8 @@ use crate::{
 };
 
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// How often a grown topic asks whether the circuits that write to it use the new partition count.
+const SWITCH_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Once a partition has results from more queues than this, it forgets those of deleted topics and replays.
 const CLEANUP_QUEUE_COUNT: usize = 1_024;
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
@@ -38,9 +40,19 @@ impl MetadataSync {
     pub(super) async fn run(self) {
         let (mut settings, mut edges) = (self.replica.settings.subscribe(), self.replica.edges.subscribe());
         loop {
-            settings.borrow_and_update();
+            let count = settings.borrow_and_update().partition_count;
             edges.borrow_and_update();
-            if let Some(record) = self.unrecorded() {
+            // Edges go first: all partitions must log a grown target and a later increase of their own in one order.
+            let mut record = self.unrecorded();
+            let logged = self.replica.machine.lock().state.partition_count();
+            let has_grown = (1..count).contains(&logged);
+            if record.is_none()
+                && has_grown
+                && self.replica.services.have_edges_switched(&self.replica.topic, count).await
+            {
+                record = Some(wire::ControlRecord { partition_count: count, ..Default::default() });
+            }
+            if let Some(record) = record {
                 if self.leading.propose(record).await.is_err() {
                     sleep(RETRY_DELAY).await;
                 }
@@ -49,12 +61,12 @@ impl MetadataSync {
             tokio::select! {
                 changed = settings.changed() => if changed.is_err() { return },
                 changed = edges.changed() => if changed.is_err() { return },
-                () = sleep(CLEANUP_INTERVAL) => {}
+                () = sleep(if has_grown { SWITCH_POLL_INTERVAL } else { CLEANUP_INTERVAL }) => {}
             }
         }
     }
 
-    /// The metadata changes that are not in the log yet.
+    /// The metadata changes that are not in the log yet, except an increase of the partition count.
     fn unrecorded(&self) -> Option<wire::ControlRecord> {
         let settings = self.replica.settings();
         let shared = self.replica.machine.lock();
@@ -66,7 +78,7 @@ impl MetadataSync {
         if settings.format < FORMAT_IDENTITY {
             return None;
         }
-        if shared.state.partition_count() < settings.partition_count {
+        if shared.state.partition_count() == 0 && settings.partition_count > 0 {
             return Some(wire::ControlRecord { partition_count: settings.partition_count, ..Default::default() });
         }
         let queues = shared.state.result_queues_if_over(CLEANUP_QUEUE_COUNT);

@@ -23,6 +23,12 @@ pub trait Services: Send + Sync + 'static {
     /// Partitions of a topic, when it exists.
     fn partition_count(&self, tenant: &str, topic: &str) -> Option<u32>;
 
+    /// The statuses of a topic's partitions, without those whose leader does not respond.
+    fn leader_statuses(&self, tenant: &str, topic: &str) -> BoxFuture<'static, Vec<wire::PartitionStatus>>;
+
+    /// Whether circuits have written everything to a topic that they partitioned by fewer than `count` partitions.
+    fn have_edges_switched(&self, topic: &wire::TopicConfig, count: u32) -> BoxFuture<'static, bool>;
+
     /// Checks that the job in a lease token can still get a result. Its topic may have been deleted or re-created.
     ///
     /// # Errors

@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use arqon_proto::{FORMAT_OUTCOMES, wire};
+use arqon_proto::{FORMAT_OUTCOMES, FORMAT_ZONES, wire};
 use wire::CircuitState;
 
 use crate::{
@@ -54,6 +54,8 @@ fn edge_settings(state: &MetadataState, circuit: &CircuitState, edge: &wire::Cir
         definition,
         is_earliest: spec.earliest,
         first_partition_count: edge.first_partition_count,
+        // Older nodes do not report the progress that such a wait needs.
+        ungated_partition_count: if state.format() >= FORMAT_ZONES { from.first_partition_count } else { u32::MAX },
         is_paused: edge.paused,
         resumes: edge.resumes,
         resume_from: edge.resume_from(),

@@ -66,7 +66,15 @@ impl Tail {
         if !is_whole || extents::first_gap(&tail.extents()).is_some() {
             return Err(failed(format_args!("the backup of {} has a gap; restore an earlier one", backup.name)));
         }
+        let grown = tail.entries().find(|entry| adds_partitions(metadata, &tail.topic, entry));
+        if let Some(index) = grown.map(|entry| entry.header.index.0) {
+            tail.cut_before(index);
+        }
         Ok(tail)
+    }
+
+    fn cut_before(&mut self, index: u64) {
+        self.later.iter_mut().for_each(|(_, entries)| entries.retain(|entry| entry.header.index.0 < index));
     }
 
     pub(super) fn key(&self) -> Key {
@@ -102,6 +110,25 @@ impl Tail {
         let is_same_topic = if self.topic.is_identified { self.topic.uuid() == topic_id } else { topic_id.is_empty() };
         is_same_topic && recoveries == self.backup.recoveries && !self.backup.stale
     }
+}
+
+/// Whether an entry of `topic` starts to use partitions that were added after the metadata was copied.
+fn adds_partitions(metadata: &MetadataState, topic: &Topic, entry: &Batch) -> bool {
+    if entry.header.kind != BatchKind::Control {
+        return false;
+    }
+    // A malformed entry is reported when it is applied.
+    let record = wire::ControlRecord::decode(entry.records.clone()).unwrap_or_default();
+    let definitions = record.edges.into_iter().filter_map(|edge| match edge.command {
+        Some(wire::edge_command::Command::Apply(apply)) => apply.definition,
+        _ => None,
+    });
+    let has_grown = |target: wire::EdgeTarget| {
+        let known = metadata.topic(&topic.config.tenant, &target.topic);
+        known.is_some_and(|known| known.uuid() == target.topic_id && target.partition_count > known.config.partitions)
+    };
+    record.partition_count > topic.config.partitions
+        || definitions.flat_map(|definition| [definition.target, definition.failed]).flatten().any(has_grown)
 }
 
 pub(super) fn source_key(tenant: &str, source: &StampSource) -> Key {
@@ -161,7 +188,7 @@ pub(super) fn make_consistent(tails: &mut [Tail], backup_ms: u64) -> Result<(), 
                 continue;
             };
             own.split_off(&(index, 0));
-            tails[at].later.iter_mut().for_each(|(_, entries)| entries.retain(|entry| entry.header.index.0 < index));
+            tails[at].cut_before(index);
             (ends[at], is_changed) = (tails[at].next_offset(), true);
         }
     }
@@ -174,9 +201,7 @@ mod tests {
 
     use super::*;
 
-    /// A follow-up is written during the backup, and the partition of its job was copied before that job arrived.
-    #[test]
-    fn a_join_is_not_restored_without_its_jobs() {
+    fn metadata() -> MetadataState {
         let mut state = MetadataState::default();
         let nodes = vec![wire::NodeInfo { node: 1, ..Default::default() }];
         let config = wire::TopicConfig {
@@ -190,6 +215,24 @@ mod tests {
         for command in [Command::FormCluster(wire::FormClusterCommand { nodes }), Command::CreateTopic(create)] {
             state.apply(wire::MetadataCommand { command: Some(command) }).unwrap();
         }
+        state
+    }
+
+    #[test]
+    fn a_log_ends_before_partitions_that_the_metadata_lacks() {
+        let state = metadata();
+        let topic = state.topic("acme", "a.jobs").unwrap();
+        let is_cut = |partition_count| {
+            let record = wire::ControlRecord { partition_count, ..Default::default() };
+            adds_partitions(&state, topic, &Batch::internal(BatchKind::Control, record.encode_to_vec().into()))
+        };
+        assert_eq!([2, 4].map(is_cut), [false, true]);
+    }
+
+    /// A follow-up is written during the backup, and the partition of its job was copied before that job arrived.
+    #[test]
+    fn a_join_is_not_restored_without_its_jobs() {
+        let state = metadata();
         let topic = state.topic("acme", "a.jobs").unwrap();
         let kept_count = |job_count, backup_ms| {
             let joined = JoinedJobs { topic: "a.jobs".into(), topic_id: topic.uuid(), jobs: vec![(1, 0)] };

@@ -42,7 +42,12 @@ pub(crate) async fn derive(
     let placement = placement(&topic, partition)?;
     router.require_running(placement).map_err(Error::retryable)?;
     let leader = router.leader(placement).ok_or_else(|| not_leader(None))?;
-    let request = wire::DeriveRequest { group: placement.group, previous: before.previous, first: before.is_first };
+    let request = wire::DeriveRequest {
+        group: placement.group,
+        previous: before.previous,
+        first: before.is_first,
+        partition_count: target.partition_count,
+    };
     let outputs = Outputs { request, batch };
     let response = if leader == router.node {
         derive_here(router, outputs).await
@@ -63,7 +68,13 @@ pub(crate) async fn derive(
 pub(crate) async fn derive_here(router: &Router, Outputs { request, batch }: Outputs) -> wire::DeriveAnswer {
     let before = Predecessor { previous: request.previous, is_first: request.first };
     let derived = match router.replicas.get(GroupId(request.group)) {
-        Some(partition) => catch_panic(partition.derive(before, batch)).await,
+        Some(partition) => {
+            let write = async {
+                partition.require_partition_count(request.partition_count)?;
+                partition.derive(before, batch).await
+            };
+            catch_panic(write).await
+        }
         None => Err(not_leader(None)),
     };
     let answer = match derived {
@@ -123,7 +134,8 @@ async fn produce_once(
 ) -> Result<wire::Produced, Error> {
     let placement = placement(topic, request.partition)?;
     router.require_running(placement)?;
-    let Some(leader) = router.leader(placement) else {
+    // A request to an unreachable leader would end with an unknown outcome. Wait for the next leader instead.
+    let Some(leader) = router.leader(placement).filter(|leader| router.host.peer_reachable(*leader)) else {
         return Err(not_leader(None));
     };
     if leader == router.node {

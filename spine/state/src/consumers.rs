@@ -127,6 +127,16 @@ impl ConsumerGroup {
         self.shares.iter().map(|(partition, share)| (*partition, share))
     }
 
+    /// One more than the highest partition that has an owner, or 0 if none has.
+    pub fn assigned_count(&self) -> u32 {
+        self.shares.iter().rfind(|(_, share)| share.owner.is_some()).map_or(0, |(last, _)| last + 1)
+    }
+
+    /// The committed offset of a partition.
+    pub fn committed(&self, partition: u32) -> Option<u64> {
+        Some(self.shares.get(&partition)?.position.as_ref()?.offset)
+    }
+
     /// Applies a change and returns, for each of its commits, whether it was rejected.
     pub fn apply(&mut self, change: &wire::ConsumerChange, time_ms: u64) -> Vec<bool> {
         let rejected = change.commits.iter().map(|commit| !self.commit(commit)).collect();
@@ -224,7 +234,7 @@ impl ConsumerGroup {
     /// Plans a rebalance with the fewest moves, so that all `partition_count` partitions are assigned and the members'
     /// partition counts differ by at most one.
     pub fn plan(&self, partition_count: u32) -> Vec<wire::ConsumerAssign> {
-        let count = self.shares.last_key_value().map_or(0, |(last, _)| last + 1).max(partition_count);
+        let count = self.assigned_count().max(partition_count);
         if self.members.is_empty() {
             return Vec::new();
         }

@@ -269,3 +269,48 @@ async fn invalid_group_requests_are_rejected_with_a_reason() {
     assert_eq!(error.code(), Some(ErrorCode::AuthorizationDenied));
     cluster.shutdown().await;
 }
+
+/// Each number is published twice under its own key: before the topic grows, and after.
+#[tokio::test(flavor = "multi_thread")]
+async fn added_partitions_wait_until_the_group_has_committed_the_earlier_events() {
+    let cluster = Cluster::start(1).await;
+    cluster.create(0, TOPIC, 2).await.unwrap();
+    publish(&client(&cluster).await, 0..20).await;
+    let grow = async |count| {
+        let (partitions, keep_key_order) = (Some(count), Some(true));
+        let request = wire::AlterTopicRequest { topic: TOPIC.into(), partitions, keep_key_order, ..Default::default() };
+        cluster.control(0).await.alter_topic(authorized(request, &cluster.admin())).await
+    };
+    assert!(grow(3).await.unwrap_err().message().contains("multiple of 2"));
+    grow(4).await.unwrap();
+    let client = client(&cluster).await;
+    publish(&client, 0..20).await;
+    let options = GroupOptions { session: Duration::from_secs(120), commit_interval: None, ..Default::default() };
+    // The second round follows a reset.
+    for _ in 0..2 {
+        let mut consumer = client.group_consumer(TOPIC, GROUP, options.clone()).await.unwrap();
+        assert_eq!(consumer.next().await.unwrap(), Next::Assigned(vec![0, 1]));
+        until("the wait is reported", async || {
+            let partitions = group(&cluster, 0).await.unwrap_or_default().partitions;
+            partitions.iter().map(|at| at.waiting).eq([false, false, true, true])
+                && partitions.iter().map(|at| at.awaited_offset).sum::<u64>() == 20
+        })
+        .await;
+        let mut seen = Vec::new();
+        while seen.len() < 40 {
+            let next = tokio::time::timeout(Duration::from_secs(120), consumer.next()).await.unwrap();
+            let Next::Event(event) = next.unwrap() else { continue };
+            assert!(event.partition < 2 || seen.contains(&event.key), "{event:?} overtook its predecessor");
+            seen.push(event.key);
+            consumer.commit().await.unwrap();
+        }
+        drop(consumer);
+        let to = Some(To::Earliest(true));
+        let reset = wire::ResetConsumerGroupRequest { topic: TOPIC.into(), group: GROUP.into(), partition: None, to };
+        until("the group is reset", async || {
+            cluster.control(0).await.reset_consumer_group(authorized(reset.clone(), &cluster.admin())).await.is_ok()
+        })
+        .await;
+    }
+    cluster.shutdown().await;
+}

@@ -16,9 +16,10 @@ fn id(bytes: &[u8]) -> String {
     digits.chars().take(ID_SIZE).collect()
 }
 
-/// The number of events that the group has not committed. `None` if it has no committed offset.
+/// The number of events that the group has not committed. `None` if it is unknown where the group starts.
 fn lag(at: &wire::ConsumerPartitionStatus) -> Option<u64> {
-    at.committed.as_ref().map(|position| at.end.saturating_sub(position.offset))
+    let next = at.committed.as_ref().map(|position| position.offset).or(at.waiting.then_some(at.log_start));
+    next.map(|next| at.end.saturating_sub(next))
 }
 
 fn total_lag(group: &wire::ConsumerGroupStatus) -> u64 {
@@ -37,6 +38,23 @@ fn empty_s(group: &wire::ConsumerGroupStatus) -> Option<u64> {
     group.members.is_empty().then(|| now.saturating_sub(group.empty_since_ms / 1_000))
 }
 
+/// The partitions that are withheld from the group to keep key order.
+fn waiting(group: &wire::ConsumerGroupStatus) -> Vec<u32> {
+    group.partitions.iter().filter(|at| at.waiting).map(|at| at.partition).collect()
+}
+
+fn print_waiting(group: &wire::ConsumerGroupStatus) -> Result<(), Failure> {
+    let Some(first) = waiting(group).first().copied() else { return Ok(()) };
+    let awaited = group.partitions.iter().filter(|at| at.awaited_offset > 0);
+    let awaited: Vec<_> =
+        awaited.map(|at| format!("offset {} in partition {}", at.awaited_offset, at.partition)).collect();
+    let until = match awaited.is_empty() {
+        true => "the older partitions report where the change took effect".to_owned(),
+        false => format!("the group commits {}", awaited.join(", ")),
+    };
+    output::line(format_args!("{}: to keep key order, partitions from {first} on wait until {until}", group.name))
+}
+
 pub(super) fn list(topic: &str, groups: &wire::ListConsumerGroupsResponse, as_json: bool) -> Result<(), Failure> {
     if as_json {
         let document = |group: &wire::ConsumerGroupStatus| {
@@ -46,6 +64,7 @@ pub(super) fn list(topic: &str, groups: &wire::ListConsumerGroupsResponse, as_js
                 "partitions": group.partitions.len(),
                 "lag": total_lag(group),
                 "empty_s": empty_s(group),
+                "waiting_partitions": waiting(group),
             })
         };
         let all: Vec<Value> = groups.groups.iter().map(document).collect();
@@ -61,6 +80,7 @@ pub(super) fn list(topic: &str, groups: &wire::ListConsumerGroupsResponse, as_js
     };
     let rows: Vec<Vec<String>> = groups.groups.iter().map(row).collect();
     output::table(&["GROUP", "MEMBERS", "PARTITIONS", "LAG"], &rows)?;
+    groups.groups.iter().try_for_each(print_waiting)?;
     print_unresponsive(&groups.silent)
 }
 
@@ -80,6 +100,8 @@ pub(super) fn describe(
                 "lag": lag(at).filter(|_| !silent.contains(&at.partition)),
                 "owner": owner(group, at),
                 "moves": at.moves,
+                "waiting": at.waiting,
+                "awaited_offset": (at.awaited_offset > 0).then_some(at.awaited_offset),
             })
         };
         let members = group
@@ -96,7 +118,7 @@ pub(super) fn describe(
     }
     let or_none = |number: Option<u64>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
     let row = |at: &wire::ConsumerPartitionStatus| {
-        let owner = owner(group, at).unwrap_or_else(|| "-".to_owned());
+        let owner = owner(group, at).unwrap_or_else(|| if at.waiting { "waiting" } else { "-" }.to_owned());
         let owner = if at.moves { format!("{owner}, being revoked") } else { owner };
         let [end, lag] = match silent.contains(&at.partition) {
             true => [output::UNKNOWN; 2].map(str::to_owned),
@@ -118,5 +140,6 @@ pub(super) fn describe(
             at.partition, at.log_start, group.name, at.partition
         ))?;
     }
+    print_waiting(group)?;
     print_unresponsive(silent)
 }

@@ -59,6 +59,7 @@ pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
     if let Some(settings) = topic.queue.as_deref().and_then(settings::text) {
         output::line(format_args!("queue settings: {settings}"))?;
     }
+    super::print_key_order(&topic)?;
     if let Some(policy) = unprocessed_jobs(&topic) {
         output::line(policy)?;
     }

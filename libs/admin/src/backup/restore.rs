@@ -372,6 +372,7 @@ fn topic_config(manifest: &Manifest, name: &str, replication: Option<u32>) -> wi
         replication: replication.unwrap_or(saved.replication),
         results_topic: if is_jobs && is_named { saved.results_topic.clone() } else { String::new() },
         exclusive: is_jobs && saved.exclusive,
+        keep_key_order: !is_jobs && saved.keep_key_order,
         class,
         // The names of artifacts contain offsets, so a copy of their topic is only a list of events.
         artifacts_of: String::new(),

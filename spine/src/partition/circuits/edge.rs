@@ -10,6 +10,7 @@ use arqon_proto::{
 use tokio::time::Instant;
 
 use super::{
+    gate::Gate,
     outlet::{Next, Outlet, Output},
     rule::{Rule, Transformed},
     source::SourceEvent,
@@ -38,6 +39,7 @@ pub(super) struct Edge {
     /// Offsets at which a target gained partitions. Later outputs wait until all earlier ones are written, which keeps
     /// each key in order even though it may now map to another partition.
     barriers: Vec<u64>,
+    pub gate: Gate,
     /// What the stamps of all its events share.
     stamp: StampSource,
     resumes: u64,
@@ -81,6 +83,7 @@ impl Edge {
             stamp: StampSource { edge_id: id, circuit, edge, ..source.clone() },
             rules: Vec::new(),
             barriers: Vec::new(),
+            gate: Gate::default(),
             resumes: known.resumes(),
             cursor: known.cursor(),
             position: known.cursor(),
@@ -160,8 +163,34 @@ impl Edge {
     /// Offset of the next event to process, if the edge can accept one.
     pub(super) fn wants(&self) -> Option<u64> {
         let is_closed = self.is_paused || self.is_ended || self.is_full || self.stopping.is_some();
-        let may_process = !is_closed && !self.rules.is_empty();
+        let may_process = !is_closed && !self.rules.is_empty() && self.gate.is_open_at(self.position);
         (may_process && (!self.barriers.contains(&self.position) || self.is_idle())).then_some(self.position)
+    }
+
+    pub(super) fn update_gate(&mut self, layouts: &[wire::Layout]) {
+        self.gate.update(layouts, self.position);
+    }
+
+    /// Whether the gate holds back events before `end`.
+    pub(super) fn is_held_back(&self, end: u64) -> bool {
+        !self.is_paused && self.position < end && !self.gate.is_open_at(self.position)
+    }
+
+    /// Passes the statuses of the source's partitions to the gate.
+    pub(super) fn observe(&mut self, leaders: &[wire::PartitionStatus]) {
+        let target = self.rule_at(self.position).and_then(|rule| rule.definition.target.as_ref());
+        let target_partition_count = target.map_or(0, |target| target.partition_count);
+        let own = wire::EdgeProgress {
+            edge_id: self.id,
+            resumes: self.resumes,
+            target_partition_count,
+            ..Default::default()
+        };
+        self.gate.observe(self.stamp.partition, &own, leaders);
+    }
+
+    fn rule_at(&self, offset: u64) -> Option<&Arc<Rule>> {
+        self.rules.iter().rfind(|(from, _)| *from <= offset).or(self.rules.first()).map(|(_, rule)| rule)
     }
 
     /// Processes an event, unless it is before the edge's position.
@@ -169,9 +198,7 @@ impl Edge {
         if self.wants().is_none_or(|position| position > event.offset) {
             return;
         }
-        let holds = self.rules.iter().rfind(|(from, _)| *from <= event.offset).or(self.rules.first());
-        let Some((_, rule)) = holds else { return };
-        let rule = rule.clone();
+        let Some(rule) = self.rule_at(event.offset).cloned() else { return };
         self.position = event.offset + 1;
         let (is_failure, partition, record) = match rule.apply(self.id, event) {
             Transformed::Nothing => (false, 0, None),
@@ -189,6 +216,7 @@ impl Edge {
             let outlet = self.outlets.entry((is_failure, partition));
             let new = || Outlet::new(target.clone().unwrap_or_default(), partition, self.cursor);
             let outlet = outlet.or_insert_with(new);
+            outlet.target.partition_count = target.as_ref().map_or(0, |target| target.partition_count);
             let (offset, revision) = (event.offset, rule.definition.revision);
             outlet.push(Output { offset, revision, hops: event.hops + 1, record });
             self.update_is_full();
@@ -291,7 +319,12 @@ impl Edge {
             passed: self.counters.passed,
             failed: self.counters.failed,
             per_second: self.rate.per_second(self.counters.passed),
-            problems: self.outlets.values().filter_map(Outlet::problem).collect(),
+            problems: self
+                .outlets
+                .values()
+                .filter_map(Outlet::problem)
+                .chain(self.gate.problem(&self.stamp.topic))
+                .collect(),
             ..Default::default()
         }
     }

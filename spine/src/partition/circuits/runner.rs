@@ -32,7 +32,7 @@ use crate::{
         log::read_ahead::{PendingRead, read_jobs},
         term::Leading,
     },
-    state::OutOfSequence,
+    state::{OutOfSequence, layouts::partition_count_at},
 };
 
 /// How long the committed cursor may lag behind the outputs.
@@ -47,6 +47,8 @@ const READ_SIZE: usize = 2 << 20;
 const WAITING_TOTAL_MAX: usize = 64 << 20;
 const WAITING_SIZE_MAX: (usize, usize) = (1 << 20, 16 << 20);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// How often an edge that waits at its gate asks for the progress of the other partitions.
+const GATE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Yield the CPU after this long, since an expression can take milliseconds per event.
 const YIELD_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -70,6 +72,9 @@ pub(super) struct Runner {
     /// The in-flight control entry.
     entry: Option<BoxFuture<'static, Result<Applied, ProposeError>>>,
     entry_due: Option<Instant>,
+    /// The request for the statuses of the source's partitions, and the earliest time for the next one.
+    statuses: Option<BoxFuture<'static, Vec<wire::PartitionStatus>>>,
+    statuses_due: Instant,
     progress_due: Option<Instant>,
     progress: Arc<Mutex<Vec<wire::EdgeProgress>>>,
 }
@@ -88,6 +93,8 @@ impl Runner {
             ahead: None,
             entry: None,
             entry_due: None,
+            statuses: None,
+            statuses_due: Instant::now(),
             progress_due: None,
             progress,
         }
@@ -112,6 +119,14 @@ impl Runner {
             while let Some(Some((batch_id, response))) = self.sent.next().now_or_never() {
                 self.on_response(batch_id, response);
             }
+            // A busy runner never reaches the `select!` below, and other partitions may be waiting for its cursors.
+            if let Some(outcome) = self.entry.as_mut().and_then(FutureExt::now_or_never) {
+                self.on_entry_outcome(outcome.is_ok());
+            }
+            if let Some(leaders) = self.statuses.as_mut().and_then(FutureExt::now_or_never) {
+                self.on_statuses(&leaders);
+            }
+            self.update_gates();
             let mut is_busy = false;
             if retry_at.is_none_or(|at| at <= now) {
                 match self.read().await {
@@ -139,6 +154,7 @@ impl Runner {
             tokio::select! {
                 Some((batch_id, response)) = self.sent.next() => self.on_response(batch_id, response),
                 Some(outcome) = OptionFuture::from(self.entry.as_mut()) => self.on_entry_outcome(outcome.is_ok()),
+                Some(leaders) = OptionFuture::from(self.statuses.as_mut()) => self.on_statuses(&leaders),
                 changed = readable.changed() => if changed.is_err() { return },
                 changed = changes.changed() => if changed.is_err() { return } else { changes.mark_changed() },
                 changed = wanted.changed() => if changed.is_err() { return } else { wanted.mark_changed() },
@@ -149,6 +165,7 @@ impl Runner {
 
     /// Applies changes from the state and the metadata.
     fn sync(&mut self) {
+        let log_start = self.replica.log_start().0;
         let shared = self.replica.machine.lock();
         let known = shared.state.edges();
         self.counters.extend(self.edges.iter().map(|(id, edge)| (*id, edge.counters())));
@@ -159,7 +176,12 @@ impl Runner {
             if !continues {
                 self.next_run += 1;
                 let counters = self.counters.get(&id).copied().unwrap_or_default();
-                self.edges.insert(id, Edge::new(id, known, self.next_run, self.source.stamp(), counters));
+                let mut edge = Edge::new(id, known, self.next_run, self.source.stamp(), counters);
+                // The event before the cursor has passed the gate, unless the edge only starts where the log does.
+                if known.cursor() > log_start {
+                    edge.gate.pass(partition_count_at(shared.state.layouts(), known.cursor() - 1));
+                }
+                self.edges.insert(id, edge);
             }
         }
         let wanted = self.replica.edges.borrow();
@@ -168,6 +190,7 @@ impl Runner {
             edge.set_buffer_size(buffer_size);
             let facts = wanted.edges.iter().find(|facts| facts.id == *id);
             let (losses, resumes) = known.get(*id).map_or((0, 0), |known| (known.losses(), known.resumes()));
+            edge.gate.ungated_count = facts.map_or(0, |facts| facts.ungated_partition_count);
             // Pause an edge that the metadata has deleted (it ends soon) or resumed (it may restart at another offset).
             edge.is_paused = facts.is_none_or(|facts| facts.is_paused || facts.resumes > resumes);
             if facts.is_some_and(|facts| facts.losses > losses) {
@@ -176,6 +199,30 @@ impl Runner {
                 edge.stop(edge.done(), reason.to_owned());
             }
         }
+    }
+
+    /// Finds how far each edge may read. If one waits, asks for the progress of the other partitions.
+    fn update_gates(&mut self) {
+        let shared = self.replica.machine.lock();
+        let mut is_waiting = false;
+        for edge in self.edges.values_mut() {
+            edge.update_gate(shared.state.layouts());
+            is_waiting |= edge.is_held_back(self.readable.next_offset.0);
+        }
+        drop(shared);
+        if is_waiting && self.statuses.is_none() {
+            let (replica, due) = (self.replica.clone(), self.statuses_due);
+            self.statuses = Some(Box::pin(async move {
+                sleep_until(due).await;
+                replica.services.leader_statuses(&replica.topic.tenant, &replica.topic.name).await
+            }));
+        }
+    }
+
+    fn on_statuses(&mut self, leaders: &[wire::PartitionStatus]) {
+        (self.statuses, self.statuses_due) = (None, Instant::now() + GATE_POLL_INTERVAL);
+        let end = self.readable.next_offset.0;
+        self.edges.values_mut().filter(|edge| edge.is_held_back(end)).for_each(|edge| edge.observe(leaders));
     }
 
     /// Processes some events. Returns whether there were any.

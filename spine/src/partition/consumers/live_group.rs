@@ -14,8 +14,14 @@ use super::ENTRY_SIZE_MAX;
 use crate::{
     error::{Error, invalid},
     partition::error::overloaded,
-    state::{ConsumerGroup, GroupKey, MemberId},
+    state::{
+        ConsumerGroup, GroupKey, MemberId,
+        layouts::{partition_count_at, readable_partition_count},
+    },
 };
+
+/// How often a group with waiting partitions asks for the marks of its topic. A recovery can move them.
+const LAYOUTS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) type Reply<T> = oneshot::Sender<Result<T, Error>>;
 
@@ -50,6 +56,11 @@ pub(super) enum Waiter {
 pub(super) struct LiveGroup {
     /// The topic's partition count, as reported by the members' nodes.
     partition_count: u32,
+    /// Partitions from this one on wait for older ones, to keep key order. 0: none do.
+    first_ordered_partition: u32,
+    /// By partition, as last reported by its leader.
+    layouts: BTreeMap<u32, Vec<wire::Layout>>,
+    layouts_due: Option<Instant>,
     sessions: BTreeMap<MemberId, Session>,
     polls: BTreeMap<MemberId, Poll>,
     /// For the next entry.
@@ -119,9 +130,12 @@ impl LiveGroup {
             self.sessions.remove(&id);
             self.leave([id]);
         }
-        if request.partition_count > self.partition_count {
-            self.partition_count = request.partition_count;
-            self.needs_plan |= group.is_some_and(|group| !group.plan(request.partition_count).is_empty());
+        let reported = (request.partition_count, request.first_ordered_partition);
+        if request.partition_count >= self.partition_count
+            && reported != (self.partition_count, self.first_ordered_partition)
+        {
+            (self.partition_count, self.first_ordered_partition) = reported;
+            self.check_plan(group);
         }
         let is_change = sync.joining || sync.leaving || !sync.commits.is_empty() || !sync.returned.is_empty();
         if !is_change {
@@ -130,6 +144,42 @@ impl LiveGroup {
         }
         self.write(request, sync, poll);
         true
+    }
+
+    fn check_plan(&mut self, group: Option<&ConsumerGroup>) {
+        self.needs_plan |= group.is_some_and(|group| !group.plan(self.assignable_count(group)).is_empty());
+    }
+
+    /// How many partitions may be assigned, given the offsets of `group`.
+    fn assignable_count(&self, group: &ConsumerGroup) -> u32 {
+        if self.first_ordered_partition == 0 {
+            return self.partition_count;
+        }
+        readable_partition_count(self.partition_count, self.first_ordered_partition, |partition| {
+            let committed = group.committed(partition).unwrap_or(0);
+            self.layouts.get(&partition).map_or(0, |layouts| partition_count_at(layouts, committed))
+        })
+    }
+
+    /// Whether some partitions are withheld from the members to keep key order.
+    fn is_waiting(&self, group: &ConsumerGroup) -> bool {
+        self.first_ordered_partition > 0 && !self.sessions.is_empty() && group.assigned_count() < self.partition_count
+    }
+
+    /// Whether to ask for the topic's layouts now.
+    pub(super) fn take_layouts_due(&mut self, group: &ConsumerGroup, now: Instant) -> bool {
+        let is_due = self.is_waiting(group) && self.layouts_due.is_none_or(|due| due <= now);
+        if is_due {
+            self.layouts_due = Some(now + LAYOUTS_POLL_INTERVAL);
+        }
+        is_due
+    }
+
+    /// Stores the layouts that the topic's leaders reported. Returns `true` if there are changes to write.
+    pub(super) fn set_layouts(&mut self, leaders: Vec<wire::PartitionStatus>, group: Option<&ConsumerGroup>) -> bool {
+        self.layouts.extend(leaders.into_iter().map(|leader| (leader.partition, leader.layouts)));
+        self.check_plan(group);
+        self.needs_plan
     }
 
     /// Removes members in the next entry. Leaves are applied before joins, so this also drops their pending joins.
@@ -209,10 +259,12 @@ impl LiveGroup {
         self.change_size = 0;
         change.partition_count = if group.is_none() { self.partition_count } else { 0 };
         let moves = !change.joined.is_empty() || !change.left.is_empty() || !change.returned.is_empty();
-        if std::mem::take(&mut self.needs_plan) || moves {
+        if std::mem::take(&mut self.needs_plan) || moves || group.is_some_and(|group| self.is_waiting(group)) {
             let mut next = group.cloned().unwrap_or_default();
             next.apply(&change, 0);
-            change.assigned = next.plan(self.partition_count);
+            // A partition whose owner leaves does not wait again.
+            let assigned_count = group.map_or(0, ConsumerGroup::assigned_count);
+            change.assigned = next.plan(self.assignable_count(&next).max(assigned_count));
         }
         change
     }

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     error::{Error, ErrorKind, error},
-    partition::{Replica, error::overloaded},
+    partition::Replica,
     state::{Admission, InFlight, PartitionState, Predecessor, Rejection},
 };
 
@@ -168,15 +168,14 @@ impl Proposer {
         }
         let applied = self.replica.machine.lock().state.partition_count();
         let current_count = self.proposed_partition_count.max(applied);
-        if partition_count < current_count {
-            let message = format_args!("topic {} now has {current_count} partitions", self.replica.topic.name);
+        // The added partitions accept writes before this one has logged the count, so old routing must end now.
+        let newest_count = current_count.max(self.replica.settings().partition_count);
+        if partition_count < newest_count {
+            let message = format_args!("topic {} now has {newest_count} partitions", self.replica.topic.name);
             return Err(error(ErrorKind::PartitionsAdded, message).about("partition_count"));
         }
         if partition_count > current_count {
-            return Err(overloaded(format_args!(
-                "{} has not applied the new partition count yet; retry shortly",
-                self.replica.name()
-            )));
+            return Err(self.replica.partition_count_pending());
         }
         Ok(())
     }

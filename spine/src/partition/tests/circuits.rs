@@ -31,6 +31,7 @@ pub fn edge() -> EdgeSettings {
         },
         is_earliest: true,
         first_partition_count: 1,
+        ungated_partition_count: u32::MAX,
         is_paused: false,
         resumes: 0,
         resume_from: wire::EdgeStart::Cursor,

@@ -24,8 +24,13 @@ fn key() -> wire::ConsumerGroupKey {
 
 /// Retries on the current leader until it responds, as a node does.
 async fn ask(shared: &Shared, sync: wire::ConsumerSync) -> wire::ConsumerAssignment {
-    let request =
-        wire::SyncConsumerRequest { group: 0, key: Some(key()), partition_count: PARTITION_COUNT, sync: Some(sync) };
+    let request = wire::SyncConsumerRequest {
+        group: 0,
+        key: Some(key()),
+        partition_count: PARTITION_COUNT,
+        sync: Some(sync),
+        ..Default::default()
+    };
     loop {
         match shared.leader(CONSUMER_TOPIC).await.sync_consumer(&request).await {
             Ok(assignment) => return assignment,

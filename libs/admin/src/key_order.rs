@@ -1,0 +1,41 @@
+//! The consumer groups that can read a key's events out of order when partitions are added.
+
+use arqon_proto::{TopicClass, wire};
+
+use crate::Control;
+
+/// The groups of a topic without `keep_key_order` that have members or unread events. `None` if they are unknown.
+#[derive(Debug)]
+pub struct GroupsAtRisk(pub Option<Vec<String>>);
+
+impl GroupsAtRisk {
+    /// Asks the cluster about a topic of this class.
+    pub async fn find(control: &mut Control, topic: &str, class: &str) -> Self {
+        // The other classes get partitions only while they are empty.
+        if class != TopicClass::Events.name() && class != TopicClass::Streams.name() {
+            return Self(Some(Vec::new()));
+        }
+        let request = control.request(wire::ListConsumerGroupsRequest { topic: topic.into(), group: String::new() });
+        let Ok(listed) = control.client().list_consumer_groups(request).await else { return Self(None) };
+        let wire::ListConsumerGroupsResponse { groups, silent } = listed.into_inner();
+        let is_behind = |at: &wire::ConsumerPartitionStatus| {
+            silent.contains(&at.partition) || at.committed.as_ref().map_or(at.log_start, |it| it.offset) < at.end
+        };
+        let at_risk = groups.into_iter().filter(|it| !it.members.is_empty() || it.partitions.iter().any(is_behind));
+        Self(Some(at_risk.map(|group| group.name).collect()))
+    }
+
+    /// A warning that ends with `remedy`, unless no group is at risk.
+    #[must_use]
+    pub fn warning(&self, remedy: &str) -> Option<String> {
+        let names = match &self.0 {
+            Some(names) if names.is_empty() => return None,
+            Some(names) => names.join(", "),
+            None => "unknown, because they could not be listed".to_owned(),
+        };
+        Some(format!(
+            "with more partitions, these consumer groups can read a key's events out of order: {names}; to make them \
+             wait, {remedy}"
+        ))
+    }
+}
