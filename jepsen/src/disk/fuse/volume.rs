@@ -115,7 +115,7 @@ impl Content {
         }
         let mut bytes = vec![0; PAGE_SIZE].into_boxed_slice();
         read_up_to(&self.file, &mut bytes, page * PAGE_SIZE as u64)?;
-        Ok(bytes.iter().any(|byte| *byte != 0).then_some(bytes))
+        Ok((*bytes != [0; PAGE_SIZE]).then_some(bytes))
     }
 
     /// Saves the contents of these pages before their first change since the last fsync.
@@ -169,10 +169,10 @@ impl Content {
             let zeroes = vec![0; PAGE_SIZE];
             let before = before.as_deref().unwrap_or(&zeroes);
             for sector in (0..PAGE_SIZE).step_by(SECTOR_SIZE) {
-                if is_torn && random.random_bool(0.5) {
+                let range = sector..sector + SECTOR_SIZE;
+                if (is_torn && random.random_bool(0.5)) || now[range.clone()] == before[range.clone()] {
                     continue;
                 }
-                let range = sector..sector + SECTOR_SIZE;
                 lost.bytes +=
                     now[range.clone()].iter().zip(&before[range.clone()]).filter(|(a, b)| a != b).count() as u64;
                 now[range.clone()].copy_from_slice(&before[range]);
