@@ -24,3 +24,19 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} cannot commit an emergency stop
           runbook_url: docs/operating/runbook.md#arqonoperatorstopuncommitted
+
+      - alert: ArqonOperatorStopped
+        expr: max by (arqon_cluster, tenant, operator_type) (arqon_operator_stopped{kind="emergency"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Operator {{ $labels.tenant }}/{{ $labels.operator_type }} is under an emergency stop
+          runbook_url: docs/operating/runbook.md#arqonoperatorstopped
+
+      - alert: ArqonRigBudgetNearlySpent
+        expr: max by (arqon_cluster, tenant, topic, unit) (arqon_rig_budget_spent / arqon_rig_budget_limit) > 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Queue {{ $labels.tenant }}/{{ $labels.topic }} has spent over 90% of its {{ $labels.unit }}
+          runbook_url: docs/operating/runbook.md#arqonrigbudgetnearlyspent

@@ -11,7 +11,8 @@ groups:
           runbook_url: docs/operating/runbook.md#arqonshielddown
 
       - alert: ArqonAllShieldsDown
-        expr: max by (arqon_cluster) (up{job="arqonbus-shield"}) == 0
+        expr: |
+          max by (arqon_cluster) (up{job="arqonbus-shield"} or 0 * max_over_time(up{job="arqonbus-shield"}[6h])) == 0
         for: 2m
         labels: {severity: critical}
         annotations:

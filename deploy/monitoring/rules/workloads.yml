@@ -31,6 +31,24 @@ groups:
           summary: '{{ $labels.tenant }}/{{ $labels.topic }} (group "{{ $labels.group }}") is paused, and a job has waited for over six hours'
           runbook_url: docs/operating/runbook.md#arqonqueuepaused
 
+      - alert: ArqonScheduleOverdue
+        expr: max by (arqon_cluster, tenant, schedule) (arqon_schedule_overdue_seconds) > 10
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Schedule {{ $labels.tenant }}/{{ $labels.schedule }} is late
+          runbook_url: docs/operating/runbook.md#arqonscheduleoverdue
+
+      - alert: ArqonScheduleSkipping
+        expr: |
+          max by (arqon_cluster, tenant, schedule) (increase(arqon_schedule_skipped_total[1h])) > 0
+          and max by (arqon_cluster, tenant, schedule) (increase(arqon_schedule_jobs_total[1h])) == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Schedule {{ $labels.tenant }}/{{ $labels.schedule }} skips its firings
+          runbook_url: docs/operating/runbook.md#arqonscheduleskipping
+
       - alert: ArqonDeadLettersOpen
         expr: sum by (arqon_cluster, tenant, topic) (arqon_dead_letters_open) > 0
         for: 15m

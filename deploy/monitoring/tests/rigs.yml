@@ -62,3 +62,33 @@ tests:
               summary: Node bus1 cannot commit an emergency stop
               runbook_url: docs/operating/runbook.md#arqonoperatorstopuncommitted
       - {alertname: ArqonOperatorStopUncommitted, eval_time: 2m, exp_alerts: []}
+
+  - name: ArqonOperatorStopped fires until an emergency stop is lifted
+    interval: 1m
+    input_series:
+      - {series: 'arqon_operator_stopped{tenant="lab", operator_type="nvm", kind="emergency"}', values: 1x5 stale}
+      - {series: 'arqon_operator_stopped{tenant="lab", operator_type="qml", kind="graceful"}', values: 1x10}
+    alert_rule_test:
+      - alertname: ArqonOperatorStopped
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: warning, tenant: lab, operator_type: nvm}
+            exp_annotations:
+              summary: Operator lab/nvm is under an emergency stop
+              runbook_url: docs/operating/runbook.md#arqonoperatorstopped
+      - {alertname: ArqonOperatorStopped, eval_time: 8m, exp_alerts: []}
+
+  - name: ArqonRigBudgetNearlySpent fires until the budget is reset
+    interval: 1m
+    input_series:
+      - {series: 'arqon_rig_budget_spent{tenant="lab", topic="nvm.jobs", unit="runs"}', values: 95x10 0x10}
+      - {series: 'arqon_rig_budget_limit{tenant="lab", topic="nvm.jobs", unit="runs"}', values: 100x20}
+    alert_rule_test:
+      - alertname: ArqonRigBudgetNearlySpent
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: warning, tenant: lab, topic: nvm.jobs, unit: runs}
+            exp_annotations:
+              summary: Queue lab/nvm.jobs has spent over 90% of its runs
+              runbook_url: docs/operating/runbook.md#arqonrigbudgetnearlyspent
+      - {alertname: ArqonRigBudgetNearlySpent, eval_time: 15m, exp_alerts: []}

@@ -120,3 +120,19 @@ tests:
       - {series: 'arqon_shield_memory_bytes{instance="a"}', values: 200000000x60}
     alert_rule_test:
       - {alertname: ArqonShieldMemoryHigh, eval_time: 25m, exp_alerts: []}
+
+  - name: ArqonAllShieldsDown fires when the last Shield left the targets
+    interval: 1m
+    input_series:
+      - {series: 'up{job="arqonbus-shield", arqon_cluster="c", instance="a"}', values: 1x10 stale}
+      - {series: 'up{job="arqonbus-shield", arqon_cluster="c", instance="b"}', values: 1x20 stale}
+    alert_rule_test:
+      - alertname: ArqonAllShieldsDown
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: critical, arqon_cluster: c}
+            exp_annotations:
+              summary: No Shield can be scraped
+              runbook_url: docs/operating/runbook.md#arqonallshieldsdown
+      - {alertname: ArqonAllShieldsDown, eval_time: 19m, exp_alerts: []}
+      - {alertname: ArqonAllShieldsDown, eval_time: 7h, exp_alerts: []}

@@ -355,3 +355,33 @@ tests:
       - {series: 'arqon_operator_credential_rejected{instance="a"}', values: 0x60}
     alert_rule_test:
       - {alertname: ArqonOperatorCredentialRejected, eval_time: 15m, exp_alerts: []}
+
+  - name: ArqonScheduleOverdue fires until the firing is made
+    interval: 1m
+    input_series:
+      - {series: 'arqon_schedule_overdue_seconds{tenant="a", schedule="poll"}', values: 0+60x30 0x30}
+    alert_rule_test:
+      - alertname: ArqonScheduleOverdue
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, tenant: a, schedule: poll}
+            exp_annotations:
+              summary: Schedule a/poll is late
+              runbook_url: docs/operating/runbook.md#arqonscheduleoverdue
+      - {alertname: ArqonScheduleOverdue, eval_time: 10m, exp_alerts: []}
+      - {alertname: ArqonScheduleOverdue, eval_time: 40m, exp_alerts: []}
+
+  - name: ArqonScheduleSkipping fires once no firing submits a job
+    interval: 1m
+    input_series:
+      - {series: 'arqon_schedule_skipped_total{tenant="a", schedule="poll"}', values: 0+1x120}
+      - {series: 'arqon_schedule_jobs_total{tenant="a", schedule="poll"}', values: 0+1x30 30x90}
+    alert_rule_test:
+      - alertname: ArqonScheduleSkipping
+        eval_time: 110m
+        exp_alerts:
+          - exp_labels: {severity: warning, tenant: a, schedule: poll}
+            exp_annotations:
+              summary: Schedule a/poll skips its firings
+              runbook_url: docs/operating/runbook.md#arqonscheduleskipping
+      - {alertname: ArqonScheduleSkipping, eval_time: 30m, exp_alerts: []}

@@ -5,7 +5,7 @@ use std::{ops::Range, sync::PoisonError, time::Duration};
 use arqon_proto::{Offset, RaftIndex, TopicClass, wire};
 use bytes::Bytes;
 
-use super::{Replica, circuits::Circuits, depths::QueueDepth, log::read_ahead::read_jobs};
+use super::{Replica, circuits::Circuits, depths::QueueDepth, log::read_ahead::read_jobs, queue::overdue_ms};
 use crate::state::{ConsumerGroup, GroupKey};
 
 /// A leader's view of its partition's unfinished work.
@@ -20,6 +20,16 @@ pub(crate) struct Backlog {
     pub edges: Vec<EdgeLag>,
     /// The consumer groups that this partition coordinates.
     pub consumer_groups: Vec<ConsumerOffsets>,
+    /// The schedules that submit to this partition.
+    pub schedules: Vec<ScheduleProgress>,
+}
+
+/// The firings of a schedule.
+pub(crate) struct ScheduleProgress {
+    pub name: String,
+    pub state: wire::ScheduleState,
+    pub is_paused: bool,
+    pub overdue_ms: u64,
 }
 
 /// How far a circuit edge is behind its source partition.
@@ -61,6 +71,7 @@ impl Backlog {
         }
         add_undelivered_ages(replica, &mut queues).await;
         let edges = edge_lags(replica, circuits, retained.end);
+        let schedules = schedules(replica);
         let shared = replica.machine.lock();
         let jobs = shared.state.jobs();
         let open_dead_letter_count = (replica.class == TopicClass::Dead).then(|| {
@@ -73,6 +84,7 @@ impl Backlog {
             open_dead_letter_count,
             edges,
             consumer_groups: shared.state.consumers().iter().map(consumer_offsets).collect(),
+            schedules,
         }
     }
 }
@@ -155,6 +167,16 @@ fn edge_lags(replica: &Replica, circuits: &Circuits, end: u64) -> Vec<EdgeLag> {
         Some(EdgeLag { circuit, edge, event_count: end.saturating_sub(progress.next), state })
     };
     circuits.statuses().into_iter().filter_map(lag).collect()
+}
+
+fn schedules(replica: &Replica) -> Vec<ScheduleProgress> {
+    let configured = replica.schedules.borrow().clone();
+    let progress = |schedule: &wire::Schedule| {
+        let state = replica.machine.lock().state.jobs().firings().get(&schedule.name).cloned().unwrap_or_default();
+        let overdue_ms = overdue_ms(schedule, state.time_ms, replica.services.times_ms().0);
+        ScheduleProgress { name: schedule.name.clone(), state, is_paused: schedule.paused, overdue_ms }
+    };
+    configured.iter().map(progress).collect()
 }
 
 fn consumer_offsets((key, group): (&GroupKey, &ConsumerGroup)) -> ConsumerOffsets {

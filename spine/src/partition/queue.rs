@@ -98,7 +98,7 @@ pub(super) use self::{
     handle::QueueHandle,
     joins::{Joins, release_joins},
     scheduler::Scheduler,
-    schedules::ScheduleRunner,
+    schedules::{ScheduleRunner, overdue_ms},
 };
 pub use self::{handle::Operator, receipts::Receipt};
 use self::{

@@ -73,6 +73,10 @@ fn the_metrics_reference_is_current() {
         ("consume out.events --group g --from earliest --limit 1", b""),
         ("operator approve a@1 --stage staging --slo-success 99% --slo-latency 1s", b""),
         ("replay start --source a.jobs --operator a@2 --name r --wait", b""),
+        ("schedule set yearly --topic a.jobs --cron @yearly", b""),
+        ("topic create rig.jobs --exclusive --partitions 1", b""),
+        ("queue budget rig.jobs --runs 1", b""),
+        ("operator stop lamp", b""),
         ("quota set --partitions 100", b""),
     ] {
         succeed(&mut command(line), input);
@@ -92,6 +96,7 @@ fn the_metrics_reference_is_current() {
     for (admin, names) in [
         (&shield.admin, &["closed_total{", "handshakes_total{"][..]),
         (&node.listen.admin, &["quota_used{", "quota_exceeded_total{", "circuit_state{", "dead_letters_open{"]),
+        (&node.listen.admin, &["schedule_paused{", "rig_budget_limit{", "operator_stopped{"]),
     ] {
         let has_samples = |text: String| names.iter().all(|name| text.contains(name));
         eventually(&format!("exporting {names:?}"), Duration::from_secs(30), || has_samples(scrape(admin)));

@@ -106,12 +106,7 @@ impl ScheduleRunner {
         let last =
             self.replica.machine.lock().state.jobs().firings().get(&schedule.name).map(|last| (last.time_ms, last.job));
         let (last_ms, last_job) = last.unwrap_or_default();
-        let last_ms = last_ms.max(schedule.since_ms);
-        let (after_ms, count) = match schedule.catch_up() {
-            ScheduleCatchUp::Latest => (last_ms, 1),
-            ScheduleCatchUp::All => (last_ms, limits::CATCH_UP_COUNT_MAX),
-            ScheduleCatchUp::None => (last_ms.max(now_ms.saturating_sub(LATE_MS_MAX)), 1),
-        };
+        let (after_ms, count) = catch_up(schedule, last_ms, now_ms);
         let next_ms = cron.after(after_ms).next().unwrap_or(u64::MAX);
         if next_ms > now_ms {
             return Plan::Wait(next_ms);
@@ -184,6 +179,26 @@ impl ScheduleRunner {
         let proposed = self.leading.propose(wire::ControlRecord { jobs: Some(jobs), ..Default::default() }).await;
         proposed.map(drop).map_err(|cause| self.replica.propose_error(&cause, true))
     }
+}
+
+/// The time after which firings are still to be made, and how many of the latest are.
+fn catch_up(schedule: &Schedule, last_ms: u64, now_ms: u64) -> (u64, usize) {
+    let last_ms = last_ms.max(schedule.since_ms);
+    match schedule.catch_up() {
+        ScheduleCatchUp::Latest => (last_ms, 1),
+        ScheduleCatchUp::All => (last_ms, limits::CATCH_UP_COUNT_MAX),
+        ScheduleCatchUp::None => (last_ms.max(now_ms.saturating_sub(LATE_MS_MAX)), 1),
+    }
+}
+
+/// How long the next firing has been due. A schedule that this version cannot parse is overdue since its last firing.
+pub(crate) fn overdue_ms(schedule: &Schedule, last_ms: u64, now_ms: u64) -> u64 {
+    let due_ms = match Cron::parse(&schedule.cron, &schedule.zone) {
+        _ if schedule.paused => None,
+        Ok(cron) => cron.after(catch_up(schedule, last_ms, now_ms).0).next(),
+        Err(_) => Some(last_ms.max(schedule.since_ms)),
+    };
+    due_ms.map_or(0, |due_ms| now_ms.saturating_sub(due_ms))
 }
 
 /// The schedule with its parsed expression. It was valid for the node that accepted it, which may be a newer version.

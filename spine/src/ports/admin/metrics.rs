@@ -5,6 +5,7 @@ mod backlogs;
 mod cluster;
 mod operators;
 mod process;
+mod rigs;
 mod writer;
 
 use std::{
@@ -132,11 +133,7 @@ impl Collector for MetricSources {
         out.halted(self)?;
         operators::encode(&mut out, self)?;
         cluster::encode(&mut out, &self.router)?;
-        out.gauge(
-            "operator_stops_uncommitted",
-            "Emergency stops that this node acts on but could not commit yet",
-            self.stops.uncommitted_count() as i64,
-        )?;
+        out.stops(self)?;
         out.gauge("operators_live", "Operator instances with a recent heartbeat", self.operators.live_count() as i64)
     }
 }
@@ -263,6 +260,8 @@ impl MetricWriter<'_> {
     }
 
     fn metadata(&mut self, node: &MetricSources) -> fmt::Result {
+        let member_count = node.router.metadata.published().state.nodes().len();
+        self.gauge("member_nodes", "Nodes that belong to the cluster, whether up or down", member_count as i64)?;
         let log = node.router.metadata.group().log();
         let after = |position: Option<LogPosition>| position.map_or(0, |position| position.index.0 + 1) as i64;
         self.gauge("metadata_log_start", "Index of the first retained entry of the metadata log", after(log.purged()))?;
@@ -290,15 +289,8 @@ impl MetricWriter<'_> {
                 Some((labels, catch_panic_sync(|| Ok(partition.status())).ok()?))
             })
             .collect();
-        let rigs = || statuses.iter().filter_map(|(labels, status)| Some((labels[..2].to_vec(), status.rig.as_ref()?)));
-        let open = rigs().map(|(labels, rig)| (labels, rig.open.iter().map(|it| 1 + it.merged as i64).sum::<i64>()));
-        self.gauges("rig_open_pulses", "Pulses of an exclusive queue without evidence that the hardware is off", open)?;
-        let failed = rigs().map(|(labels, rig)| (labels, i64::from(!rig.silence_error.is_empty())));
-        self.gauges(
-            "rig_silence_failed",
-            "1 while an exclusive queue starts no job because a silence hook has failed",
-            failed,
-        )?;
+        let rigs = statuses.iter().filter_map(|(labels, status)| Some((&labels[..2], status.rig.as_ref()?)));
+        self.rigs(&rigs.collect::<Vec<_>>())?;
         type Read = fn(&wire::PartitionStatus) -> u64;
         let gauges: [(&str, &str, Read); 5] = [
             ("partition_leader", "1 if this node leads the partition", |status| u64::from(status.leader)),

@@ -1,4 +1,4 @@
-//! Gauges of unfinished work: queues, dead letters, circuits and consumer groups. Only the leader concerned reports each.
+//! Unfinished work: queues, dead letters, schedules, circuits and consumer groups. Only its leader reports each.
 
 use std::{fmt, sync::Arc};
 
@@ -82,6 +82,25 @@ impl Backlogs {
         out.gauges("dead_letters_open", "Dead letters of the jobs topic that were neither retried nor dropped", dead)
     }
 
+    fn encode_schedules(&self, out: &mut MetricWriter<'_>) -> fmt::Result {
+        let schedules = || {
+            self.led.iter().flat_map(|led| {
+                let [tenant, topic, _] = led.labels();
+                led.backlog.schedules.iter().map(move |it| ([tenant, topic, ("schedule", &*it.name)], it))
+            })
+        };
+        let jobs = schedules().map(|(labels, it)| (labels, it.state.job_count));
+        out.counters("schedule_jobs", "Jobs that the schedule has submitted", jobs)?;
+        let skipped = schedules().map(|(labels, it)| (labels, it.state.skipped_count));
+        out.counters("schedule_skipped", "Firings that overlapped the previous job or were rejected", skipped)?;
+        let times = schedules().map(|(labels, it)| (labels, it.state.job_time_ms / 1_000));
+        out.gauges("schedule_last_job_timestamp_seconds", "Scheduled Unix time of the last job; 0 if none", times)?;
+        let overdue = schedules().map(|(labels, it)| (labels, it.overdue_ms as f64 / 1e3));
+        out.gauges("schedule_overdue_seconds", "How long the next firing has been due; 0 while paused", overdue)?;
+        let paused = schedules().map(|(labels, it)| (labels, u64::from(it.is_paused)));
+        out.gauges("schedule_paused", "1 while the schedule is paused", paused)
+    }
+
     fn encode_circuits(&self, out: &mut MetricWriter<'_>) -> fmt::Result {
         let edges = || {
             self.led.iter().flat_map(|led| {
@@ -131,6 +150,7 @@ impl Collector for Backlogs {
     fn encode(&self, encoder: DescriptorEncoder) -> fmt::Result {
         let mut out = MetricWriter(encoder);
         self.encode_queues(&mut out)?;
+        self.encode_schedules(&mut out)?;
         self.encode_circuits(&mut out)?;
         self.encode_consumers(&mut out)
     }

@@ -33,6 +33,19 @@ impl MetricWriter<'_> {
             .try_for_each(|(labels, value)| ConstGauge::new(value).encode(encoder.encode_family(&labels)?))
     }
 
+    /// A counter with one series for each label set.
+    pub(super) fn counters<L: EncodeLabelSet>(
+        &mut self,
+        name: &str,
+        help: &str,
+        series: impl IntoIterator<Item = (L, u64)>,
+    ) -> fmt::Result {
+        let mut encoder = self.0.encode_descriptor(name, help, None, MetricType::Counter)?;
+        series
+            .into_iter()
+            .try_for_each(|(labels, value)| ConstCounter::new(value).encode(encoder.encode_family(&labels)?))
+    }
+
     pub(super) fn counter(&mut self, name: &str, help: &str, value: &AtomicU64) -> fmt::Result {
         let counter = ConstCounter::new(value.load(Ordering::Relaxed));
         counter.encode(self.0.encode_descriptor(name, help, None, MetricType::Counter)?)
