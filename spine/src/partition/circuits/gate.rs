@@ -63,7 +63,7 @@ impl Gate {
     pub(super) fn problem(&self, topic: &str) -> Option<String> {
         let (awaited, count) = (self.awaited?, self.next_count);
         Some(format!(
-            "waiting to keep key order, until {topic}/{awaited} is processed up to the change to {count} partitions"
+            "waiting to keep key order, until {topic}/{awaited} is committed up to the change to {count} partitions"
         ))
     }
 }
