@@ -10,7 +10,13 @@ async fn enforces_approval(cluster: &Cluster) -> bool {
     let mut refusal = None;
     until("the queue has a leader", async || {
         let leader = cluster.leader_of(0, "x.jobs", 0).await;
-        let poll = wire::Work { topic: "x.jobs".into(), group: "g".into(), jobs_max: 1, ..Default::default() };
+        let poll = wire::Work {
+            topic: "x.jobs".into(),
+            group: "g".into(),
+            worker: "w".into(),
+            jobs_max: 1,
+            ..Default::default()
+        };
         let mut client = cluster.connect(leader, &cluster.admin()).await;
         if let Ok((Body::Leased(leased), _)) = client.request(Body::Work(poll), &[]).await {
             refusal = Some(leased.not_approved);

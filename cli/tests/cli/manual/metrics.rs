@@ -53,8 +53,9 @@ fn append_table(page: &mut String, heading: &str, text: &str) {
 fn the_metrics_reference_is_current() {
     let folder = tempfile::tempdir().unwrap();
     archive::configure(folder.path(), 1, "archive", "");
-    let cluster = Cluster::start(1, folder.path());
     let config = |file: &str| std::fs::read_to_string(folder.path().join(file)).unwrap();
+    std::fs::write(folder.path().join("node-1.toml"), format!("zone = 'a'\n{}", config("node-1.toml"))).unwrap();
+    let cluster = Cluster::start(1, folder.path());
     let node: arqon_spine::Config = toml::from_str(&config("node-1.toml")).unwrap();
     let shield: arqon_shield::Config = toml::from_str(&config("shield.toml")).unwrap();
 
