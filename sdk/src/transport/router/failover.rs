@@ -106,7 +106,6 @@ impl Router {
         leader: &Address,
     ) -> Result<Arc<Connection>, Error> {
         let moved = async {
-            sleep(INQUIRY_INTERVAL).await;
             loop {
                 if self.is_suspect(leader)
                     && let Err(redirect) = Box::pin(self.confirm_leader(topic, partition, leader)).await
