@@ -15,6 +15,11 @@ impl Clock {
 
     /// Milliseconds since the start, plus one: 0 is reserved for "never".
     pub(crate) fn now_ms(&self) -> u64 {
-        self.started.elapsed().as_millis() as u64 + 1
+        self.to_ms(Instant::now())
+    }
+
+    /// What [`Self::now_ms`] returned at `time`.
+    pub(crate) fn to_ms(self, time: Instant) -> u64 {
+        time.saturating_duration_since(self.started).as_millis() as u64 + 1
     }
 }

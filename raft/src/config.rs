@@ -8,8 +8,7 @@ use openraft::{Config, SnapshotPolicy};
 /// Heartbeat interval, in milliseconds.
 pub(crate) const HEARTBEAT_MS: u64 = 250;
 /// Minimum election timeout. A follower waits for the leader lease ([`LEADER_LEASE_MS`] since the last heartbeat) plus
-/// a random time between the minimum and maximum, so a dead leader is replaced after 1.6 to 2 s. A live leader must
-/// miss six heartbeats before an election starts, and pre-votes are rejected meanwhile.
+/// at least this time, so a live leader must miss six heartbeats before an election starts. See `election.rs`.
 pub(crate) const ELECTION_MS_MIN: u64 = 600;
 /// Maximum election timeout.
 pub(crate) const ELECTION_MS_MAX: u64 = 1_000;

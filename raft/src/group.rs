@@ -6,7 +6,7 @@ use std::{
     future::Future,
     io,
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     task::{Context, Poll},
     time::Duration,
 };
@@ -521,6 +521,7 @@ impl Group {
 
     /// Sets whether this replica starts elections when it does not hear from a leader. It always votes.
     pub fn set_elections_enabled(&self, is_enabled: bool) {
+        self.inner.liveness.may_campaign.store(is_enabled, Relaxed);
         self.inner.raft.runtime_config().elect(is_enabled);
     }
 

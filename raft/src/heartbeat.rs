@@ -11,9 +11,10 @@
 //!   every 2 s per group, and immediately
 //!   if a `Beats` entry was not recognised:
 //!   openraft's own heartbeat ──────────────────────► openraft
-//!                                                    on timeout: enable openraft's timer,
-//!                                                    which starts a pre-vote
+//!                                                    on timeout: `election.rs`
 //! ```
+//!
+//! A node that leads nothing sends empty heartbeats, so that every node notices a frozen peer and disconnects from it.
 //!
 //! None of this affects safety. A coalesced heartbeat changes no Raft state: it only keeps the timer disabled and votes
 //! from being granted while the leader is alive. It is sent only while openraft reports that it is the leader, has not
@@ -35,6 +36,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::{
     config::HEARTBEAT_MS,
+    election::{self, Metrics},
     group::Group,
     group_table::Replica,
     liveness::mix,
@@ -44,10 +46,8 @@ use crate::{
         table::{Peer, PeerTable},
     },
     shared::Shared,
-    types::{TypeConfig, Vote, wire_log_id, wire_vote},
+    types::{Vote, wire_log_id, wire_vote},
 };
-
-type Metrics = openraft::metrics::RaftServerMetrics<TypeConfig>;
 
 /// Interval between checks of the election timers.
 const ROUND_MS: u64 = 50;
@@ -59,7 +59,8 @@ const PROBE_MS: u64 = 2_000;
 const OPENRAFT_HEARTBEAT_AGE_MS_MAX: u64 = 3 * PROBE_MS;
 /// Maximum silence counted per round, so that a local pause is not mistaken for leader failure.
 const ROUND_MS_MAX: u64 = 500;
-const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(1);
+/// A peer that takes longer to reply is disconnected, at about the time when its groups elect new leaders.
+const HEARTBEAT_TIMEOUT_MS: u64 = 1_400;
 /// Maximum groups per frame.
 const GROUP_COUNT_MAX: usize = 16_384;
 
@@ -76,7 +77,8 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         }
         let now_ms = shared.clock.now_ms();
         let pause_ms = (now_ms - last_ms).saturating_sub(ROUND_MS_MAX);
-        let mut beats = round.is_multiple_of(HEARTBEAT_ROUND_COUNT).then(HashMap::new);
+        let empty = || shared.peers.nodes().into_iter().map(|node| (node, wire::Beats::default())).collect();
+        let mut beats: Option<Beats> = round.is_multiple_of(HEARTBEAT_ROUND_COUNT).then(empty);
         tick_groups(&shared, now_ms, pause_ms, beats.as_mut());
         for (node, beats) in beats.into_iter().flatten() {
             tokio::spawn(send(shared.clone(), shared.peers.get(node), beats, now_ms));
@@ -88,6 +90,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 type Beats = HashMap<NodeId, wire::Beats>;
 
 fn tick_groups(shared: &Shared, now_ms: u64, pause_ms: u64, mut beats: Option<&mut Beats>) {
+    let exited = shared.peers.exited(shared.clock);
     for replica in shared.groups.read().values() {
         let Replica::Running(group) = replica else { continue };
         let liveness = group.liveness();
@@ -101,9 +104,7 @@ fn tick_groups(shared: &Shared, now_ms: u64, pause_ms: u64, mut beats: Option<&m
                 tick_leader(&shared.peers, group, &metrics, now_ms, beats.as_deref_mut());
                 false
             }
-            ServerState::Follower | ServerState::Candidate => {
-                is_only_voter(&metrics) || liveness.is_overdue(metrics.id, now_ms)
-            }
+            ServerState::Follower | ServerState::Candidate => election::tick(group, &metrics, &exited, now_ms),
             ServerState::Learner | ServerState::Shutdown => false,
         };
         drop(metrics);
@@ -111,11 +112,6 @@ fn tick_groups(shared: &Shared, now_ms: u64, pause_ms: u64, mut beats: Option<&m
             group.raft().runtime_config().tick(wants_tick);
         }
     }
-}
-
-fn is_only_voter(metrics: &Metrics) -> bool {
-    let mut voters = metrics.membership_config.membership().voter_ids();
-    voters.next() == Some(metrics.id) && voters.next().is_none()
 }
 
 /// One round for a leader: triggers an openraft heartbeat if due, and adds the group to the coalesced heartbeats.
@@ -173,7 +169,10 @@ fn acknowledged_ms(peers: &PeerTable, node: u64) -> Option<u64> {
 
 async fn send(shared: Arc<Shared>, peer: Arc<Peer>, beats: wire::Beats, sent_ms: u64) {
     let frame = PeerFrame { body: Some(Message::Beats(beats)), ..Default::default() };
-    match peer.control.call(frame, Body::EMPTY, HEARTBEAT_TIMEOUT).await {
+    let was_connected = peer.control.is_connected();
+    // If the timeout fires late, this node was paused, and the reply may be waiting to be read.
+    let was_paused = || shared.clock.now_ms() > sent_ms + HEARTBEAT_TIMEOUT_MS + HEARTBEAT_MS;
+    match peer.control.call(frame, Body::EMPTY, Duration::from_millis(HEARTBEAT_TIMEOUT_MS)).await {
         Ok((Message::BeatsReply(reply), _)) => {
             let groups = shared.groups.read();
             for group in reply.unknown {
@@ -183,7 +182,7 @@ async fn send(shared: Arc<Shared>, peer: Arc<Peer>, beats: wire::Beats, sent_ms:
             }
             peer.acknowledged_ms.fetch_max(sent_ms, Relaxed);
         }
-        Err(Failure::TimedOut) => peer.control.reset(),
+        Err(Failure::TimedOut) if was_connected && !was_paused() => peer.control.reset(),
         // The next heartbeats follow soon.
         Ok(_) | Err(_) => {}
     }

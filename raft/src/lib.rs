@@ -15,7 +15,7 @@
 //! | layer | modules |
 //! |---|---|
 //! | the node's entry point | `host`, `open_failures` |
-//! | node-wide tasks | `server`, `network`, `heartbeat`, `repair` |
+//! | node-wide tasks | `server`, `network`, `heartbeat`, `election`, `repair` |
 //! | node-wide state | `shared`, `group_table`, `peer` (with the peer table) |
 //! | one replica | `membership`, `group`, `offline`, `catch_up`, `machine`, `store`, `damage`, `liveness`, `read_rounds` |
 //! | batching | `commit_delay`, `apply_delay`, `coalesce` |
@@ -31,6 +31,7 @@ mod coalesce;
 mod commit_delay;
 mod config;
 mod damage;
+mod election;
 mod group;
 mod group_table;
 mod heartbeat;

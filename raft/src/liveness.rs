@@ -16,6 +16,8 @@ const STARTUP_PREFERRED_MS: u64 = 200;
 const STARTUP_MS: u64 = 700;
 /// Maximum jitter added to both.
 const STARTUP_JITTER_MS: u64 = 300;
+/// Time for the other followers to notice that the leader's process has exited. Until then they reject pre-votes.
+const EXIT_NOTICE_MS: u64 = 60;
 
 /// Liveness of one group's leader. Times are on the host's clock.
 pub(crate) struct Liveness {
@@ -26,6 +28,12 @@ pub(crate) struct Liveness {
     pub heard_ms: AtomicU64,
     /// The election timeout runs from here, or from `heard_ms` when that is later.
     pub timer_start_ms: AtomicU64,
+    /// When the leader's process was found to have exited. A later heartbeat overrides it.
+    exited_ms: AtomicU64,
+    /// Whether this replica may start elections.
+    pub may_campaign: AtomicBool,
+    /// When this replica was last due to start a pre-vote.
+    pub campaigned_ms: AtomicU64,
     /// When openraft last sent a heartbeat of its own.
     pub openraft_heartbeat_sent_ms: AtomicU64,
     /// When an openraft heartbeat was last triggered.
@@ -52,6 +60,9 @@ impl Liveness {
             clock,
             is_preferred_leader,
             heard_ms: AtomicU64::default(),
+            exited_ms: AtomicU64::default(),
+            may_campaign: AtomicBool::new(true),
+            campaigned_ms: AtomicU64::default(),
             openraft_heartbeat_sent_ms: AtomicU64::default(),
             openraft_heartbeat_triggered_ms: AtomicU64::default(),
             led_term: AtomicU64::default(),
@@ -84,10 +95,31 @@ impl Liveness {
         self.resigned.notified().await;
     }
 
+    /// Records that the leader's process was not running at `at_ms`. Returns whether this ends the leader lease.
+    pub(crate) fn record_leader_exit(&self, at_ms: u64) -> bool {
+        if self.has_leader_exited() {
+            return false;
+        }
+        self.exited_ms.store(at_ms, Relaxed);
+        self.has_leader_exited()
+    }
+
+    fn has_leader_exited(&self) -> bool {
+        self.exited_ms.load(Relaxed) > self.heard_ms.load(Relaxed)
+    }
+
+    /// When the first follower should start a pre-vote. `None` if this replica has not heard from a leader yet.
+    pub(crate) fn election_start_ms(&self) -> Option<u64> {
+        if self.has_leader_exited() {
+            return Some(self.exited_ms.load(Relaxed) + EXIT_NOTICE_MS);
+        }
+        (self.heard_ms.load(Relaxed) > 0).then(|| self.silent_since_ms() + LEADER_LEASE_MS + ELECTION_MS_MIN)
+    }
+
     /// Whether the leader lease is still valid.
     pub(crate) fn has_lease(&self, now_ms: u64) -> bool {
         let heard_ms = self.heard_ms.load(Relaxed);
-        heard_ms > 0 && now_ms < heard_ms + LEADER_LEASE_MS
+        heard_ms > 0 && now_ms < heard_ms + LEADER_LEASE_MS && !self.has_leader_exited()
     }
 
     /// When the current election timeout started to run.
@@ -104,7 +136,7 @@ impl Liveness {
             (0, false) => STARTUP_MS + jitter(STARTUP_JITTER_MS),
             _ => LEADER_LEASE_MS + ELECTION_MS_MIN + jitter(ELECTION_MS_MAX - ELECTION_MS_MIN),
         };
-        now_ms >= timer_start_ms + timeout_ms
+        now_ms >= timer_start_ms + timeout_ms || self.has_leader_exited()
     }
 }
 
@@ -121,18 +153,9 @@ mod tests {
 
     fn liveness(is_preferred_leader: bool, timer_start_ms: u64, heard_ms: u64) -> Liveness {
         Liveness {
-            clock: Clock::start(),
-            is_preferred_leader,
             heard_ms: heard_ms.into(),
             timer_start_ms: timer_start_ms.into(),
-            openraft_heartbeat_sent_ms: 0.into(),
-            openraft_heartbeat_triggered_ms: 0.into(),
-            led_term: 0.into(),
-            resigned_term: 0.into(),
-            resigned: Notify::new(),
-            is_heartbeat_rejected: false.into(),
-            is_ticking: false.into(),
-            read_rounds: ReadRounds::default(),
+            ..Liveness::new(Clock::start(), is_preferred_leader)
         }
     }
 
@@ -154,6 +177,18 @@ mod tests {
         for replica in 1..=100 {
             assert!(timeout_ms(&first, replica) < timeout_ms(&other, replica + 1_000));
         }
+    }
+
+    #[test]
+    fn an_exit_ends_the_lease_unless_a_heartbeat_follows_it() {
+        let liveness = liveness(false, 1, 100);
+        assert!(!liveness.record_leader_exit(90) && liveness.has_lease(110));
+        assert!(liveness.record_leader_exit(120) && !liveness.has_lease(130));
+        assert!(!liveness.record_leader_exit(170));
+        assert_eq!(liveness.election_start_ms(), Some(120 + EXIT_NOTICE_MS));
+        liveness.heard_ms.store(200, Relaxed);
+        assert!(liveness.has_lease(210));
+        assert_eq!(liveness.election_start_ms(), Some(1_800));
     }
 
     #[test]

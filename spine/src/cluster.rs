@@ -36,7 +36,7 @@ pub(crate) use balance::Balancer;
 pub(crate) use health::Health;
 pub(crate) use join::open_metadata;
 pub(crate) use join_handler::JoinHandler;
-pub(crate) use leadership::{restore_preferred_leaders, transfer_leadership};
+pub(crate) use leadership::{hand_over, keep_handing_over, restore_preferred_leaders, transfer_leadership};
 pub(crate) use members::{Membership, run_upkeep};
 pub(crate) use monitor::HealthMonitor;
 pub(crate) use ready::Readiness;

@@ -49,13 +49,24 @@ pub(crate) struct Target {
     pub address: watch::Receiver<String>,
 }
 
+enum State {
+    /// The first dial has not ended.
+    Starting,
+    Connected,
+    Down {
+        reason: String,
+        /// When the last dial began, if the peer was connected before and its host refused that dial.
+        refused_at: Option<Instant>,
+    },
+}
+
 /// Handle of a connection task; the task ends when the last handle is dropped.
 pub(crate) struct Outgoing {
     queue: mpsc::Sender<Request>,
     in_flight: Arc<Semaphore>,
     next_id: AtomicU64,
     reset: Arc<Notify>,
-    connected: watch::Receiver<bool>,
+    state: watch::Sender<State>,
 }
 
 /// A pending reply. Holds its share of the in-flight byte budget.
@@ -82,11 +93,11 @@ impl Future for Pending {
 impl Outgoing {
     pub(crate) fn start(target: Target, supervisor: &Supervisor) -> Self {
         let (queue, requests) = mpsc::channel(QUEUE_COUNT_MAX);
-        let (connected_tx, connected) = watch::channel(false);
+        let state = watch::Sender::new(State::Starting);
         let reset = Arc::new(Notify::new());
-        supervisor.spawn("peer connection", run(target, requests, connected_tx, reset.clone()));
+        supervisor.spawn("peer connection", run(target, requests, state.clone(), reset.clone()));
         let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_SIZE_MAX));
-        Self { queue, in_flight, next_id: AtomicU64::new(1), reset, connected }
+        Self { queue, in_flight, next_id: AtomicU64::new(1), reset, state }
     }
 
     /// Queues a request; calls that were awaited in order are sent in order.
@@ -107,46 +118,78 @@ impl Outgoing {
         pending.answer(rpc_timeout.saturating_sub(started.elapsed())).await
     }
 
-    /// Drops the connection with everything queued on it, and dials again.
+    /// Drops the connection with everything queued on it, and dials again. Does nothing while there is no connection.
     pub(crate) fn reset(&self) {
-        self.reset.notify_one();
+        self.reset.notify_waiters();
     }
 
     pub(crate) fn is_connected(&self) -> bool {
-        *self.connected.borrow()
+        matches!(*self.state.borrow(), State::Connected)
+    }
+
+    /// Resolves if the connection is down, or when it goes down.
+    pub(crate) async fn down(&self) -> Failure {
+        let mut state = self.state.subscribe();
+        loop {
+            if let State::Down { reason, .. } = &*state.borrow_and_update() {
+                return Failure::Unreachable(reason.clone());
+            }
+            state.changed().await.expect("self holds a sender");
+        }
+    }
+
+    /// When the peer's process was last known not to run: its connection had closed, and its host refused a new one.
+    pub(crate) fn refused_at(&self) -> Option<Instant> {
+        match *self.state.borrow() {
+            State::Down { refused_at, .. } => refused_at,
+            State::Starting | State::Connected => None,
+        }
+    }
+
+    /// Records that the peer's process runs again.
+    pub(crate) fn forget_refusal(&self) {
+        self.state.send_modify(|state| {
+            if let State::Down { refused_at, .. } = state {
+                *refused_at = None;
+            }
+        });
     }
 }
 
 async fn run(
     mut target: Target,
     mut requests: mpsc::Receiver<Request>,
-    connected: watch::Sender<bool>,
+    state: watch::Sender<State>,
     reset: Arc<Notify>,
 ) {
     let mut backoff_ms = BACKOFF_MS_MIN;
     let mut last_reason = String::new();
+    let mut was_connected = false;
     loop {
         let handshake_timeout = Duration::from_millis(limits::HANDSHAKE_MS_MAX);
         let mut is_rejection = false;
+        let (dialled_at, mut is_refused) = (Instant::now(), false);
         let reason = match timeout(handshake_timeout, dial(&target)).await {
             Ok(Ok(link)) => {
                 tracing::debug!(node = target.node.0, bulk = target.bulk, version = link.version, "peer connected");
                 backoff_ms = BACKOFF_MS_MIN;
                 last_reason.clear();
-                connected.send_replace(true);
-                let end = run_connection(link, &mut requests, &reset).await;
-                connected.send_replace(false);
-                match end {
+                was_connected = true;
+                state.send_replace(State::Connected);
+                match run_connection(link, &mut requests, &reset).await {
                     Some(reason) => reason,
                     None => return,
                 }
             }
             Ok(Err(error)) => {
                 is_rejection = tls::is_rejection(&error);
+                is_refused = error.kind() == std::io::ErrorKind::ConnectionRefused;
                 error.to_string()
             }
             Err(_) => "handshake timed out".into(),
         };
+        let refused_at = (was_connected && is_refused).then_some(dialled_at);
+        state.send_replace(State::Down { reason: reason.clone(), refused_at });
         if reason != last_reason {
             let (node, bulk, address) = (target.node.0, target.bulk, target.address.borrow().clone());
             match is_rejection {

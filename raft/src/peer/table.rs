@@ -12,7 +12,7 @@ use super::{
     PeerTls, Secret,
     outgoing::{Outgoing, Target},
 };
-use crate::supervisor::Supervisor;
+use crate::{clock::Clock, supervisor::Supervisor};
 
 /// The connections to one node.
 pub(crate) struct Peer {
@@ -97,6 +97,13 @@ impl PeerTable {
         node == self.node || peers.get(&node).is_some_and(|entry| entry.peer.control.is_connected())
     }
 
+    /// The nodes whose process has exited, and when that was last seen.
+    pub(crate) fn exited(&self, clock: Clock) -> BTreeMap<NodeId, u64> {
+        let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
+        let refused = peers.iter().filter_map(|(node, entry)| Some((*node, entry.peer.control.refused_at()?)));
+        refused.map(|(node, at)| (node, clock.to_ms(at.into_std()))).collect()
+    }
+
     /// The other nodes.
     pub(crate) fn nodes(&self) -> Vec<NodeId> {
         self.peers.read().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
@@ -104,6 +111,9 @@ impl PeerTable {
 
     /// Records that a node authenticated with the cluster secret on an incoming connection.
     pub(crate) fn record_dialler(&self, from: NodeId) {
+        if let Some(entry) = self.peers.read().unwrap_or_else(PoisonError::into_inner).get(&from) {
+            entry.peer.control.forget_refusal();
+        }
         let mut diallers = self.diallers.write().unwrap_or_else(PoisonError::into_inner);
         if diallers.contains(&from) {
             return;

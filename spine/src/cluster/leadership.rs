@@ -1,21 +1,35 @@
-//! Returns leadership to the preferred leaders, which `balance.rs` chooses, and transfers it on request.
+//! Returns leadership to the preferred leaders, which `balance.rs` chooses, and transfers it on request and at
+//! shutdown.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use arqon_proto::{GroupId, NodeId};
+use arqon_raft::Group;
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
 };
 
 use super::Health;
-use crate::{metadata::wanted_replicas, partition::Partition, peer::Numbers, routing::Router};
+use crate::{
+    metadata::wanted_replicas,
+    partition::Partition,
+    peer::{
+        Numbers, call_all,
+        requests::{AnnounceShutdown, AnnounceTransfers},
+    },
+    routing::Router,
+};
 
 /// How often leadership is returned to the preferred leaders, and for how many partitions at a time.
 const HAND_BACK_INTERVAL: Duration = Duration::from_secs(1);
 const HAND_BACK_COUNT_MAX: usize = 32;
 /// A node must have been reachable for this long before leadership returns to it.
 const REACHABLE_TIME_MIN: Duration = Duration::from_secs(5);
+/// How long an announcement waits for the other nodes.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(250);
+/// How often a node that is shutting down repeats [`hand_over`].
+const HAND_OVER_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Returns leadership of each partition to its preferred leader (the first replica) once that has caught up.
 /// Placement spreads the preferred leaders evenly. Transfers a few at a time, until stopped.
@@ -30,15 +44,47 @@ pub(crate) async fn restore_preferred_leaders(
             () = sleep(HAND_BACK_INTERVAL) => {}
             _ = stopping.wait_for(|stopping| *stopping) => return,
         }
-        reachable_since.retain(|node, _| router.host.peer_reachable(*node));
+        reachable_since.retain(|node, _| router.host.peer_reachable(*node) && !router.is_shutting_down(*node));
         for info in router.nodes().iter().filter(|info| router.host.peer_reachable(info.node.into())) {
             reachable_since.entry(info.node.into()).or_insert_with(Instant::now);
         }
-        for (partition, successor) in partitions_to_hand_back(&router, &health, &reachable_since) {
+        let transfers = partitions_to_hand_back(&router, &health, &reachable_since);
+        if transfers.is_empty() {
+            continue;
+        }
+        for (partition, successor) in transfers {
             if let Err(cause) = partition.group().transfer_leader(successor).await {
                 tracing::debug!(group = partition.group_id().0, %cause, "cannot return leadership to the preferred leader");
             }
         }
+        announce_transfers(&router).await;
+    }
+}
+
+/// Makes the nodes without a replica look for the new leaders.
+async fn announce_transfers(router: &Router) {
+    call_all::<AnnounceTransfers>(ANNOUNCE_TIMEOUT, &router.host, router.others(), &()).await;
+}
+
+/// Transfers all leaderships that a healthy node can take, because this node is shutting down.
+pub(crate) async fn hand_over(router: &Router, health: &Health) {
+    call_all::<AnnounceShutdown>(ANNOUNCE_TIMEOUT, &router.host, router.others(), &Numbers([router.node.0])).await;
+    router.replicas.stop_leasing().await;
+    let may_lead = |group: &Group, node: NodeId| {
+        group.is_caught_up(node)
+            && health.may_lead(node)
+            && !router.is_shutting_down(node)
+            && !router.halted.is_halted_on(node, group.id())
+    };
+    router.host.transfer_leaderships(&may_lead).await;
+    announce_transfers(router).await;
+}
+
+/// Repeats [`hand_over`] until aborted: a successor may catch up, or this node may be elected again.
+pub(crate) async fn keep_handing_over(router: Arc<Router>, health: Arc<Health>) {
+    loop {
+        sleep(HAND_OVER_INTERVAL).await;
+        hand_over(&router, &health).await;
     }
 }
 
@@ -76,5 +122,7 @@ pub(crate) async fn transfer_leadership(router: &Router, Numbers([group, to]): N
     if !partition.group().is_caught_up(to) {
         return Err(format!("node {to} has not caught up"));
     }
-    partition.group().transfer_leader(to).await.map_err(|cause| cause.to_string())
+    partition.group().transfer_leader(to).await.map_err(|cause| cause.to_string())?;
+    announce_transfers(router).await;
+    Ok(())
 }

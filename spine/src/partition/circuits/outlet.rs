@@ -28,6 +28,8 @@ const SENT_COUNT_MAX: usize = 16;
 const PARTIAL_SENT_COUNT_MAX: usize = 4;
 const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_secs(1);
+/// The longest retry delay while the target has no leader.
+const ELECTION_RETRY_MAX: Duration = Duration::from_millis(100);
 
 /// The output that an edge produced from the event at `offset`.
 #[derive(Debug)]
@@ -234,7 +236,8 @@ impl Outlet {
             }
             Err(cause) => cause,
         };
-        self.retry_at = Some(now + self.retry_delay);
+        let is_election = matches!(cause.kind, ErrorKind::NotLeader(_) | ErrorKind::UnknownOutcome);
+        self.retry_at = Some(now + self.retry_delay.min(if is_election { ELECTION_RETRY_MAX } else { RETRY_MAX }));
         // Do not report short outages such as a leader change.
         if self.retry_delay > RETRY_MIN * 8 || cause.kind == ErrorKind::TopicFull {
             self.problem = Some(cause.message);

@@ -20,7 +20,9 @@ use crate::{partition::Replica, state::ranges_of};
 
 /// Maximum number of jobs dead-lettered at a time.
 const BATCH_COUNT_MAX: usize = 64;
-/// Retry delay after dead-lettering a job fails.
+/// Retry delay after dead-lettering a job fails, which is usually because a leader has changed.
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Retry delay after further failures.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Tracks ended jobs from the write of their results until their removal from the queue.
@@ -71,7 +73,8 @@ impl Finalizer {
                 self.finalized.push((job, finalized == Finalized::Cancelled));
             }
         }
-        self.retry_at = if is_complete { None } else { Some(Instant::now() + RETRY_DELAY) };
+        let delay = if self.retry_at.is_none() { FIRST_RETRY_DELAY } else { RETRY_DELAY };
+        self.retry_at = (!is_complete).then(|| Instant::now() + delay);
     }
 
     /// Adds commands that remove the jobs whose results are stored, except those that still hold their key.

@@ -24,6 +24,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// The pause is also this many times as long as the round took, so that large joins take little of a node's time.
 const PAUSE_FACTOR: u32 = 8;
+/// Limits that pause per open job, because a slow round over few jobs has only waited for a leader.
+const PAUSE_PER_JOB_US: u64 = 200;
 /// A partition that takes longer to answer does not hold up the other joins.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Jobs in one question, which is answered under the lock of their partition's state.
@@ -98,7 +100,9 @@ pub(crate) async fn release_joins(replica: Arc<Replica>, joins: Arc<Joins>, sche
             scheduler.make_due(&ready).await;
         }
         pause = if has_progress || !ready.is_empty() { PAUSE_MIN } else { (pause + pause / 4).min(PAUSE_MAX) };
-        sleep(PAUSE_MIN.max((took * PAUSE_FACTOR).min(ANSWER_TIMEOUT))).await;
+        let open_count: u64 = joins.lock().values().map(Join::open_count).sum();
+        let limit = Duration::from_micros(open_count * PAUSE_PER_JOB_US).min(ANSWER_TIMEOUT);
+        sleep(PAUSE_MIN.max((took * PAUSE_FACTOR).min(limit))).await;
         // A new join is looked at without the rest of the pause.
         let _ = timeout(pause - PAUSE_MIN, scheduled.changed()).await;
     }
