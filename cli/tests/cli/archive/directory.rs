@@ -239,20 +239,20 @@ fn lost_objects_are_uploaded_again_or_reported_and_trims_do_not_need_the_store()
     let keeps_backups = fs::read_to_string(&config).unwrap().replace("retention_ms = 2000", "retention_ms = 3600000");
     fs::write(config, keeps_backups).unwrap();
     let cluster = Cluster::start(1, &data);
-    let publish = |cluster: &Cluster, name| {
-        large_lines(name).lines().for_each(|line| drop(text(cluster, "publish kept", line)));
+    let publish = |cluster: &Cluster, topic: &str| {
+        large_lines(topic).lines().for_each(|line| drop(text(cluster, &format!("publish {topic}"), line)));
     };
     text(&cluster, "topic create kept --local-retention 1h", "");
-    publish(&cluster, "old");
+    publish(&cluster, "kept");
     wait_for_backup(|| status(&cluster));
-    let lose = || files_with(&archive, "old").iter().for_each(|path| fs::remove_file(path).unwrap());
+    let lose = || files_with(&archive, "kept").iter().for_each(|path| fs::remove_file(path).unwrap());
     lose();
     text(&cluster, "archive verify --repair", "");
 
     lose();
     text(&cluster, "topic alter kept --local-retention 1s", "");
     wait_until_remote(&cluster, "kept");
-    assert!(text(&cluster, "consume kept --from 0 --stop-at-end", "") == large_lines("old"));
+    assert!(text(&cluster, "consume kept --from 0 --stop-at-end", "") == large_lines("kept"));
 
     lose();
     assert_eq!(run(&mut command(&cluster, "archive verify --repair"), b"").status.code(), Some(1));
@@ -265,9 +265,11 @@ fn lost_objects_are_uploaded_again_or_reported_and_trims_do_not_need_the_store()
 
     fs::remove_dir_all(&archive).unwrap();
     let cluster = Cluster::start(1, &data);
+    text(&cluster, "topic create new", "");
     publish(&cluster, "new");
-    text(&cluster, "topic trim kept --partition 0 --before 16", "");
-    let is_freed = || topic_status(&cluster, "kept")["local_bytes"].as_u64().is_some_and(|size| size < 100_000);
+    text(&cluster, "topic trim new --partition 0 --before 8", "");
+    // The active segment stays, with three of the eight events.
+    let is_freed = || topic_status(&cluster, "new")["local_bytes"].as_u64().is_some_and(|size| size < 1_000_000);
     eventually("events that were never uploaded leave the disk", TIMEOUT, is_freed);
     cluster.stop();
 }
