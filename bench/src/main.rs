@@ -5,6 +5,7 @@
 //! | `self` | a local cluster of 1 or 3 nodes compared with the raw disk, or the user's cluster (module `local`) |
 //! | `nats`, `kafka` | the same workloads on ArqonBus and on NATS JetStream or Kafka (module `compare`) |
 //! | `builds`, `backends` | the same workloads on two ArqonBus binaries, or with and without io_uring |
+//! | `failover` | how long a producer waits when its leader fails, compared with NATS and Kafka |
 //! | `circuits` | circuits, compared with a NATS client that copies one stream to another |
 //! | `queue` | job options, scheduled jobs and replays |
 //! | `shield` | the cost of policy evaluation |
@@ -22,6 +23,7 @@ mod circuits;
 mod compare;
 mod cpu;
 mod disk;
+mod failover;
 mod kafka;
 mod load;
 mod local;
@@ -68,6 +70,8 @@ enum Command {
     Nats(compare::NatsArgs),
     /// Compare ArqonBus with Apache Kafka
     Kafka(compare::KafkaArgs),
+    /// Measure how long a producer waits when its leader freezes, dies or shuts down, beside NATS and Kafka
+    Failover(failover::FailoverArgs),
     /// Measure throughput, latency and idle cost of circuits
     Circuits(circuits::CircuitsArgs),
     /// Measure job options, scheduled jobs and the effect of replays on live jobs
@@ -87,7 +91,10 @@ enum Command {
 impl Command {
     /// Runs the benchmark and returns its report.
     async fn run(self) -> Result<String, String> {
-        release::check_self()?;
+        // Failover times depend on timeouts rather than on this binary's speed. Its report labels development builds.
+        if !matches!(self, Self::Failover(_)) {
+            release::check_self()?;
+        }
         match self {
             Self::Local(args) => {
                 let as_json = args.json;
@@ -99,6 +106,10 @@ impl Command {
             }
             Self::Nats(args) => compare::nats(args).await,
             Self::Kafka(args) => compare::kafka(args).await,
+            Self::Failover(args) => {
+                let as_json = args.json;
+                failover::run(args).await.map(|table| if as_json { table.json() } else { table.table() })
+            }
             Self::Circuits(args) => {
                 let as_json = args.json;
                 circuits::run(args).await.map(|table| if as_json { table.json() } else { table.table() })

@@ -35,6 +35,8 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
  * ready
  * create TOPIC PARTITIONS FSYNC
  * delete TOPIC
+ * leader TOPIC (answers with the broker id of the first partition as MESSAGES)
+ * send TOPIC
  * publish TOPIC SIZE LINGER_MS BATCH_SIZE MILLISECONDS WINDOW COUNT_MAX KEYED
  * consume TOPIC SIZE LINGER_MS BATCH_SIZE MILLISECONDS RATE
  * </pre>
@@ -53,6 +55,8 @@ public final class Client {
     private final Map<String, Integer> partitionCounts = new HashMap<>();
     /** Random bytes that payloads are cut from. */
     private final byte[] pool = new byte[2 * POOL_SIZE];
+    /** The producer of `send`, which has the default settings. */
+    private KafkaProducer<byte[], byte[]> sender;
 
     /** The parameters that `publish` and `consume` share. Times are in nanoseconds. */
     private record Round(String topic, int size, String lingerMs, String batchSize, long time) {
@@ -87,6 +91,16 @@ public final class Client {
             case "ready" -> await("the brokers", () -> admin.describeCluster().nodes().get().size() == brokerCount);
             case "create" -> create(words[1], Integer.parseInt(words[2]), Boolean.parseBoolean(words[3]));
             case "delete" -> admin.deleteTopics(List.of(words[1])).all().get();
+            case "leader" -> {
+                var topic = admin.describeTopics(List.of(words[1])).allTopicNames().get().get(words[1]);
+                return "ok " + topic.partitions().get(0).leader().id() + " 0 0 0";
+            }
+            case "send" -> {
+                if (sender == null) {
+                    sender = new KafkaProducer<>(config(), new ByteArraySerializer(), new ByteArraySerializer());
+                }
+                sender.send(new ProducerRecord<>(words[1], new byte[1])).get();
+            }
             case "publish" -> {
                 boolean isKeyed = Boolean.parseBoolean(words[8]);
                 return publish(Round.of(words), Integer.parseInt(words[6]), Long.parseLong(words[7]), isKeyed);

@@ -13,6 +13,8 @@ use super::wire::{self, FRAME_HEADER_SIZE_MAX, FrameDecoder, Message, Op};
 
 /// A round fails if the server sends nothing for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a publish waits for its acknowledgement during a failover before it is repeated.
+const RESEND_INTERVAL: Duration = Duration::from_millis(20);
 /// Size of the read buffer.
 const READ_SIZE: usize = 256 << 10;
 /// Callers should `flush` once this many bytes are queued.
@@ -291,6 +293,32 @@ impl Connection {
             self.flush()?;
         }
         response.unwrap_or(Ok(Value::Null)).map_err(|error| format!("NATS: {subject}: {error}"))
+    }
+
+    /// Publishes an empty message repeatedly, until the stream acknowledges one of the copies.
+    ///
+    /// # Errors
+    /// The connection is lost, or nothing is acknowledged for 30 s.
+    pub fn publish_until_stored(&mut self, subject: &str) -> Result<(), String> {
+        self.request_count += 1;
+        let reply = format!("{}.r{}", self.inbox, self.request_count);
+        let (begin, mut is_stored) = (Instant::now(), false);
+        while !is_stored {
+            if begin.elapsed() > IDLE_TIMEOUT {
+                return Err(format!("NATS: no acknowledgement from {subject}"));
+            }
+            wire::push_publish(&mut self.out, subject.as_bytes(), reply.as_bytes(), 0);
+            self.out.extend_from_slice(b"\r\n");
+            self.flush()?;
+            while !is_stored && self.receive_within(RESEND_INTERVAL)? {
+                self.take(|message, _| {
+                    let ack: Value = serde_json::from_slice(message.payload).unwrap_or_default();
+                    is_stored |= message.subject == reply.as_bytes() && ack["seq"].as_u64() > Some(0);
+                    Ok(())
+                })?;
+            }
+        }
+        Ok(())
     }
 
     /// Calls the JetStream API.

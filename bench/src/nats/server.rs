@@ -146,6 +146,11 @@ impl Servers {
         Ok(())
     }
 
+    /// Server names, in the order of [`Self::pids`].
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.nodes.iter().map(|node| node.name.as_str())
+    }
+
     /// Process ids.
     pub fn pids(&self) -> Vec<u32> {
         self.nodes.iter().map(|node| node.process.0.id()).collect()

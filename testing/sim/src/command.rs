@@ -11,6 +11,7 @@ use rustix::process::{Signal, set_parent_process_death_signal};
 
 use crate::{
     escape::{self, EscapeKind},
+    failover::{self, Scenario},
     faults::{KINDS, Kind},
     found,
     progress::Progress,
@@ -38,6 +39,8 @@ enum Command {
     One(OneArgs),
     /// Rerun the seeds that found bugs, with their original options.
     Found(FoundArgs),
+    /// Measure how long clients wait after one fault, and print that as JSON.
+    Failover(FailoverArgs),
     /// List the fault kinds.
     List,
     /// Attempt an operation that cannot be simulated, to test that it is caught.
@@ -126,6 +129,22 @@ struct FoundArgs {
 }
 
 #[derive(Args)]
+struct FailoverArgs {
+    /// The fault.
+    #[arg(value_enum)]
+    scenario: Scenario,
+    /// Number of brokers.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=9))]
+    nodes: u8,
+    /// The seed, which also selects the node.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Print the event trace; give it twice to include packets.
+    #[arg(long, action = clap::ArgAction::Count)]
+    trace: u8,
+}
+
+#[derive(Args)]
 struct Escape {
     /// The operation to attempt.
     #[arg(value_enum)]
@@ -167,6 +186,12 @@ pub fn main() -> ExitCode {
         Command::Found(args) => run_found(&args),
         Command::Escape(Escape { way, seed }) => {
             println!("{}", escape::attempt(way, seed));
+            // Exit without running destructors, as in `run_one`.
+            std::process::exit(0)
+        }
+        Command::Failover(FailoverArgs { scenario, nodes, seed, trace }) => {
+            crate::trace::print(trace);
+            println!("{}", serde_json::json!(failover::run(scenario, nodes, seed)));
             // Exit without running destructors, as in `run_one`.
             std::process::exit(0)
         }

@@ -12,12 +12,14 @@
 //!       system/     replacements for libc's clock, random and socket functions
 //!
 //!   logs.rs   reads the disks after the run  ──►  invariants/  checked after every run
+//!   failover.rs  one fault instead of many, to measure how long clients wait
 //!   trace.rs  the event trace and its hash
 //! ```
 
 mod cluster;
 mod command;
 mod escape;
+mod failover;
 mod faults;
 mod found;
 mod history;
@@ -36,4 +38,5 @@ mod workload;
 mod world;
 
 pub use command::main;
+pub use failover::FailoverReport;
 pub use run::Report;

@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use arqon_sim::Report;
+use arqon_sim::{FailoverReport, Report};
 
 /// Runs without the drawn features, which are slow in an unoptimised build.
 fn run(seed: u64, arguments: &[&str]) -> Report {
@@ -50,6 +50,39 @@ fn disks_that_ignore_syncs_are_detected() {
     let caught = (1..=5).map(|seed| run(seed, &["--faults", "PowerOfAll", "--lying-disks"]));
     let names: Vec<String> = caught.flat_map(|report| report.violation).map(|(name, _)| name).collect();
     assert!(names.iter().any(|name| name == "acked-is-never-lost"), "{names:?}");
+}
+
+fn failover(scenario: &str, nodes: u64, seed: u64) -> FailoverReport {
+    let arguments = ["failover", scenario, &format!("--nodes={nodes}"), &format!("--seed={seed}")];
+    let output = Command::new(env!("CARGO_BIN_EXE_arqon-sim")).args(arguments).output().unwrap();
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&output.stderr)))
+}
+
+fn assert_failover_within(limit_ms: u64, scenario: &str, nodes: u64, seed: u64) {
+    let report = failover(scenario, nodes, seed);
+    let is_fast = report.longest_ms.values().max().is_some_and(|ms| *ms < limit_ms);
+    assert!(is_fast && report.election_count > 0, "{scenario}, {nodes} nodes, seed {seed}: {report:?}");
+}
+
+#[test]
+fn clients_continue_soon_after_a_node_freezes_dies_or_stops() {
+    for (scenario, limit_ms) in [("freeze", 2_500), ("kill", 1_000), ("stop", 100)] {
+        assert_failover_within(limit_ms, scenario, 3, 1);
+    }
+}
+
+#[test]
+#[ignore = "slow, or tests the harness; ./test --full runs it"]
+fn failover_is_as_fast_through_nodes_without_a_replica() {
+    for (scenario, limit_ms) in [("power", 2_500), ("kill", 1_000), ("restart", 100)] {
+        assert_failover_within(limit_ms, scenario, 5, 1);
+    }
+}
+
+#[test]
+#[ignore = "slow, or tests the harness; ./test --full runs it"]
+fn slow_links_and_stalls_cause_no_election() {
+    assert_eq!(failover("slow", 3, 1).election_count, 0);
 }
 
 #[test]
