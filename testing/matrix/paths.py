@@ -174,11 +174,12 @@ def archive(run):
                 job.complete()
 
     def is_remote():
-        topics = [
-            it
-            for it in json.loads(run.arqon("archive", "status", "--json"))["topics"]
-            if it["topic"].startswith(f"{run.name}.")
-        ]
+        try:
+            status = json.loads(run.arqon("archive", "status", "--json"))
+        except BusError:
+            # Backups fail briefly while topics are being created.
+            return False
+        topics = [it for it in status["topics"] if it["topic"].startswith(f"{run.name}.")]
         return topics and all(it["remote_events"] == run.admin.offset_at(it["topic"], 0, "latest") for it in topics)
 
     run.use(run.clusters.archived)
