@@ -837,6 +837,8 @@ pub struct TopicConfig {
     pub local_retention_ms: u64,
     #[prost(uint64, tag = "13")]
     pub local_retention_bytes: u64,
+    #[prost(bool, tag = "30")]
+    pub keep_key_order: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseClaims {
@@ -885,7 +887,7 @@ pub struct Frame {
     pub request_id: u64,
     #[prost(
         oneof = "frame::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 34, 35, 36, 37, 41, 42, 38, 39, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70, 71, 72"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 34, 35, 36, 37, 41, 42, 38, 39, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70, 71, 72, 80, 81"
     )]
     pub body: ::core::option::Option<frame::Body>,
 }
@@ -1017,6 +1019,10 @@ pub mod frame {
         SilenceRig(::prost::alloc::boxed::Box<super::SilenceRig>),
         #[prost(message, tag = "72")]
         AcknowledgePulses(super::AcknowledgePulses),
+        #[prost(message, tag = "80")]
+        CheckNode(super::CheckNode),
+        #[prost(message, tag = "81")]
+        NodeChecked(super::NodeChecked),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1076,6 +1082,10 @@ pub struct Welcome {
     pub token_ms: u64,
     #[prost(message, optional, tag = "8")]
     pub batch_limit: ::core::option::Option<BatchLimit>,
+    #[prost(string, repeated, tag = "9")]
+    pub peer_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "10")]
+    pub isolated: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BatchLimit {
@@ -1340,6 +1350,10 @@ pub struct TopicDescription {
     pub local_retention_ms: u64,
     #[prost(uint64, tag = "19")]
     pub local_retention_bytes: u64,
+    #[prost(bool, tag = "30")]
+    pub keep_key_order: bool,
+    #[prost(bool, tag = "24")]
+    pub strict_retention: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionDescription {
@@ -2010,6 +2024,20 @@ pub struct Credit {
 pub struct Ping {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Pong {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckNode {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeChecked {
+    #[prost(bool, tag = "1")]
+    pub isolated: bool,
+    #[prost(bool, tag = "2")]
+    pub silent: bool,
+    #[prost(uint32, tag = "3")]
+    pub led_count: u32,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchPolicies {
     #[prost(uint64, tag = "1")]

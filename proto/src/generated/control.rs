@@ -431,6 +431,15 @@ pub struct PartitionBackup {
     #[prost(bool, tag = "9")]
     pub stale: bool,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreHold {
+    #[prost(uint64, tag = "1")]
+    pub backup_time_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub next_topic: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseRetentionRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoreRecord {
     #[prost(uint64, tag = "1")]
@@ -441,6 +450,8 @@ pub struct RestoreRecord {
     pub nodes: ::prost::alloc::vec::Vec<u64>,
     #[prost(string, repeated, tag = "4")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "5")]
+    pub tenant: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadBackupRequest {
@@ -483,6 +494,8 @@ pub struct EntryRange {
 pub struct CheckpointUpload {
     #[prost(uint64, optional, tag = "1")]
     pub known_index: ::core::option::Option<u64>,
+    #[prost(uint64, tag = "2")]
+    pub backup_time_ms: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupPart {
@@ -498,6 +511,8 @@ pub struct BackupPart {
     pub object: ::core::option::Option<ArchiveObject>,
     #[prost(message, optional, tag = "6")]
     pub archived: ::core::option::Option<ArchiveIndex>,
+    #[prost(bool, tag = "15")]
+    pub pending: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackUpMetadataRequest {}
@@ -532,6 +547,10 @@ pub struct ArchiveStatusResponse {
     pub topics: ::prost::alloc::vec::Vec<TopicArchiveStatus>,
     #[prost(string, repeated, tag = "9")]
     pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "10")]
+    pub check: ::core::option::Option<ArchiveCheck>,
+    #[prost(bool, tag = "11")]
+    pub checking: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TopicArchiveStatus {
@@ -565,6 +584,36 @@ pub struct PartitionArchiveStatus {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DisableArchiveRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ArchiveCheck {
+    #[prost(uint64, tag = "1")]
+    pub time_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub object_count: u64,
+    #[prost(uint64, tag = "3")]
+    pub repaired_count: u64,
+    #[prost(uint64, tag = "4")]
+    pub lost_count: u64,
+    #[prost(message, repeated, tag = "5")]
+    pub lost: ::prost::alloc::vec::Vec<LostObject>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LostObject {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub problem: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RepairArchiveRequest {
+    #[prost(string, repeated, tag = "1")]
+    pub suspects: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RepairArchiveResponse {
+    #[prost(uint64, tag = "1")]
+    pub time_ms: u64,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ControlRecord {
     #[prost(message, repeated, tag = "1")]
@@ -1340,7 +1389,7 @@ pub struct PendingState {
 pub struct MetadataCommand {
     #[prost(
         oneof = "metadata_command::Command",
-        tags = "1, 2, 3, 4, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 40, 41, 42, 43, 50, 51, 52, 53, 54, 55, 60, 61, 62, 63, 70, 71, 72, 80, 90, 91, 100, 110"
+        tags = "1, 2, 3, 4, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 40, 41, 42, 43, 50, 51, 52, 53, 54, 55, 60, 61, 62, 63, 70, 71, 72, 80, 90, 91, 100, 110, 115, 120"
     )]
     pub command: ::core::option::Option<metadata_command::Command>,
 }
@@ -1428,6 +1477,10 @@ pub mod metadata_command {
         Schedule(super::ScheduleCommand),
         #[prost(message, tag = "110")]
         Archive(super::ClusterArchive),
+        #[prost(message, tag = "115")]
+        ReleaseRetention(super::ReleaseRetentionRequest),
+        #[prost(message, tag = "120")]
+        RecordSettings(super::RecordSettingsCommand),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1907,6 +1960,10 @@ pub struct AlterTopicCommand {
     pub local_retention_ms: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "12")]
     pub local_retention_bytes: ::core::option::Option<u64>,
+    #[prost(bool, optional, tag = "30")]
+    pub keep_key_order: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "15")]
+    pub strict_retention: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddLeaseKeyCommand {
@@ -2079,6 +2136,33 @@ pub struct MetadataState {
     pub archive: ::core::option::Option<ClusterArchive>,
     #[prost(message, repeated, tag = "24")]
     pub canaries: ::prost::alloc::vec::Vec<Canary>,
+    #[prost(message, repeated, tag = "30")]
+    pub node_settings: ::prost::alloc::vec::Vec<NodeSettings>,
+    #[prost(message, optional, tag = "25")]
+    pub restore_hold: ::core::option::Option<RestoreHold>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeSettings {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(string, tag = "2")]
+    pub zone: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "3")]
+    pub shared: ::prost::alloc::vec::Vec<SharedSetting>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SharedSetting {
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub is_set: bool,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub fingerprint: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecordSettingsCommand {
+    #[prost(message, repeated, tag = "1")]
+    pub nodes: ::prost::alloc::vec::Vec<NodeSettings>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TopicState {
@@ -2098,6 +2182,8 @@ pub struct TopicState {
     pub queue: ::core::option::Option<QueueSettings>,
     #[prost(message, repeated, tag = "8")]
     pub schedules: ::prost::alloc::vec::Vec<Schedule>,
+    #[prost(bool, tag = "12")]
+    pub strict_retention: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PartitionPlacement {
@@ -2527,6 +2613,10 @@ pub struct ConsumerPartitionStatus {
     pub end: u64,
     #[prost(bool, tag = "6")]
     pub moves: bool,
+    #[prost(bool, tag = "7")]
+    pub waiting: bool,
+    #[prost(uint64, tag = "8")]
+    pub awaited_offset: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResetConsumerGroupRequest {
@@ -2746,6 +2836,10 @@ pub struct AlterTopicRequest {
     pub local_retention_ms: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "8")]
     pub local_retention_bytes: ::core::option::Option<u64>,
+    #[prost(bool, optional, tag = "30")]
+    pub keep_key_order: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "12")]
+    pub strict_retention: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrimTopicRequest {
@@ -2854,6 +2948,8 @@ pub struct PartitionStatus {
     pub backlogs: ::prost::alloc::vec::Vec<QueueBacklog>,
     #[prost(message, optional, tag = "21")]
     pub archive: ::core::option::Option<PartitionArchiveStatus>,
+    #[prost(message, repeated, tag = "30")]
+    pub layouts: ::prost::alloc::vec::Vec<Layout>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueueBacklog {
@@ -2886,6 +2982,10 @@ pub struct EdgeProgress {
     pub revision: u64,
     #[prost(uint64, tag = "10")]
     pub resumes: u64,
+    #[prost(uint32, tag = "11")]
+    pub source_partition_count: u32,
+    #[prost(uint32, tag = "12")]
+    pub target_partition_count: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RetentionHolder {
@@ -2947,6 +3047,10 @@ pub struct ClusterStatusResponse {
     pub format_newest: u32,
     #[prost(message, optional, tag = "12")]
     pub caller: ::core::option::Option<Caller>,
+    #[prost(string, repeated, tag = "20")]
+    pub zone_risks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "13")]
+    pub restore_hold: ::core::option::Option<RestoreHold>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Caller {
@@ -2998,6 +3102,12 @@ pub struct NodeStatus {
     pub not_ready: ::prost::alloc::string::String,
     #[prost(uint64, tag = "11")]
     pub replica_count_max: u64,
+    #[prost(string, tag = "20")]
+    pub zone: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "21")]
+    pub differing_settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "22")]
+    pub settings_known: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListOperatorsRequest {}
@@ -4279,6 +4389,30 @@ pub mod control_client {
                 .insert(GrpcMethod::new("arqonbus.v1.Control", "ArchiveStatus"));
             self.inner.unary(req, path, codec).await
         }
+        pub async fn repair_archive(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RepairArchiveRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RepairArchiveResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/arqonbus.v1.Control/RepairArchive",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("arqonbus.v1.Control", "RepairArchive"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn disable_archive(
             &mut self,
             request: impl tonic::IntoRequest<super::DisableArchiveRequest>,
@@ -4301,6 +4435,30 @@ pub mod control_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("arqonbus.v1.Control", "DisableArchive"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn release_retention(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReleaseRetentionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ClusterChangeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/arqonbus.v1.Control/ReleaseRetention",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("arqonbus.v1.Control", "ReleaseRetention"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn back_up_metadata(
@@ -4669,9 +4827,23 @@ pub mod control_server {
             tonic::Response<super::ArchiveStatusResponse>,
             tonic::Status,
         >;
+        async fn repair_archive(
+            &self,
+            request: tonic::Request<super::RepairArchiveRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RepairArchiveResponse>,
+            tonic::Status,
+        >;
         async fn disable_archive(
             &self,
             request: tonic::Request<super::DisableArchiveRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ClusterChangeResponse>,
+            tonic::Status,
+        >;
+        async fn release_retention(
+            &self,
+            request: tonic::Request<super::ReleaseRetentionRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ClusterChangeResponse>,
             tonic::Status,
@@ -6907,6 +7079,51 @@ pub mod control_server {
                     };
                     Box::pin(fut)
                 }
+                "/arqonbus.v1.Control/RepairArchive" => {
+                    #[allow(non_camel_case_types)]
+                    struct RepairArchiveSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::RepairArchiveRequest>
+                    for RepairArchiveSvc<T> {
+                        type Response = super::RepairArchiveResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RepairArchiveRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::repair_archive(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RepairArchiveSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/arqonbus.v1.Control/DisableArchive" => {
                     #[allow(non_camel_case_types)]
                     struct DisableArchiveSvc<T: Control>(pub Arc<T>);
@@ -6937,6 +7154,51 @@ pub mod control_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DisableArchiveSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/arqonbus.v1.Control/ReleaseRetention" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReleaseRetentionSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::ReleaseRetentionRequest>
+                    for ReleaseRetentionSvc<T> {
+                        type Response = super::ClusterChangeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReleaseRetentionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::release_retention(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReleaseRetentionSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -7448,6 +7710,8 @@ pub struct DeriveRequest {
     pub previous: u64,
     #[prost(bool, tag = "3")]
     pub first: bool,
+    #[prost(uint32, tag = "4")]
+    pub partition_count: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeriveAnswer {
@@ -7482,6 +7746,8 @@ pub struct SyncConsumerRequest {
     pub partition_count: u32,
     #[prost(message, optional, tag = "4")]
     pub sync: ::core::option::Option<ConsumerSync>,
+    #[prost(uint32, tag = "5")]
+    pub first_ordered_partition: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SyncConsumerAnswer {
