@@ -216,7 +216,7 @@ function Lifecycle({ replay: { name, phase } }: { replay: Status }): JSX.Element
 }
 
 function Undo({ name, promotion }: { name: string; promotion: Schemas["Promotion"] }): JSX.Element {
-  const served = `${promotion.topic} is served by version ${promotion.retires.join(", ")} again`;
+  const served = `${promotion.topic} is served as before version ${promotion.version} was promoted`;
   const run = async (): Promise<void> => done(`Undone: ${served}.`, await post("/replays/{name}/undo", { name }));
   return (
     <Command
@@ -225,7 +225,7 @@ function Undo({ name, promotion }: { name: string; promotion: Schemas["Promotion
         ask({
           title: "Undo the promotion?",
           confirm: "Undo",
-          body: <p>After this, {served}. A worker of that version must be running.</p>,
+          body: <p>After this, {served}. A worker of the earlier version must be running.</p>,
           run,
         })
       }
