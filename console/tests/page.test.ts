@@ -177,6 +177,7 @@ task("commands by filter show the count first", async () => {
   await press("Cancel waiting…");
   await confirm("Cancel 7 jobs");
   await see("No job matches");
+  await see("1 waiting, 0 running");
   await press("Resume queue");
   await see("1 waiting job will be delivered");
   await confirm("Resume");
