@@ -217,4 +217,6 @@ def test_cluster_restore_opens_a_pulse_and_fires_nothing_old(tmp_path: Path) -> 
         lab.arqon("queue", "acknowledge", lab.jobs, "--reason", "checked")
         assert lab.arqon("queue", "budget", lab.jobs)["open_pulses"] == []
         bus.resume_queue(lab.jobs)
+        with pytest.raises(PulseRefused, match="another group has finished"):
+            lab.work(1, "new")
         assert lab.drain("new") == []
