@@ -297,7 +297,7 @@ pub(crate) fn first_break(
         match walk.batch(segment, cursor.at, &header) {
             Ok(_) => {}
             Err(BatchError::Disk(error)) if !BatchError::is_damage_of(&error) => return Err(error),
-            Err(_) if header.index.0 < segment.erased_index.load(std::sync::atomic::Ordering::Relaxed) => {}
+            Err(_) if header.index.0 < segment.intact_index.load(std::sync::atomic::Ordering::Relaxed) => {}
             Err(error) => return broken(cursor, Some(next), &error.to_string()),
         }
         walk.at = next.at;

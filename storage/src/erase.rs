@@ -8,6 +8,8 @@
 //!
 //! Headers stay, so the hash chain and all positions remain valid wherever a crash interrupts this. Each step is an
 //! operation in the log's queue, and small enough not to hold up appends.
+//!
+//! Bytes that a reader holds are never overwritten. The log switches to a copy of the file, and erases that.
 
 use std::io;
 use std::ops::Range;
@@ -17,7 +19,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use arqon_proto::BATCH_HEADER_SIZE;
 use tokio::sync::oneshot;
 
-use crate::disk::blocks;
+use crate::disk::{blocks, is_unreadable};
 use crate::log::{Log, wait};
 use crate::segment::{Segment, Walk};
 use crate::state::queue::{Done, Op};
@@ -25,6 +27,8 @@ use crate::state::{LogCore, State};
 
 /// Bytes of one step, unless a batch is larger.
 const STEP_SIZE: u64 = 1 << 20;
+/// Files that one round may copy.
+const COPY_COUNT_MAX: u32 = 2;
 
 /// What a step erases some of.
 pub(crate) enum Erasure {
@@ -32,9 +36,11 @@ pub(crate) enum Erasure {
     Purged(u64),
     /// Everything from this byte on.
     Tail(u64),
+    /// Nothing yet: the file is in use or has a bad sector, and is replaced with a copy.
+    ReplaceFile,
 }
 
-/// Erases one log in rounds. Each handles what the previous round found: by then readers are done with it, and a busy
+/// Erases one log in rounds. Each handles what the previous round found: by then few readers hold it, and a busy
 /// log has deleted or overwritten it anyway.
 pub struct Eraser {
     log: Log,
@@ -50,25 +56,38 @@ impl Eraser {
     }
 
     /// Erases stale tails, and with `includes_purged` the purged entries, which older versions then report as faults.
-    /// Leave a minute between rounds: a purged batch that is still in use afterwards fails its checksum.
     ///
     /// # Errors
-    /// The log is closed for writing, a purged header is damaged, or the disk failed. A failed sync poisons the log.
+    /// The log is closed for writing, damage extends from purged entries to retained ones, there is no space for a
+    /// copy of the file, or the disk failed. A failed sync poisons the log.
     pub async fn round(&mut self, includes_purged: bool) -> io::Result<()> {
         let core = &self.log.core;
         let seen = {
             let state = core.lock();
             std::mem::replace(&mut self.seen, state.extent.first_index()..state.extent.end_index())
         };
+        let mut is_blocked = false;
+        let mut copies_left = COPY_COUNT_MAX;
         loop {
             let (done, receiver) = oneshot::channel();
             {
                 let mut state = core.lock();
                 let Some((segment, erasure)) = next_step(&state, &seen, includes_purged) else { return Ok(()) };
+                let erasure = if is_blocked { Erasure::ReplaceFile } else { erasure };
                 state.gate.check()?;
                 core.enqueue(&mut state, Op::Erase { segment, erasure, done: Done::new(done) });
             }
-            wait(receiver).await?;
+            let result = wait(receiver).await;
+            is_blocked = copies_left > 0
+                && result
+                    .as_ref()
+                    .is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy || is_unreadable(error));
+            if is_blocked {
+                self.log.require_space_for_copy(0)?;
+                copies_left -= 1;
+            } else {
+                result?;
+            }
         }
     }
 }
@@ -88,9 +107,10 @@ fn next_step(state: &State, seen: &Range<u64>, includes_purged: bool) -> Option<
 
 impl LogCore {
     /// Runs one step. Only the log's queued operations may call this.
-    pub fn erase(self: &Arc<Self>, segment: &Segment, erasure: &Erasure) -> io::Result<()> {
+    pub fn erase(self: &Arc<Self>, segment: &Arc<Segment>, erasure: &Erasure) -> io::Result<()> {
         let file = segment.file()?;
         match *erasure {
+            Erasure::ReplaceFile => self.replace_with_copy(segment)?,
             Erasure::Tail(from) => {
                 let end = segment.stale_end.load(Relaxed).min(file.size()?).max(from);
                 let start = end.saturating_sub(STEP_SIZE).max(from);
@@ -100,11 +120,27 @@ impl LogCore {
             Erasure::Purged(before) => {
                 let (start, mut index) = (segment.erased_end.load(Relaxed), segment.erased_index.load(Relaxed));
                 let (mut walk, mut bodies) = (Walk::new(file.as_ref(), start, segment.header.capacity), Vec::new());
+                segment.intact_index.fetch_max(before, Relaxed);
                 while index < before && walk.at - start < STEP_SIZE {
-                    let found = walk.next().map_err(io::Error::other)?.filter(|(_, header)| header.index.0 == index);
-                    let (at, _) = found.ok_or_else(|| io::Error::other(format!("entry {index} is damaged")))?;
-                    bodies.push(at + BATCH_HEADER_SIZE as u64..walk.at);
-                    index += 1;
+                    let at = walk.at;
+                    if matches!(walk.next(), Ok(Some((_, header))) if header.index.0 == index) {
+                        index += 1;
+                    } else {
+                        // The hash chain shows where the entries continue after a damaged header.
+                        let damage = self.examine(segment, at).filter(|damage| damage.last.0 < before);
+                        let next = damage.and_then(|damage| Some((damage.bytes()?.1, damage.last.0 + 1)));
+                        (walk.at, index) = match next {
+                            Some(next) => next,
+                            None if bodies.is_empty() => {
+                                return Err(io::Error::other(format!("entry {index} is damaged")));
+                            }
+                            None => {
+                                walk.at = at;
+                                break;
+                            }
+                        };
+                    }
+                    bodies.push((at + BATCH_HEADER_SIZE as u64).min(walk.at)..walk.at);
                 }
                 // Otherwise the next append would write the old bytes again.
                 segment.put_partial_block(0, Vec::new());
@@ -133,7 +169,8 @@ impl LogCore {
             return Ok(());
         }
         // Even a failed write may leave dirty pages, which must not meet the direct writes of appends.
-        let written = file.write_at(&[bytes.into()], first.start);
+        let written = segment.views.overwrite(first.start..last.end, || file.write_at(&[bytes.into()], first.start));
+        let written = written.ok_or_else(|| io::Error::new(io::ErrorKind::ResourceBusy, "a reader holds the bytes"))?;
         file.sync().inspect_err(|error| self.poison(&format!("erasing {} failed: {error}", segment.path())))?;
         written
     }

@@ -66,6 +66,7 @@ mod segment;
 mod space;
 mod state;
 mod store;
+mod views;
 
 pub use checkpoint::CheckpointKind;
 pub use damage::Damage;

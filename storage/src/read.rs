@@ -302,6 +302,8 @@ impl Log {
                 }
                 Ok(_) => return Ok(gathered.batches),
                 Err(_) if !gathered.batches.is_empty() => return Ok(gathered.batches),
+                // Purged and erased during the read, which the next iteration reports.
+                Err(_) if range.start.0 < self.core.lock().extent.first_index() => {}
                 Err(error) => return Err(error),
             }
         }
@@ -367,6 +369,8 @@ impl Log {
                 Ok(true) => return Ok(gathered.batches),
                 Ok(false) => return Ok(gathered.batches),
                 Err(_) if !gathered.batches.is_empty() => return Ok(gathered.batches),
+                // Purged and erased during the read, which the next iteration reports.
+                Err(_) if from < self.core.lock().extent.log_start() => {}
                 Err(error) => return Err(error),
             }
         }

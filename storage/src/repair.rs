@@ -98,7 +98,7 @@ impl Repair {
 struct Copy<'a> {
     old: &'a dyn File,
     new: &'a dyn File,
-    /// Sorted byte ranges that are not needed: other damage, and everything after the entries.
+    /// Sorted byte ranges that are not needed: purged entries, other damage, and everything after the entries.
     unneeded: Vec<(u64, u64)>,
     /// The position of a needed range that the device could not read.
     unread_at: Cell<Option<u64>>,
@@ -179,9 +179,7 @@ impl LogCore {
         let (segment, unneeded) = {
             let state = self.lock();
             let known = state.segments.iter().find(|segment| segment.base_index() == base).ok_or_else(missing)?;
-            let inside = state.damage.iter().filter(|damage| damage.inside(known).is_some());
-            let ranges = inside.filter_map(Damage::bytes).chain([(known.end, u64::MAX)]);
-            (Arc::clone(&known.segment), ranges.collect())
+            (Arc::clone(&known.segment), self.unneeded_ranges(&state, known))
         };
         let old = segment.file()?;
         let size = old.size()?;
@@ -217,6 +215,32 @@ impl LogCore {
             state.damage.remove(&repair.damage);
         }
         self.engine.request_index(self, &segment);
+        self.sync_rename()
+    }
+
+    fn unneeded_ranges(&self, state: &State, known: &SegmentState) -> Vec<(u64, u64)> {
+        let first = state.extent.first_index();
+        let start = if known.base_index() < first { self.start_of(state, first).ok() } else { None };
+        let purged = start.map(|start| (SEGMENT_DATA_AT, start.at));
+        let inside = state.damage.iter().filter(|damage| damage.inside(known).is_some());
+        purged.into_iter().chain(inside.filter_map(Damage::bytes)).chain([(known.end, u64::MAX)]).collect()
+    }
+
+    /// Replaces a segment's file with a copy, which has no readers and no bad sectors. Runs from the log's queue.
+    pub fn replace_with_copy(self: &Arc<Self>, segment: &Arc<Segment>) -> io::Result<()> {
+        let _io = self.lock_io();
+        let unneeded = {
+            let state = self.lock();
+            let Some(known) = state.segments.known(segment) else { return Ok(()) };
+            self.unneeded_ranges(&state, known)
+        };
+        let old = segment.file()?;
+        let size = old.size()?;
+        let file = self.write_atomically(&segment.path(), |file| {
+            let copy = Copy { old: old.as_ref(), new: file, unneeded, unread_at: Cell::default() };
+            copy.run(0, size)
+        })?;
+        segment.replace_file(file);
         self.sync_rename()
     }
 
@@ -306,14 +330,7 @@ impl Log {
     /// stays listed, unless the new file is already in place.
     pub async fn repair(&self, damage: &Damage, batches: Vec<Batch>) -> io::Result<()> {
         let repair = Box::new(Repair::verify(damage, batches)?);
-        // The repair needs space for a copy of the segment, without using the reserve for votes and marks.
-        let space = self.store_space();
-        let size = repair.size.max(self.core.engine.options.segment_size_max);
-        if space.state == SpaceState::Full || space.free_size < size.saturating_add(space.reserve_size / 4) {
-            let text =
-                format!("only {} bytes are free, not enough to rewrite a segment; free disk space", space.free_size);
-            return Err(io::Error::new(io::ErrorKind::StorageFull, text));
-        }
+        self.require_space_for_copy(repair.size)?;
         let (done, receiver) = oneshot::channel();
         {
             let mut state = self.core.lock();
@@ -321,5 +338,17 @@ impl Log {
             self.core.enqueue(&mut state, Op::Repair { repair, done: Done::new(done) });
         }
         wait(receiver).await
+    }
+
+    /// Checks that a copy of a segment fits, without using the reserve for votes and marks.
+    pub(crate) fn require_space_for_copy(&self, size_min: u64) -> io::Result<()> {
+        let space = self.store_space();
+        let size = size_min.max(self.core.engine.options.segment_size_max);
+        if space.state == SpaceState::Full || space.free_size < size.saturating_add(space.reserve_size / 4) {
+            let text =
+                format!("only {} bytes are free, not enough to rewrite a segment; free disk space", space.free_size);
+            return Err(io::Error::new(io::ErrorKind::StorageFull, text));
+        }
+        Ok(())
     }
 }

@@ -14,6 +14,7 @@ use crate::disk::{BlockFile, Disk, File, is_unreadable, join};
 use crate::layout::{BLOCK_SIZE, MARK_AT, Mark, SEGMENT_DATA_AT, SegmentHeader};
 use crate::options::INDEX_STEP;
 use crate::pool::Spare;
+use crate::views::Views;
 
 /// Read size when scanning headers, in bytes.
 const WINDOW_SIZE: usize = 64 << 10;
@@ -43,7 +44,7 @@ const FILL_SIZE_FIRST: u64 = 64 << 10;
 pub(crate) struct Segment {
     pub dir: String,
     pub header: SegmentHeader,
-    /// Replaced by a repair.
+    /// Replaced by a repair, or to erase bytes that a reader holds.
     file: RwLock<Option<Arc<dyn File>>>,
     tail: Mutex<Tail>,
     fill: Mutex<Fill>,
@@ -55,6 +56,9 @@ pub(crate) struct Segment {
     /// The first entry that is not known to be erased, and its byte.
     pub erased_index: AtomicU64,
     pub erased_end: AtomicU64,
+    /// The entries before this one may be erased, so a wrong checksum of their records is not damage.
+    pub intact_index: AtomicU64,
+    pub views: Views,
 }
 
 /// Write state, kept while the segment accepts batches.
@@ -96,6 +100,8 @@ impl Segment {
             stale_end: AtomicU64::new(0),
             erased_index: AtomicU64::new(header.base_index.0),
             erased_end: AtomicU64::new(SEGMENT_DATA_AT),
+            intact_index: AtomicU64::new(0),
+            views: Views::default(),
             header,
             file: RwLock::default(),
             tail: Mutex::default(),
@@ -127,7 +133,7 @@ impl Segment {
         self.file.write().unwrap_or_else(PoisonError::into_inner).replace(file)
     }
 
-    /// Switches to `file`, a repaired copy. Only the log's queued operations call this. Data already read from the
+    /// Switches to `file`, a copy. Only the log's queued operations call this. Data already read from the
     /// old file stays valid.
     pub fn replace_file(&self, file: Arc<dyn File>) {
         let mut fill = self.lock_fill();
@@ -139,7 +145,7 @@ impl Segment {
         *fill = Fill { allowed, ..Fill::default() };
         drop(fill);
         *self.lock_tail() = Tail::default();
-        self.set_file(file);
+        self.views.replace_file(|| self.set_file(file));
         // The repair may have brought back entries that were purged meanwhile.
         self.erased_index.store(self.header.base_index.0, Ordering::Relaxed);
         self.erased_end.store(SEGMENT_DATA_AT, Ordering::Relaxed);
@@ -394,7 +400,7 @@ impl Segment {
 
     /// One batch whose header was found at `at`, CRCs checked.
     pub fn batch_at(&self, at: u64, header: &Header) -> Result<Batch, BatchError> {
-        split(self.file()?.view(at, header.batch_size(), self.header.capacity)?, header)
+        split(self.views.read(|| self.file(), at, header.batch_size(), self.header.capacity)?, header)
     }
 }
 

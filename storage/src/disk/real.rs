@@ -292,8 +292,7 @@ impl RealFile {
         // a range is never written again (the contract of `view`: batches are written once, and a truncation continues
         // in a new file), so the memory behind a shared slice does not change. A file is recycled only when no such
         // slice is left (see `users`), and then gets a new mapping. Memory past the end of the file is never read.
-        // The one later write is the `Eraser`'s, to entries that could not be read for a minute, which is longer than
-        // a connection may stall. A cache may still own such a slice, but no longer reads it.
+        // The one later write is the `Eraser`'s, which `Views` allows only while no slice of that range exists.
         // Another process that shrinks or rewrites a locked data directory is outside this guarantee.
         let pages = match unsafe { memmap2::MmapOptions::new().len(size).map(&open.file) } {
             Ok(map) => Arc::new(map),

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use arqon_proto::{DecodeError, Header, Offset, RaftIndex, limits};
 
@@ -103,6 +104,7 @@ impl Opener<'_> {
         let data_end = size.min(found.header.capacity).min(sealed_at);
         let start = index_after(manifest.purged);
         let segment = Arc::new(Segment::opened(&self.dir, found.header, found.file, found.slot));
+        segment.intact_index.store(start, Relaxed);
         let mut state = SegmentState::new(Arc::clone(&segment), self.index_step);
         let file = segment.file().map_err(failed)?;
         let mut walk = Walk::new(file.as_ref(), SEGMENT_DATA_AT, data_end);

@@ -393,3 +393,34 @@ fn purged_entries_and_stale_tails_are_erased() {
         }
     }
 }
+
+#[test]
+fn erasing_passes_a_damaged_header_and_leaves_held_batches_intact() {
+    for fixture in fixtures() {
+        let (store, log, _) = fixture.open();
+        append_many(&log, 1, 2, 200);
+        let (path, damaged_at) = tail_of(&*fixture.disk());
+        append_many(&log, 1, 4, 200);
+        log.save_committed(position(1, 5));
+        close(store, log);
+        // After a restart, reads come from the file.
+        let (store, log, _) = fixture.open();
+        let held = read_entries(&log, 0, 10_000);
+        let held = held.into_iter().next().unwrap();
+        block_on(log.purge_through(position(1, 3))).unwrap();
+        let file = fixture.disk().open(&path).unwrap();
+        file.write_at(&[vec![0xff_u8; 8].into()], damaged_at + 32).unwrap();
+        file.sync().unwrap();
+        let mut eraser = Eraser::new(log.clone());
+        block_on(eraser.round(true)).unwrap();
+        block_on(eraser.round(true)).unwrap();
+        held.check_crcs().unwrap();
+        append_many(&log, 1, 1, 200);
+        assert_eq!(oldest_payload(&*fixture.disk()), Some(4));
+        drop((eraser, file, held));
+        close(store, log);
+        let (_store, log, recovery) = fixture.open();
+        assert_eq!((recovery.cut, recovery.damaged), (None, vec![]));
+        assert_eq!(read_entries(&log, 4, 10_000).len(), 3);
+    }
+}
