@@ -47,6 +47,25 @@ fn a_position_file_delivers_each_event_once() {
     cluster.stop();
 }
 
+#[test]
+fn a_backup_with_moved_keys_is_restored_only_without_keep_key_order() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, &folder.path().join("bus"));
+    let backup = folder.path().join("backup").display().to_string();
+    let key =
+        (0..100).map(|number: u32| number.to_string()).find(|key| arqon_proto::partition_of(key.as_bytes(), 2) == 1);
+    succeed(&mut cluster.arqon(&["topic", "create", "a.events", "--keep-key-order"]), b"");
+    succeed(&mut cluster.arqon(&["publish", "a.events", "--key", &key.unwrap()]), b"created\n");
+    succeed(&mut cluster.arqon(&["topic", "alter", "a.events", "--partitions", "2"]), b"");
+    succeed(&mut cluster.arqon(&["topic", "backup", "a.events", "--out", &backup]), b"");
+    let restore = || cluster.arqon(&["topic", "restore", &backup, "--as", "b.events"]);
+    let error = fail(&mut restore(), b"", 1);
+    assert!(error.contains("arqon topic create b.events --partitions 2"), "{error}");
+    succeed(&mut cluster.arqon(&["topic", "create", "b.events", "--partitions", "2"]), b"");
+    succeed(&mut restore(), b"");
+    cluster.stop();
+}
+
 /// Results and dead letters outlive their jobs topic, unless `--all` is given.
 #[test]
 fn topic_delete_reports_what_it_keeps_and_all_deletes_it() {

@@ -1,8 +1,18 @@
-//! The consumer groups that can read a key's events out of order when partitions are added.
+//! What adding partitions means for a topic's consumer groups and producers.
 
 use arqon_proto::{TopicClass, wire};
 
 use crate::Control;
+
+/// Whether a leader reports that its partition does not accept writes with the topic's partition count yet.
+pub async fn is_switch_pending(control: &mut Control, topic: &str) -> bool {
+    let request = control.request(wire::DescribeTopic { topic: topic.into() });
+    let described = control.client().describe_topic(request).await.map(tonic::Response::into_inner).unwrap_or_default();
+    let count = described.description.map_or(0, |topic| topic.partitions.len());
+    let logged = |leader: &wire::PartitionStatus| leader.layouts.last().map_or(0, |it| it.partition_count as usize);
+    // Older nodes report no layouts.
+    described.leaders.iter().any(|it| logged(it) > 0) && described.leaders.iter().any(|it| logged(it) < count)
+}
 
 /// The groups of a topic without `keep_key_order` that have members or unread events. `None` if they are unknown.
 #[derive(Debug)]

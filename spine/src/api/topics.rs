@@ -125,7 +125,7 @@ impl TopicApi {
         })
     }
 
-    /// Changes a topic's settings. If partitions were added, waits until they are writable.
+    /// Changes a topic's settings. If partitions were added, waits for a limited time until they are writable.
     ///
     /// # Errors
     /// Any error from the metadata group; OVERLOADED if the topic must be empty and its leaders do not confirm that.
@@ -183,6 +183,8 @@ impl TopicApi {
             drop(known);
             if grows {
                 self.wait_for_leaders(&tenant, &name).await;
+                let Ok(grown) = self.router.current_topic(&tenant, &name) else { return };
+                growth::wait_for_switch(&self.statuses, &grown).await;
             }
         };
         timeout(LEADERS_TIMEOUT, altered).await.ok();

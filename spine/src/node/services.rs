@@ -31,7 +31,7 @@ use crate::{
     routing::{
         Router,
         forward::{derive, produce_anywhere},
-        growth::have_edges_switched,
+        growth::next_partition_count,
         statuses::PartitionStatuses,
     },
     state::Predecessor,
@@ -85,11 +85,18 @@ impl Services for NodeServices {
         })
     }
 
-    fn have_edges_switched(&self, topic: &wire::TopicConfig, count: u32) -> BoxFuture<'static, bool> {
+    fn next_partition_count(
+        &self,
+        topic: &wire::TopicConfig,
+        partition: PartitionId,
+        logged: u32,
+        wanted: u32,
+    ) -> BoxFuture<'static, Option<u32>> {
         let found = self.statuses_of(&topic.tenant, &topic.name);
         Box::pin(async move {
-            let Some((statuses, topic)) = found else { return false };
-            catch_panic(async { Ok(have_edges_switched(&statuses, &topic, count).await) }).await.unwrap_or(false)
+            let (statuses, topic) = found?;
+            let next = async { Ok(next_partition_count(&statuses, &topic, partition.0, logged, wanted).await) };
+            catch_panic(next).await.unwrap_or_default()
         })
     }
 

@@ -17,7 +17,7 @@ use crate::{
 };
 
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// How often a grown topic asks whether the circuits that write to it use the new partition count.
+/// How often a partition of a grown topic asks whether it may log the new partition count.
 const SWITCH_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Once a partition has results from more queues than this, it forgets those of deleted topics and replays.
 const CLEANUP_QUEUE_COUNT: usize = 1_024;
@@ -40,17 +40,18 @@ impl MetadataSync {
     pub(super) async fn run(self) {
         let (mut settings, mut edges) = (self.replica.settings.subscribe(), self.replica.edges.subscribe());
         loop {
-            let count = settings.borrow_and_update().partition_count;
+            let current = *settings.borrow_and_update();
             edges.borrow_and_update();
-            // Edges go first: all partitions must log a grown target and a later increase of their own in one order.
             let mut record = self.unrecorded();
-            let logged = self.replica.machine.lock().state.partition_count();
-            let has_grown = (1..count).contains(&logged);
-            if record.is_none()
-                && has_grown
-                && self.replica.services.have_edges_switched(&self.replica.topic, count).await
-            {
-                record = Some(wire::ControlRecord { partition_count: count, ..Default::default() });
+            let (replica, wanted) = (&self.replica, current.partition_count);
+            let logged = replica.machine.lock().state.partition_count();
+            let has_grown = current.format >= FORMAT_IDENTITY && logged < wanted;
+            if record.is_none() && has_grown {
+                let next =
+                    replica.services.next_partition_count(&replica.topic, replica.partition, logged, wanted).await;
+                let mark = next.map(|partition_count| wire::ControlRecord { partition_count, ..Default::default() });
+                // Edges go first. Otherwise a key that moves here could go back to a target's old partition count.
+                record = self.unrecorded().or(mark);
             }
             if let Some(record) = record {
                 if self.leading.propose(record).await.is_err() {
@@ -66,7 +67,7 @@ impl MetadataSync {
         }
     }
 
-    /// The metadata changes that are not in the log yet, except an increase of the partition count.
+    /// The metadata changes that are not in the log yet, except the partition count.
     fn unrecorded(&self) -> Option<wire::ControlRecord> {
         let settings = self.replica.settings();
         let shared = self.replica.machine.lock();
@@ -77,9 +78,6 @@ impl MetadataSync {
         }
         if settings.format < FORMAT_IDENTITY {
             return None;
-        }
-        if shared.state.partition_count() == 0 && settings.partition_count > 0 {
-            return Some(wire::ControlRecord { partition_count: settings.partition_count, ..Default::default() });
         }
         let queues = shared.state.result_queues_if_over(CLEANUP_QUEUE_COUNT);
         let edges = self.unrecorded_edges(&shared.state);

@@ -153,8 +153,8 @@ impl Replica {
     /// The error for a write that is partitioned by a count that the log does not have yet.
     pub(super) fn partition_count_pending(&self) -> Error {
         super::error::overloaded(format_args!(
-            "{} has not applied the new partition count yet; retry shortly, and if this lasts, check the circuits \
-             that write to the topic",
+            "{} has not applied the new partition count yet; retry shortly, and if this lasts, resume the circuits \
+             that write to the topic, check that all partitions have leaders, or run a queue's earlier jobs",
             self.name()
         ))
     }

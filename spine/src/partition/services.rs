@@ -26,8 +26,14 @@ pub trait Services: Send + Sync + 'static {
     /// The statuses of a topic's partitions, without those whose leader does not respond.
     fn leader_statuses(&self, tenant: &str, topic: &str) -> BoxFuture<'static, Vec<wire::PartitionStatus>>;
 
-    /// Whether circuits have written everything to a topic that they partitioned by fewer than `count` partitions.
-    fn have_edges_switched(&self, topic: &wire::TopicConfig, count: u32) -> BoxFuture<'static, bool>;
+    /// The partition count that a partition may log now without breaking key order: above `logged`, at most `wanted`.
+    fn next_partition_count(
+        &self,
+        topic: &wire::TopicConfig,
+        partition: PartitionId,
+        logged: u32,
+        wanted: u32,
+    ) -> BoxFuture<'static, Option<u32>>;
 
     /// Checks that the job in a lease token can still get a result. Its topic may have been deleted or re-created.
     ///

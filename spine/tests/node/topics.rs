@@ -267,7 +267,7 @@ async fn a_trim_by_time_is_rejected_if_any_partition_has_unsettled_jobs() {
     cluster.shutdown().await;
 }
 
-/// The source grows twice under a paused edge, to counts that also move keys between old partitions. Then the target grows.
+/// The source and the target each grow twice under a paused edge, to counts that also move keys between old partitions.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_circuit_keeps_key_order_when_its_source_and_target_grow() {
     const KEY_COUNT: usize = 20;
@@ -295,13 +295,12 @@ async fn a_circuit_keeps_key_order_when_its_source_and_target_grow() {
     };
     for round in 0..3 {
         grow("from", 2 + round).await.unwrap();
+        until("the target has grown", async || grow("to", 2 + round).await.is_ok()).await;
         publish(round).await;
     }
-    until("the paused edge is named", async || grow("to", 3).await.unwrap_err().message().contains("circuit resume"))
-        .await;
+    assert!(status(&cluster, 0, "to").await.layouts.len() < 3, "the target waits for the backlog");
     let resume = wire::ResumeCircuitRequest { name: name(), ..Default::default() };
     control.resume_circuit(authorized(resume, &admin)).await.unwrap();
-    until("the target has grown", async || grow("to", 3).await.is_ok()).await;
     publish(3).await;
     let mut consumer = client.consumer("to", arqon_sdk::ConsumerOptions::default()).await.unwrap();
     let mut rounds = std::collections::BTreeMap::<Vec<u8>, Vec<u8>>::new();

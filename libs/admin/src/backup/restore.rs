@@ -14,7 +14,10 @@ mod writer;
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 
-use arqon_proto::{LARGE_PAYLOAD_HEADER, TopicClass, artifacts_topic_of, limits, results_topic_of, wire};
+use arqon_proto::{
+    DecodeError, LARGE_PAYLOAD_HEADER, TopicClass, artifacts_topic_of, limits, partition_of, records, results_topic_of,
+    wire,
+};
 use arqon_sdk::Client;
 use tokio::task::block_in_place;
 
@@ -23,7 +26,7 @@ use self::restored::Restored;
 use self::writer::{PartitionWriter, Piece, pieces};
 use super::artifacts;
 use super::manifest::{Manifest, Partition, VERSION_WITH_REFERENCES};
-use super::segment::verify;
+use super::segment::{batches, verify};
 use crate::settings::{Schedule, TopicSettings};
 use crate::{Control, Error, Progress, ProgressFn};
 
@@ -122,8 +125,10 @@ impl Restore {
         let (manifest, name) = (&self.manifest, self.topic.as_str());
         let config = topic_config(manifest, name, self.options.replication);
         let class = if config.class.is_empty() { TopicClass::of(name).name() } else { &config.class }.to_owned();
-        let planned = wire::TopicDescription { topic: name.to_owned(), class, ..Default::default() };
+        let keep_key_order = config.keep_key_order;
+        let planned = wire::TopicDescription { topic: name.to_owned(), class, keep_key_order, ..Default::default() };
         let target = client.describe_topic(name).await.unwrap_or(planned);
+        self.check_key_order(&target, progress)?;
         let (mut manifest, mut fired) = (manifest.clone(), BTreeSet::new());
         // An exclusive queue has one partition.
         if let Some(saved) = manifest.partitions.first_mut().filter(|_| target.exclusive || config.exclusive) {
@@ -201,6 +206,45 @@ impl Restore {
                 .map_or(0, |saved| fired.range(saved.first_offset() + present..).count() as u64),
             schedules,
         })
+    }
+
+    /// A backup does not record where partitions were added, so readers cannot order a key that has moved.
+    fn check_key_order(&self, target: &wire::TopicDescription, progress: ProgressFn<'_>) -> Result<(), Error> {
+        let count = u32::try_from(self.manifest.partitions.len()).unwrap_or(u32::MAX);
+        let is_events = self.manifest.settings.config.class == TopicClass::Events.name();
+        let is_checked = count > 1 && (is_events || target.keep_key_order);
+        if !is_checked || !self.has_moved_keys(count)? {
+            return Ok(());
+        }
+        let problem = "the backup has events outside their key's partition, as after partitions were added, so readers \
+                       of the restored topic can get a key's events out of order";
+        if !target.keep_key_order {
+            progress(Progress::Warning(problem.to_owned()));
+            return Ok(());
+        }
+        Err(Error::failed(format!(
+            "cannot restore with keep_key_order: {problem}; to accept that, first run `arqon topic create {0} \
+             --partitions {count}` with the retention that you need, or `arqon topic alter {0} --keep-key-order false`",
+            self.topic
+        )))
+    }
+
+    /// Whether an event is not where its key belongs among `count` partitions.
+    fn has_moved_keys(&self, count: u32) -> Result<bool, Error> {
+        for saved in &self.manifest.partitions {
+            for batch in batches(&self.dir, &saved.segments) {
+                let mut has_moved = false;
+                let read = records::<DecodeError>(&batch?, |_, record| {
+                    has_moved |= !record.key.is_empty() && partition_of(record.key, count) != saved.partition;
+                    Ok(())
+                });
+                read.map_err(|error| Error::failed(error).at(format_args!("partition {}", saved.partition)))?;
+                if has_moved {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 
     async fn joined_queues(&self, client: &Client) -> Result<Vec<Restored<'_>>, Error> {

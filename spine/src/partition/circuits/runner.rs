@@ -177,8 +177,9 @@ impl Runner {
                 self.next_run += 1;
                 let counters = self.counters.get(&id).copied().unwrap_or_default();
                 let mut edge = Edge::new(id, known, self.next_run, self.source.stamp(), counters);
-                // The event before the cursor has passed the gate, unless the edge only starts where the log does.
-                if known.cursor() > log_start {
+                // The event before the cursor has passed the gate, unless the edge only starts where the log does, or
+                // the event precedes the first mark of an added partition.
+                if shared.state.layouts().first().is_some_and(|first| known.cursor() > log_start.max(first.offset)) {
                     edge.gate.pass(partition_count_at(shared.state.layouts(), known.cursor() - 1));
                 }
                 self.edges.insert(id, edge);
@@ -279,6 +280,9 @@ impl Runner {
             let is_rewritten = stamp.and_then(|stamp| stamp.job).is_some_and(has_origin);
             if is_rewritten || !self.edges.values().any(|edge| edge.wants().is_some_and(|position| position <= offset))
             {
+                // Edges step over it, so that their cursors reach a mark or a new definition that follows it.
+                let here = self.edges.values_mut().filter(|edge| edge.wants() == Some(offset));
+                here.for_each(|edge| edge.skip_to(offset + 1));
                 records.skip()?;
                 continue;
             }

@@ -168,7 +168,7 @@ impl Proposer {
         }
         let applied = self.replica.machine.lock().state.partition_count();
         let current_count = self.proposed_partition_count.max(applied);
-        // The added partitions accept writes before this one has logged the count, so old routing must end now.
+        // Other partitions can accept the new count before this one has logged it, so old routing must end now.
         let newest_count = current_count.max(self.replica.settings().partition_count);
         if partition_count < newest_count {
             let message = format_args!("topic {} now has {newest_count} partitions", self.replica.topic.name);

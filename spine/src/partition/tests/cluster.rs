@@ -80,8 +80,14 @@ impl Services for Shared {
         Box::pin(std::future::ready(Vec::new()))
     }
 
-    fn have_edges_switched(&self, _: &wire::TopicConfig, _: u32) -> BoxFuture<'static, bool> {
-        Box::pin(std::future::ready(true))
+    fn next_partition_count(
+        &self,
+        _: &wire::TopicConfig,
+        _: PartitionId,
+        _: u32,
+        wanted: u32,
+    ) -> BoxFuture<'static, Option<u32>> {
+        Box::pin(std::future::ready(Some(wanted)))
     }
 
     fn lease_keys(&self) -> Arc<[LeaseKey]> {
