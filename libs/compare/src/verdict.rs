@@ -211,6 +211,11 @@ impl Verdict {
         }
         if let Some(message) = counts.inconclusive() {
             match counts.both_succeeded() {
+                0 if counts.only_new > 0 => {
+                    let jobs = counted(counts.only_new, "job");
+                    let cause = format!("the original results of {jobs} are missing and may have expired");
+                    self.add(ReasonKind::NothingCompared, format!("{message}; {cause}; replay more recent jobs"));
+                }
                 0 => self.add(ReasonKind::NothingCompared, message + "; replay jobs that both versions can run"),
                 _ => self.add(ReasonKind::Unchecked, message + "; narrow the rules, or add a score"),
             }

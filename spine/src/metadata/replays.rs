@@ -96,6 +96,11 @@ impl MetadataState {
         of_tenant.take_while(move |((owner, _), _)| owner == tenant).map(|(_, replay)| replay)
     }
 
+    /// The replays of all tenants.
+    pub(crate) fn all_replays(&self) -> impl Iterator<Item = &Arc<ReplayState>> {
+        self.replays.by_name.values()
+    }
+
     /// Replays that have not ended, of all tenants.
     pub(crate) fn running_replays(&self) -> impl Iterator<Item = &Arc<ReplayState>> {
         self.replays.by_name.values().filter(|replay| !has_ended(replay))

@@ -19,6 +19,15 @@ pub(super) fn replays_by_topic(state: &MetadataState) -> HashMap<u64, Arc<Replay
             by_topic.entry(topic.id).or_default().running.push(replay.clone());
         }
     }
+    for replay in state.all_replays() {
+        let spec = replay_spec(replay);
+        let Some(jobs) = state.topic(&spec.tenant, &spec.source) else { continue };
+        for name in [&jobs.config.results_topic, &spec.results] {
+            if let Some(topic) = state.topic(&spec.tenant, name) {
+                by_topic.entry(topic.id).or_default().compared.push(replay.clone());
+            }
+        }
+    }
     for (tenant, promotion) in state.promotions() {
         if let Some(topic) = state.topic(tenant, &promotion.topic) {
             by_topic.entry(topic.id).or_default().promotions.push(promotion.clone());

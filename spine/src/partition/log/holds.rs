@@ -11,7 +11,13 @@ use arqon_proto::{Offset, TopicClass, wire};
 use tokio::time::Instant;
 
 use super::ArtifactRetention;
-use crate::partition::{Replica, replay::Replay};
+use crate::{
+    metadata::{has_ended, replay_spec},
+    partition::{Replica, replay::Replay},
+};
+
+/// How long after its end a replay holds the original and the new results, so that they can be compared.
+const COMPARISON_PERIOD_MS: u64 = 60 * 60 * 1000;
 
 /// A backup that makes no request for this long has been abandoned.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(10 * 60);
@@ -225,6 +231,20 @@ impl Holds {
         replays.iter().filter_map(hold).collect()
     }
 
+    /// The replays that hold the results in this partition against age retention.
+    fn result_holds(&self) -> Vec<Arc<wire::ReplayState>> {
+        let now_ms = self.replica.services.now_ms();
+        let mut replays = self.replica.replays.borrow().compared.clone();
+        replays.retain(|replay| !has_ended(replay) || now_ms < replay.ended_ms.saturating_add(COMPARISON_PERIOD_MS));
+        replays
+    }
+
+    /// When the oldest replay that holds results started. Results that had expired by then are not held, so a series of
+    /// overlapping replays does not keep them forever.
+    pub(super) fn results_held_since_ms(&self) -> Option<u64> {
+        self.result_holds().iter().map(|replay| replay.created_ms).min()
+    }
+
     /// All holds, including those of replays, each with the records and bytes that it retains.
     pub(crate) fn statuses(&self, committed: u64) -> Vec<wire::RetentionHolder> {
         let log = self.replica.group.log();
@@ -240,6 +260,10 @@ impl Holds {
         let replays = self.replay_holds().into_iter();
         let replays = replays
             .map(|(replay, floor)| status("replay", replay.spec().name.clone(), floor.max(self.replica.log_start())));
+        let results = self.result_holds().into_iter();
+        let results =
+            results.map(|replay| status("replay", replay_spec(&replay).name.clone(), self.replica.log_start()));
+        let replays = replays.chain(results);
         let restore = self.replica.settings().is_held_by_restore.then(|| self.replica.log_start());
         let others = [("restore", restore), ("backup", self.backup_floor())].into_iter();
         let others = others.filter_map(|(kind, floor)| Some(status(kind, String::new(), floor?)));

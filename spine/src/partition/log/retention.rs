@@ -181,8 +181,12 @@ impl Retention {
             }
         }
         // If the last batch cannot be read, the trim has gone as far as it could, but is not complete.
-        batch?;
-        inexact.filter(|_| replica.settings().strict_retention).map_or_else(|| Ok(replica.log_start()), Err)
+        let Some(cause) = batch.err().or(inexact).filter(|_| replica.settings().strict_retention) else {
+            return Ok(replica.log_start());
+        };
+        let (name, start) = (replica.name(), replica.log_start());
+        let message = format!("{name} is trimmed only to offset {start}; repeat the trim later: {}", cause.message);
+        Err(Error { message, ..cause })
     }
 
     /// The last committed segment boundary at or before `offset`, as a trim position and the resulting log start.
@@ -282,7 +286,10 @@ impl Retention {
         let limit = |value: u64| (value > 0).then_some(value);
         let is_free = self.holds.allow_size_retention();
         let may_expire = self.replica.may_expire() && (is_free || !settings.strict_retention);
-        (limit(settings.retention_ms).filter(|_| may_expire), limit(settings.retention_bytes).filter(|_| is_free))
+        let now_ms = self.replica.services.now_ms();
+        let held_ms = self.holds.results_held_since_ms().map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
+        let age_ms = limit(settings.retention_ms).map(|age_ms| age_ms.saturating_add(held_ms));
+        (age_ms.filter(|_| may_expire), limit(settings.retention_bytes).filter(|_| is_free))
     }
 
     /// Like [`Self::propose_start`], and counts the jobs that no worker has received.

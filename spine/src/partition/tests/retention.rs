@@ -1,6 +1,9 @@
 //! Retention deletes the same segments on every replica, and never those that a queue still needs.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use arqon_proto::{
     Offset,
@@ -15,7 +18,7 @@ use super::{
 };
 use crate::{
     error::Error,
-    partition::{Partition, PartitionSpec, TrimBefore},
+    partition::{Partition, PartitionSpec, Replays, TrimBefore},
 };
 
 /// Writes `count` incompressible records of 100 kB, to fill segments.
@@ -256,4 +259,36 @@ async fn strict_retention_expires_the_batches_that_are_not_held() {
     assert_eq!(trimmed(&jobs).await, 1, "the second batch has an open job");
     assert_eq!(code(jobs.fetch(wire::Fetch::default()).await), ErrorCode::OffsetOutOfRange);
     assert_eq!(take(&jobs, 2).await[0].offset, 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replay_holds_results_until_an_hour_after_its_end() {
+    let cluster = Cluster::start(1).await;
+    let results = cluster.leader(EVENTS).await;
+    let advance = |ms: u64| cluster.shared.now_ms.fetch_add(ms, Ordering::Relaxed) + ms;
+    let configure = |replay: &wire::ReplayState, retention_ms: u64| {
+        let replays = Arc::new(Replays { compared: vec![Arc::new(replay.clone())], ..Default::default() });
+        let config = wire::TopicConfig { retention_ms, retention_bytes: 0, ..topic(EVENTS) };
+        results.configure(&PartitionSpec { strict_retention: true, replays, ..facts(config) });
+    };
+    fill(&results, EVENTS, 1).await;
+    let created_ms = advance(7_200_000);
+    fill(&results, EVENTS, 1).await;
+    let mut replay = wire::ReplayState { created_ms, phase: wire::ReplayPhase::Paused.into(), ..Default::default() };
+    configure(&replay, 0);
+    let ended_ms = advance(7_200_000);
+    configure(&replay, 20_000);
+    assert_eq!(trimmed(&results).await, 1, "only the first result had expired when the replay started");
+
+    (replay.phase, replay.ended_ms) = (wire::ReplayPhase::Done.into(), ended_ms);
+    configure(&replay, 20_000);
+    advance(3_599_999);
+    assert_eq!(results.full_status().holders[0].kind, "replay");
+    advance(1);
+    assert!(results.full_status().holders.is_empty());
+    // New settings start the next round at once.
+    configure(&replay, 10_000);
+    let mut start = results.replica().machine.log_start();
+    let expired = start.wait_for(|start| start.is_some_and(|start| start.offset == 2));
+    assert!(timeout(TIMEOUT, expired).await.unwrap().is_ok());
 }

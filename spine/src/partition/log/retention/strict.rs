@@ -63,6 +63,7 @@ impl Retention {
     /// Returns whether it moved the log start.
     async fn expire(&self, leading: &Leading, expiry: &mut Expiry) -> Result<bool, Error> {
         let (replica, settings) = (&self.replica, self.replica.settings());
+        let held_since_ms = self.holds.results_held_since_ms();
         let Some(age_ms) = self.limits(&settings).0.filter(|_| settings.strict_retention) else { return Ok(false) };
         let cutoff_ms = replica.services.now_ms().saturating_sub(age_ms);
         let readable = *replica.group.readable().borrow();
@@ -81,8 +82,11 @@ impl Retention {
             return Ok(true);
         }
         let Some(start) = self.expired_start(cutoff_ms, expiry).await? else { return Ok(false) };
-        // Either may have changed during a download.
-        if replica.settings() != settings || self.strict_floor().0 < start.offset {
+        // The settings or the holds may have changed during a download.
+        if replica.settings() != settings
+            || self.holds.results_held_since_ms() != held_since_ms
+            || self.strict_floor().0 < start.offset
+        {
             return Ok(false);
         }
         self.drop_before(leading.submissions(), leading.term(), start).await.map(|()| true)
