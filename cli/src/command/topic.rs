@@ -2,6 +2,7 @@
 
 mod alter;
 mod backup;
+mod companions;
 mod create;
 mod delete;
 mod describe;

@@ -46,7 +46,7 @@ fn a_token_that_lacks_a_permission_leaves_the_queue_as_it_was() {
     let worker = "subscribe:a.jobs/payers publish:a.results";
     let output = run(with(worker, work).args([&get, "--pass-token"]), b"");
     let error = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.code() == Some(1) && error.contains("a.artifacts, which the command needs"), "{error}");
+    assert!(output.status.code() == Some(1) && error.contains("which the command needs for artifacts"), "{error}");
 
     let worked = documents(with(&format!("{worker} read:a.artifacts"), work).args([&get, "--pass-token"]), b"");
     assert_eq!((worked[0]["attempt"].as_u64(), worked[0]["settled"].as_bool()), (Some(1), Some(true)));

@@ -70,6 +70,15 @@ fn a_topic_is_altered_and_trimmed_while_it_is_used() {
     succeed(&mut cluster.arqon(&["work", "a.jobs", "--group", "g", "--limit", "1", "--exec", "cat"]), b"");
     let described = succeed(&mut cluster.arqon(&["topic", "describe", "a.jobs"]), b"");
     assert!(described.contains("queue g: 0 events from offset 1, 0 bytes"), "{described}");
+
+    // Results follow a raise, dead letters with their own retention get a warning, and neither is lowered.
+    let alter = |topic: &str, time: &str| cluster.arqon(&["topic", "alter", topic, "--retention", time]);
+    succeed(&mut alter("a.jobs.dead", "30d"), b"");
+    let output = run(&mut alter("a.jobs", "400d"), b"");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("a.results: retention also raised to 400d"), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("a.jobs.dead keeps its retention of 30d"), "{output:?}");
+    succeed(&mut alter("a.jobs", "1d"), b"");
+    assert!(succeed(&mut alter("a.results", "400d"), b"").contains("nothing changed"));
     cluster.stop();
 }
 

@@ -1,11 +1,20 @@
 //! `arqon cluster release-retention`.
 
-use arqon_admin::format_time;
-use arqon_proto::wire;
+use std::time::{Duration, UNIX_EPOCH};
+
+use arqon_admin::{format_time, millis};
+use arqon_proto::{Need, Permission, Session, wire};
+use arqon_sdk::Client;
 use serde_json::json;
+use tokio::time::{Instant, timeout_at};
 
 use super::{CommonArgs, print_change};
+use crate::connect::Control;
 use crate::{Failure, confirm};
+
+const NOT_HELD: &str = "no restore holds retention";
+/// Topics that are not read within this time are reported as unchecked.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Arguments of `arqon cluster release-retention`.
 #[derive(Clone, Debug, clap::Args)]
@@ -13,6 +22,9 @@ pub struct ReleaseArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
+    /// List the topics whose events would expire, and change nothing
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     common: CommonArgs,
 }
@@ -25,17 +37,93 @@ pub async fn release_retention(args: ReleaseArgs) -> Result<(), Failure> {
     let mut control = args.common.connect.control().await?;
     let request = control.request(wire::ClusterStatusRequest {});
     let status = control.client().cluster_status(request).await?.into_inner();
+    let (mut expiry, mut summary) = (Expiry::default(), NOT_HELD.to_owned());
     if let Some(hold) = status.restore_hold {
+        expiry = Expiry::find(&mut control, &args.common.connect.connect.lazy_client()?).await?;
+        summary = format!("The backup is from {}.\n{}", format_time(hold.backup_time_ms), expiry.summary());
+    }
+    let is_held = status.restore_hold.is_some();
+    let document = json!({
+        "released": !args.dry_run,
+        "held": is_held,
+        "expiring_topics": expiry.expiring,
+        "unchecked_topics": expiry.unchecked,
+        "other_tenants_shown": false,
+    });
+    if args.dry_run {
+        return print_change(&args.common, Some(false), document, "", &format!("{summary}\ndry run"));
+    }
+    let session = status.caller.map(|caller| Session {
+        tenant: caller.tenant,
+        admin: caller.admin,
+        permissions: caller.permissions.iter().filter_map(|text| Permission::parse(text)).collect(),
+        ..Default::default()
+    });
+    if session.is_some_and(|session| !Need::Cluster.is_met_by(&session)) {
+        return Err(Failure::failed(format!("AUTHORIZATION_DENIED: {}", Need::Cluster.refusal(""))));
+    }
+    if is_held {
         if !args.yes {
-            confirm::confirm(&format!(
-                "The restored topics of all tenants will lose the events that are older than their retention. The \
-                 backup is from {}.",
-                format_time(hold.backup_time_ms)
-            ))?;
+            confirm::confirm(&summary)?;
         }
         let request = control.request(wire::ReleaseRetentionRequest {});
         control.client().release_retention(request).await?;
     }
-    let (changed, done) = (Some(status.restore_hold.is_some()), "the restored topics expire by age again");
-    print_change(&args.common, changed, json!({ "released": true }), done, "no restore holds retention")
+    let done = format!("{summary}\nthe restored topics expire by age again");
+    print_change(&args.common, Some(is_held), document, &done, NOT_HELD)
+}
+
+/// The topics that a release affects, among those that the token can see.
+#[derive(Default)]
+struct Expiry {
+    expiring: Vec<String>,
+    unchecked: Vec<String>,
+}
+
+impl Expiry {
+    async fn find(control: &mut Control, client: &Client) -> Result<Self, Failure> {
+        let request = control.request(wire::ListTopicsRequest {});
+        let topics = control.client().list_topics(request).await?.into_inner().topics;
+        let mut expiry = Self::default();
+        let deadline = Instant::now() + CHECK_TIMEOUT;
+        for topic in topics.into_iter().filter(|topic| topic.retention_ms > 0) {
+            let checked = timeout_at(deadline, has_expired_events(control, client, &topic)).await;
+            match checked.ok().flatten() {
+                Some(true) => expiry.expiring.push(topic.topic),
+                Some(false) => {}
+                None => expiry.unchecked.push(topic.topic),
+            }
+        }
+        Ok(expiry)
+    }
+
+    fn summary(&self) -> String {
+        let expiring = if self.expiring.is_empty() { "none found".to_owned() } else { self.expiring.join(", ") };
+        let mut lines = vec![format!("Topics with events past their retention, which expire on release: {expiring}")];
+        if !self.unchecked.is_empty() {
+            lines.push(format!("Topics that could not be read, and may lose events: {}", self.unchecked.join(", ")));
+        }
+        lines.push(
+            "The release also applies to other tenants and to topics hidden from this token, which are not shown."
+                .into(),
+        );
+        lines.join("\n")
+    }
+}
+
+/// Whether the restore holds events that are older than the topic's retention. `None` means unknown.
+async fn has_expired_events(control: &mut Control, client: &Client, topic: &wire::TopicDescription) -> Option<bool> {
+    let request = control.request(wire::DescribeTopic { topic: topic.topic.clone() });
+    let leaders = control.client().describe_topic(request).await.ok()?.into_inner().leaders;
+    let cutoff_ms = millis(UNIX_EPOCH.elapsed().ok()?).saturating_sub(topic.retention_ms);
+    for leader in &leaders {
+        if leader.holders.iter().any(|hold| hold.kind == "restore" && hold.records > 0) {
+            let kept =
+                client.list_offsets(&topic.topic, leader.partition, arqon_sdk::From::Time(cutoff_ms)).await.ok()?;
+            if kept > leader.log_start {
+                return Some(true);
+            }
+        }
+    }
+    (leaders.len() == topic.partitions.len()).then_some(false)
 }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use arqon_admin::key_order::GroupsAtRisk;
+use arqon_admin::key_order::{GroupsAtRisk, is_switch_pending};
 use arqon_proto::{quantity::parse_size, wire};
 
-use super::{UnprocessedJobs, check_key_order, description, print_key_order, retention, unprocessed_jobs};
+use super::{UnprocessedJobs, check_key_order, companions, description, print_key_order, retention, unprocessed_jobs};
 use crate::connect::ConnectControl;
 use crate::time::{millis, parse_duration};
 use crate::{Failure, change, output};
@@ -93,14 +93,23 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
     let (before, leaders) = (before.description, before.leaders);
     let wants_order = args.keep_key_order == Some(true);
     before.iter().try_for_each(|before| check_key_order(wants_order, before))?;
-    let request = control.request(change);
+    let request = control.request(change.clone());
     let topic = control.client().alter_topic(request).await?.into_inner();
+    // If the old settings are unknown, this only warns.
+    let raised = companions::raise_retention(&mut control, before.as_ref().unwrap_or(&topic), &change).await;
     check_key_order(wants_order, &topic)?;
     let has_grown = args.partitions.is_some()
         && before.as_ref().is_none_or(|before| before.partitions.len() < topic.partitions.len());
     let mut at_risk = GroupsAtRisk(Some(Vec::new()));
     if has_grown && !topic.keep_key_order {
         at_risk = GroupsAtRisk::find(&mut control, &topic.topic, &topic.class).await;
+    }
+    if has_grown && is_switch_pending(&mut control, &topic.topic).await {
+        eprintln!(
+            "arqon: warning: to keep key order, producers of {} get backpressure until the circuits that write to it \
+             have written their backlog, and a queue's earlier jobs have ended; resume paused circuits",
+            topic.topic
+        );
     }
     let remedy = format!("stop them and run `arqon topic alter {} --keep-key-order`", topic.topic);
     if let Some(warning) = at_risk.warning(&remedy).or_else(|| uneven_increase(&leaders).filter(|_| wants_order)) {
@@ -125,6 +134,7 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
     if args.json {
         let mut document = description(&topic);
         document["groups_at_risk"] = serde_json::json!(at_risk.0);
+        document["companions_raised"] = raised.iter().map(description).collect();
         return change::json(document, changed);
     }
     let attempts = match topic.attempts_max {
@@ -137,6 +147,9 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
         output::counted(topic.partitions.len(), "partition"),
         retention(&topic)
     ))?;
+    for companion in &raised {
+        output::line(format_args!("{}: retention also raised to {}", companion.topic, retention(companion)))?;
+    }
     print_key_order(&topic)?;
     if let Some(policy) = unprocessed_jobs(&topic) {
         output::line(policy)?;

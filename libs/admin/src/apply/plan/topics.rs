@@ -171,7 +171,19 @@ impl Planner<'_> {
         let request =
             wire::AlterTopicRequest { topic: name.to_owned(), strict_retention: wanted, ..Default::default() };
         let (id, action) = (Id::new(Kind::Topic, name), Action::AlterTopic(request));
-        self.push_if_changed(Step::new(id, action, Some(fields(current)), fields(wanted)))
+        let count = self.plan.steps.len();
+        self.push_if_changed(Step::new(id, action, Some(fields(current)), fields(wanted)))?;
+        // If the step before alters the same topic, one request makes both changes.
+        if let [earlier, added] = &mut self.plan.steps[count.saturating_sub(1)..]
+            && earlier.id == added.id
+            && let Action::AlterTopic(request) = &mut earlier.action
+        {
+            request.strict_retention = wanted;
+            earlier.before.extend(added.before.iter().filter(|field| !added.after.contains(field)).cloned());
+            earlier.after.extend(added.after.iter().filter(|field| !added.before.contains(field)).cloned());
+            self.plan.steps.truncate(count);
+        }
+        Ok(())
     }
 
     fn budget(&mut self, wanted: &Topic) -> Result<(), Error> {
