@@ -7,19 +7,25 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{Batch, wire::Extent};
+use arqon_proto::{
+    Batch,
+    wire::{Extent, LostObject},
+};
+use futures_util::future::join_all;
 use tokio::{
     sync::{Semaphore, watch},
-    time::Instant,
+    time::{Instant, timeout},
 };
 
-use crate::{Archive, Error, ErrorKind, extents::object_of};
+use crate::{Archive, Error, ErrorKind, archive::parse_partition_object, extents::object_of};
 
 const DOWNLOAD_COUNT_MAX: usize = 8;
 /// How long a failure is reported to all readers before the store is asked again.
 const FAILURE_LIFETIME: Duration = Duration::from_secs(1);
 /// Bounds the number of objects in the cache.
 const COST_MIN: u64 = 16 << 10;
+/// Lost objects that are remembered. The check that they prompt looks for more.
+const LOSS_COUNT_MAX: usize = 16;
 
 /// A decoded object.
 #[derive(Default)]
@@ -55,19 +61,49 @@ pub struct Cache {
     slots: Mutex<Slots>,
     size_max: u64,
     downloads: Arc<Semaphore>,
+    /// The objects that a download found missing or damaged, by name.
+    losses: Arc<Mutex<BTreeMap<String, (Extent, Error)>>>,
 }
 
 impl Cache {
     /// A cache of about `size_max` bytes, including objects that are being downloaded.
     #[must_use]
     pub fn new(size_max: u64) -> Self {
-        Self { slots: Mutex::default(), size_max, downloads: Arc::new(Semaphore::new(DOWNLOAD_COUNT_MAX)) }
+        Self {
+            slots: Mutex::default(),
+            size_max,
+            downloads: Arc::new(Semaphore::new(DOWNLOAD_COUNT_MAX)),
+            losses: Arc::default(),
+        }
     }
 
     /// Bytes in use.
     #[must_use]
     pub fn size(&self) -> u64 {
         self.slots.lock().unwrap_or_else(PoisonError::into_inner).cost
+    }
+
+    /// The objects that reads found missing or damaged, without those that are back or have expired. It reads them again,
+    /// and waits up to `wait` for that. `is_retained` gets a group and the index of an entry.
+    pub async fn losses(
+        &self,
+        archive: &Archive,
+        wait: Duration,
+        is_retained: impl Fn(u64, u64) -> bool,
+    ) -> Vec<LostObject> {
+        let lock = || self.losses.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = lock().clone();
+        let mut reads = Vec::new();
+        for (name, (extent, _)) in &known {
+            if parse_partition_object(name).is_some_and(|(group, _)| is_retained(group, extent.last_index)) {
+                reads.push(timeout(wait, self.get(archive, extent)));
+            } else {
+                lock().remove(name);
+            }
+        }
+        join_all(reads).await;
+        let remaining = lock().clone();
+        remaining.into_iter().map(|(name, (_, cause))| LostObject { name, problem: cause.message }).collect()
     }
 
     /// The content of the extent's object. If the future is dropped after its first poll, the download continues.
@@ -113,12 +149,21 @@ impl Cache {
         slots.cost += cost;
         slots.by_name.insert(name.clone(), Slot { download: download.clone(), cost, last_use });
         let (archive, extent, downloads) = (archive.clone(), extent.clone(), self.downloads.clone());
+        let (name, losses) = (name.clone(), self.losses.clone());
         tokio::spawn(async move {
             tokio::select! {
                 biased;
                 // It was evicted, and no reader waits for it.
                 () = sender.closed() => {}
                 content = async { (downloads.acquire().await, load(&archive, &extent).await).1 } => {
+                    let mut losses = losses.lock().unwrap_or_else(PoisonError::into_inner);
+                    match &content {
+                        Ok(_) => drop(losses.remove(&name)),
+                        Err(cause) if cause.is_loss() && losses.len() < LOSS_COUNT_MAX => {
+                            losses.insert(name, (extent.clone(), cause.clone()));
+                        }
+                        Err(_) => {}
+                    }
                     sender.send_replace(Some(content.map(Arc::new).map_err(|error| (error, Instant::now()))));
                 }
             }

@@ -96,8 +96,6 @@ impl Check<'_> {
             next_number = number;
             pass.pause().await;
             match loss(archive.backup(number).await)? {
-                // A restored cluster copies only what its newest backup needs.
-                Ok(backup) if !backup.sources.is_empty() && archive.sources.is_empty() => {}
                 Ok(backup) => findings.needs_full_backup |= !pass.backup(&backup).await? && number == newest.number,
                 Err(cause) => pass.record(&manifest_name(number), &format!("backup {number}"), &cause),
             }
@@ -239,7 +237,21 @@ impl Pass<'_> {
     }
 }
 
+/// The object that an administrator creates to accept the loss of `object`. Sweeps do not list it.
+#[must_use]
+pub fn loss_marker(object: &ArchiveObject) -> String {
+    format!("lost-{}", object.name.replace('/', "-"))
+}
+
 impl Archive {
+    /// Whether the store has the [`loss_marker`] of `object`.
+    ///
+    /// # Errors
+    /// The store failed.
+    pub async fn is_loss_accepted(&self, object: &ArchiveObject) -> Result<bool, Error> {
+        Ok(loss(self.store.size(&loss_marker(object)).await)?.is_ok())
+    }
+
     /// Uploads an object even if the store has one of its name and size, which may be damaged.
     ///
     /// # Errors

@@ -251,3 +251,23 @@ async fn a_check_repairs_pages_and_local_entries_and_reports_the_losses_of_all_b
         archive.get(&object).await.unwrap();
     }
 }
+
+#[tokio::test]
+async fn backups_taken_while_copying_are_completed_and_checked() {
+    let source: Arc<dyn ObjectStore> = Arc::new(MemoryStore::new("memory://old"));
+    let index = filled(&Archive::new(source.clone()), 3).await;
+    let archive = Archive::new(Arc::new(MemoryStore::new("memory://new")));
+    for number in 1..=2 {
+        // The first object expires before it is copied.
+        let log_start = (number > 1).then(|| extents::start_after(&index.extents[0]));
+        let partitions = vec![PartitionBackup { log_start, ..partition(index.clone()) }];
+        let mut backup =
+            ClusterBackup { number, partitions, sources: vec![source.url().to_owned()], ..Default::default() };
+        archive.put_backup(&mut backup, "metadata".into(), None, None).await.unwrap();
+    }
+    assert_eq!(check(&archive, u64::MAX, &[]).await.result.lost_count, 3);
+    let mut copying = archive.clone();
+    copying.sources = vec![source].into();
+    upkeep::copy_kept_from_sources(&copying).await.unwrap();
+    assert_eq!(check(&archive, u64::MAX, &[]).await.result.lost_count, 0);
+}

@@ -118,6 +118,25 @@ pub async fn copy_from_sources(archive: &Archive, backup: &ClusterBackup) -> Res
     failure.map_or(Ok(()), Err)
 }
 
+/// Copies what any kept backup needs from the archive's sources. Restored objects only ever leave an index, so the oldest
+/// backup names them all. A loss that does not affect the newest backup is left for the check to report.
+///
+/// # Errors
+/// As [`copy_from_sources`] for the newest backup, or a store failed.
+pub async fn copy_kept_from_sources(archive: &Archive) -> Result<(), Error> {
+    copy_from_sources(archive, &archive.backup_before(u64::MAX).await?).await?;
+    for listed in archive.backups().await? {
+        let oldest = match archive.backup(listed.number).await {
+            Err(error) if error.is_loss() => continue,
+            oldest => oldest?,
+        };
+        return copy_from_sources(archive, &oldest)
+            .await
+            .or_else(|error| if error.is_loss() { Ok(()) } else { Err(error) });
+    }
+    Ok(())
+}
+
 async fn copy(archive: &Archive, object: ArchiveObject) -> Result<(), Error> {
     archive.put(&object, archive.get(&object).await?).await
 }

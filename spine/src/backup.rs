@@ -230,7 +230,7 @@ impl Backups {
         }
         self.node.set_sources(&state.sources)?;
         let archive = self.node.writable(state.id).await?;
-        upkeep::copy_from_sources(&archive, &archive.backup_before(u64::MAX).await?).await?;
+        upkeep::copy_kept_from_sources(&archive).await?;
         let copied = wire::ClusterArchive { sources: Vec::new(), ..state.clone() };
         self.router.metadata.submit(Command::Archive(copied)).await?;
         tracing::info!(sources = ?state.sources, "the restored history is copied; its source is no longer needed");

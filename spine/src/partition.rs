@@ -385,6 +385,12 @@ impl Partition {
         })
     }
 
+    /// Whether the partition is archived and the entry `index` has neither expired nor been trimmed.
+    pub(crate) fn retains_archived(&self, index: u64) -> bool {
+        let log_start = *self.replica().machine.log_start().borrow();
+        self.replica().machine.archive_index().is_some() && index >= arqon_archive::extents::first_index(log_start)
+    }
+
     /// Uploads a lost object again, and returns whether this replica has its entries.
     pub(crate) async fn upload_again(&self, extent: &wire::Extent) -> Result<bool, Error> {
         self.replica().upload_again(extent).await

@@ -174,11 +174,7 @@ def archive(run):
                 job.complete()
 
     def is_remote():
-        try:
-            status = json.loads(run.arqon("archive", "status", "--json"))
-        except BusError:
-            # Backups fail briefly while topics are being created.
-            return False
+        status = json.loads(run.arqon("archive", "status", "--json"))
         topics = [it for it in status["topics"] if it["topic"].startswith(f"{run.name}.")]
         return topics and all(it["remote_events"] == run.admin.offset_at(it["topic"], 0, "latest") for it in topics)
 

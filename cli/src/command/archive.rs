@@ -14,7 +14,7 @@ use crate::{Failure, change, confirm, output};
 pub enum ArchiveCommand {
     /// Show the newest backup, what is archived, and how far uploads are behind
     #[command(after_help = "Example: arqon archive status\n\n\
-        Exits with 1 if uploads or backups fail, or objects are lost or not checked yet.\n\
+        Exits with 1 if uploads, backups or checks fail, or objects are lost.\n\
         Requires the admin:cluster permission.")]
     Status(status::StatusArgs),
     /// Read every object of the newest backup and check it against its checksum

@@ -4,13 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use arqon_archive::check::NAMED_COUNT_MAX;
 use arqon_proto::{
-    FORMAT_ARCHIVE, FORMAT_ZONES, OPERATOR_TOPIC, Session,
+    FORMAT_ARCHIVE, OPERATOR_TOPIC, Session,
     wire::{self, metadata_command::Command, read_backup_request::Step},
 };
 use tokio::time::timeout;
 
 use super::authorize;
 use crate::{
+    archive::not_configured,
     backup::{Backups, snapshot},
     cluster::Health,
     error::{Error, ErrorKind, error, invalid, not_found},
@@ -38,7 +39,11 @@ pub(crate) struct ArchiveApi {
 
 impl ArchiveApi {
     /// What only this node knows.
-    pub(crate) fn report(&self) -> ArchiveReport {
+    pub(crate) async fn report(&self) -> ArchiveReport {
+        let read_losses = match &self.backups {
+            Some(backups) => backups.read_losses().await,
+            None => Vec::new(),
+        };
         let status = self.backups.as_ref().and_then(|backups| backups.status());
         let is_checking = status.as_ref().is_some_and(|status| !status.check.is_idle);
         let status = status.unwrap_or_default();
@@ -55,15 +60,18 @@ impl ArchiveApi {
         ArchiveReport {
             is_configured: self.backups.is_some(),
             is_checking,
+            read_losses,
+            has_checked: status.check.lost_count > 0 || (status.check.is_idle && status.check.time_ms > 0),
             problems: problems.into_iter().flatten().collect(),
         }
     }
 
     /// The reports of the nodes that respond, by node.
     async fn reports(&self) -> Vec<(u64, ArchiveReport)> {
+        let own = self.report().await;
         let others = call_all::<GetArchiveReport>(PEER_TIMEOUT, &self.router.host, self.router.others(), &()).await;
         let mut reports: Vec<_> = others.into_iter().map(|(node, report)| (node.0, report)).collect();
-        reports.push((self.router.node.0, self.report()));
+        reports.push((self.router.node.0, own));
         reports.sort_by_key(|(node, _)| *node);
         reports
     }
@@ -78,7 +86,23 @@ impl ArchiveApi {
         let published = self.router.metadata.published();
         let mut status =
             wire::ArchiveStatusResponse { archive: published.state.archive().cloned(), ..Default::default() };
-        for (node, report) in self.reports().await {
+        let mut has_checked = false;
+        let (reports, mut read_losses) = (self.reports().await, Vec::new());
+        // A configured node only relays this error, so "this node" would blame the wrong one.
+        let relayed = not_configured().message;
+        let unconfigured = Vec::from_iter(reports.iter().filter(|(_, it)| !it.is_configured).map(|(node, _)| *node));
+        let cause = match unconfigured[..] {
+            [node] => format!("node {node} has no [archive] section"),
+            _ => "another node has no [archive] section".to_owned(),
+        };
+        for (node, mut report) in reports {
+            if report.is_configured {
+                for problem in &mut report.problems {
+                    *problem = problem.replace(&relayed, &cause);
+                }
+            }
+            read_losses.extend(report.read_losses.into_iter().map(|lost| (node, lost)));
+            has_checked |= report.has_checked;
             status.checking |= report.is_checking;
             let unconfigured = status.archive.as_ref().filter(|_| !report.is_configured);
             let unconfigured = unconfigured.map(|_| "its configuration has no [archive] section".to_owned());
@@ -96,9 +120,11 @@ impl ArchiveApi {
             match check {
                 _ if !status.archive.as_ref().is_some_and(|archive| archive.claimed) => {}
                 Ok(Ok(Some(check))) => status.problems.extend(losses(status.check.insert(check))),
-                // The metadata leader may have a version without checks.
-                Ok(Ok(None)) if !status.checking && published.state.format() < FORMAT_ZONES => {}
-                Ok(Ok(None)) => status.problems.push("the objects have not been checked yet".to_owned()),
+                // After an upgrade the first check is still to come. If it fails, the metadata leader reports that.
+                Ok(Ok(None)) if !has_checked => {}
+                Ok(Ok(None)) => status
+                    .problems
+                    .push("the result of the last check is missing; run `arqon archive verify --repair`".to_owned()),
                 _ => status.problems.push("the result of the last check cannot be read".to_owned()),
             }
             match newest {
@@ -112,6 +138,13 @@ impl ArchiveApi {
                 }
                 Ok(_) => {}
                 Err(_) => status.problems.push(format!("{} does not respond", archive.url())),
+            }
+        }
+        for (node, wire::LostObject { name, problem }) in read_losses {
+            if !status.check.iter().flat_map(|check| &check.lost).any(|lost| lost.name == name) {
+                status
+                    .problems
+                    .push(format!("node {node}: a read failed: {problem}; run `arqon archive verify --repair`"));
             }
         }
         let topics = || published.state.topics().filter(|topic| topic.config.name != OPERATOR_TOPIC);

@@ -11,13 +11,16 @@ use super::Backups;
 use crate::{
     error::Error,
     peer::{
-        call,
-        requests::{LostExtent, UploadAgain},
+        call, call_all,
+        requests::{GetArchiveReport, LostExtent, UploadAgain},
     },
 };
 
 /// While objects are lost, a replica that has them may return, or an administrator may put them back.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a node's report waits for the store. Well below the timeouts of the requests for that report.
+const REREAD_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// What the metadata leader knows about checks.
 #[derive(Clone, Default)]
@@ -53,6 +56,7 @@ impl Backups {
     pub(super) async fn run_checks(&self) {
         let (mut requests, mut published) = (self.check_requests.subscribe(), self.router.metadata.watch());
         let (interval, mut is_retry) = (Duration::from_millis(self.node.config.check_interval_ms), false);
+        let mut read_losses = BTreeSet::new();
         loop {
             let claimed = published.wait_for(|now| now.state.archive().is_some_and(|archive| archive.claimed)).await;
             let Some(state) = claimed.ok().and_then(|now| now.state.archive().cloned()) else { return };
@@ -65,7 +69,7 @@ impl Backups {
             let checked = tokio::select! {
                 biased;
                 _ = requests.changed() => continue,
-                checked = Box::pin(self.check(&state, requested)) => checked,
+                checked = Box::pin(self.check(&state, requested, &read_losses)) => checked,
             };
             if checked.is_ok() || is_retry || is_requested {
                 self.report(&checked, |status| &mut status.check.problem, "cannot check the objects");
@@ -86,6 +90,37 @@ impl Backups {
                 biased;
                 _ = requests.changed() => {}
                 () = sleep(delay.min(interval)) => {}
+                () = Box::pin(self.wait_for_new_loss(&mut read_losses)) => {}
+            }
+        }
+    }
+
+    /// The retained objects that this node's reads found missing or damaged, and that are not back.
+    pub(crate) async fn read_losses(&self) -> Vec<wire::LostObject> {
+        let is_retained = |group: u64, index: u64| {
+            self.router.replicas.get(GroupId(group)).is_some_and(|partition| partition.retains_archived(index))
+        };
+        self.node.cache.losses(&self.node.archive(), REREAD_TIMEOUT, is_retained).await
+    }
+
+    /// Keeps `known` equal to the read losses of all nodes, and returns when there is a new one. The delay before each
+    /// poll limits the rate of early checks.
+    async fn wait_for_new_loss(&self, known: &mut BTreeSet<String>) {
+        loop {
+            sleep(self.node.config.backup_interval()).await;
+            let own = self.read_losses().await;
+            let reports =
+                call_all::<GetArchiveReport>(REPORT_TIMEOUT, &self.router.host, self.router.others(), &()).await;
+            let names: BTreeSet<String> = reports
+                .into_iter()
+                .flat_map(|(_, report)| report.read_losses)
+                .chain(own)
+                .map(|lost| lost.name)
+                .collect();
+            let has_new = !names.is_subset(known);
+            *known = names;
+            if has_new {
+                return;
             }
         }
     }
@@ -94,6 +129,7 @@ impl Backups {
         &self,
         state: &wire::ClusterArchive,
         requested: Option<BTreeSet<String>>,
+        read_losses: &BTreeSet<String>,
     ) -> Result<wire::ArchiveCheck, Error> {
         let time_ms = self.health.now_ms();
         self.node.set_sources(&state.sources)?;
@@ -104,6 +140,7 @@ impl Backups {
             self.note_check(&last);
         }
         let (is_paced, mut suspects) = (requested.is_none(), requested.unwrap_or_default());
+        suspects.extend(read_losses.iter().cloned());
         // A known loss ends only when the object matches its checksum again.
         suspects.extend(last.lost.into_iter().map(|lost| lost.name));
         let upload_again =

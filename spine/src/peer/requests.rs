@@ -107,7 +107,7 @@ pub(crate) struct NodeLookup {
 }
 
 /// A node's view of the archive.
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, PartialEq, Message)]
 pub(crate) struct ArchiveReport {
     /// Its configuration has an archive.
     #[prost(bool, tag = "1")]
@@ -118,6 +118,12 @@ pub(crate) struct ArchiveReport {
     /// It is checking the archive's objects.
     #[prost(bool, tag = "3")]
     pub is_checking: bool,
+    /// It knows of a complete check, whose result should be in the store.
+    #[prost(bool, tag = "4")]
+    pub has_checked: bool,
+    /// The objects that its reads found missing or damaged.
+    #[prost(message, repeated, tag = "5")]
+    pub read_losses: Vec<wire::LostObject>,
 }
 
 /// Entries whose object the archive has lost.

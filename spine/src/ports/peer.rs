@@ -118,7 +118,7 @@ impl PeerPort {
                 RefetchKeys::reply(Ok::<_, String>(()))
             }
             Derive::KIND => Derive::reply(Ok::<_, String>(derive_here(&self.router, Derive::read(request)?).await)),
-            GetArchiveReport::KIND => GetArchiveReport::reply(Ok::<_, String>(self.archive.report())),
+            GetArchiveReport::KIND => GetArchiveReport::reply(Ok::<_, String>(self.archive.report().await)),
             StartArchiveCheck::KIND => {
                 let started = self.archive.start_check_here(&StartArchiveCheck::read(request)?);
                 StartArchiveCheck::reply(started.ok_or_else(|| "this node is not the metadata leader".to_owned()))

@@ -46,6 +46,13 @@ pub(super) async fn verify(
     VerifyArgs { url, key_file, repair, mut store, connect, json }: VerifyArgs,
 ) -> Result<(), Failure> {
     let key = read_key(key_file)?;
+    let advice = match (repair, &url) {
+        (true, _) => "",
+        (false, None) => "; run `arqon archive verify --repair` to repair lost objects and record those that stay lost",
+        (false, Some(_)) => {
+            "; if a cluster uses this archive, `arqon archive verify --repair` repairs or records losses"
+        }
+    };
     let url = match url {
         Some(url) => url,
         None => {
@@ -101,7 +108,7 @@ pub(super) async fn verify(
     }
     match problems.len() {
         0 => Ok(()),
-        count => Err(Failure::failed(format!("the backup has {}", output::counted(count, "problem")))),
+        count => Err(Failure::failed(format!("the backup has {}{advice}", output::counted(count, "problem")))),
     }
 }
 

@@ -252,7 +252,24 @@ fn lost_objects_are_uploaded_again_or_reported_and_trims_do_not_need_the_store()
     lose();
     text(&cluster, "topic alter kept --local-retention 1s", "");
     wait_until_remote(&cluster, "kept");
-    assert!(text(&cluster, "consume kept --from 0 --stop-at-end", "") == large_lines("kept"));
+
+    // A loss that a read meets is reported without `--repair`, and prompts a check.
+    let copies = Vec::from_iter(files_with(&archive, "kept").into_iter().map(|it| (fs::read(&it).unwrap(), it)));
+    lose();
+    let consume = || run(&mut command(&cluster, "consume kept --from 0 --stop-at-end"), b"");
+    assert_eq!(consume().status.code(), Some(1));
+    let reported = run(&mut command(&cluster, "archive status"), b"");
+    assert_eq!(reported.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&reported.stdout).contains("is missing"));
+    let verified = run(&mut command(&cluster, "archive verify"), b"");
+    assert!(String::from_utf8_lossy(&verified.stderr).contains("--repair"));
+    eventually("an early check records the loss", TIMEOUT, || status(&cluster)["check"]["lost"].as_u64() > Some(0));
+    for (bytes, path) in copies {
+        fs::write(path, bytes).unwrap();
+    }
+    text(&cluster, "archive verify --repair", "");
+    eventually("the report ends", TIMEOUT, || status(&cluster)["problems"] == json!([]));
+    eventually("the events are readable", TIMEOUT, || consume().stdout == large_lines("kept").as_bytes());
 
     lose();
     assert_eq!(run(&mut command(&cluster, "archive verify --repair"), b"").status.code(), Some(1));
@@ -314,6 +331,8 @@ fn one_tenant_is_restored_and_keeps_its_old_events_until_retention_is_released()
     let has_expired = |topic| one(&cluster, &format!("topic describe {topic}"))["leaders"][0]["log_start"] == 1;
     eventually("the new event expires", TIMEOUT, || has_expired("later"));
     assert_eq!(text(&cluster, "consume a --from earliest --stop-at-end", ""), "own-0-x\n");
+    let expiring = || one(&cluster, "cluster release-retention --dry-run")["expiring_topics"].clone();
+    eventually("the dry run names the topic", TIMEOUT, || expiring() == serde_json::json!(["a"]));
     assert_eq!(one(&cluster, "cluster release-retention --yes")["changed"], true);
     eventually("the restored event expires", TIMEOUT, || has_expired("a"));
     cluster.stop();

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::{Retention, Uploader, WeakSubmitQueue, uploader::WAIT_TIMEOUT};
 use crate::{
     archive::not_configured,
-    error::{Error, invalid},
+    error::{Error, ErrorKind, invalid},
     partition::{Replica, error::overloaded, term::Leading},
 };
 
@@ -41,7 +41,11 @@ impl BackupSteps {
 
     pub(crate) async fn run(&self, submissions: &WeakSubmitQueue, step: Option<Step>) -> Result<BackupPart, Error> {
         let leading = Leading::now(&self.replica, submissions).ok_or_else(|| self.replica.not_leader())?;
-        self.replica.require_format(FORMAT_ARCHIVE)?;
+        // A new partition raises its format just after its first election, so the router waits as it does for that.
+        self.replica.require_format(FORMAT_ARCHIVE).map_err(|cause| match cause.kind {
+            ErrorKind::Overloaded => Error { kind: ErrorKind::NotLeader(None), ..cause },
+            _ => cause,
+        })?;
         match step.ok_or_else(|| invalid("step", "the step is missing"))? {
             Step::Checkpoint(part) => self.checkpoint_part(part).await,
             Step::End(_) => {

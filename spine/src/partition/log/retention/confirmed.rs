@@ -2,12 +2,15 @@
 //!
 //! This runs beside the rest of retention, so that expiry and trims do not wait for the store.
 
-use arqon_archive::extents;
-use arqon_proto::wire::{ArchiveIndex, LogStart};
+use arqon_archive::{Archive, check::loss_marker, extents};
+use arqon_proto::wire::{ArchiveIndex, Extent, LogStart};
 use tokio::time::timeout;
 
 use super::{CHECK_INTERVAL, Retention};
-use crate::{archive::not_configured, error::Error};
+use crate::{
+    archive::not_configured,
+    error::{Error, ErrorKind},
+};
 
 /// The result of the last round of confirmations.
 #[derive(Default, PartialEq)]
@@ -70,19 +73,49 @@ impl Retention {
             if extent.last_index < first_index {
                 continue;
             }
-            if extent.level > 0 {
+            let found = if extent.level > 0 {
                 // Not from the cache, which would hide the loss of the page.
-                unvisited.extend(archive.page(&extent).await?.into_iter().rev());
-                continue;
-            }
-            if let Err(cause) = archive.confirm(extents::object_of(&extent)).await
-                && !(cause.is_loss() && replica.upload_again(&extent).await?)
-            {
-                return Err(cause.into());
+                archive.page(&extent).await.map(Some)
+            } else {
+                archive.confirm(extents::object_of(&extent)).await.map(|()| None)
+            };
+            match found {
+                Ok(Some(children)) => {
+                    unvisited.extend(children.into_iter().rev());
+                    continue;
+                }
+                Ok(None) => {}
+                Err(cause) if cause.is_loss() => self.resolve_loss(&archive, &extent, cause.into()).await?,
+                Err(cause) => return Err(cause.into()),
             }
             *confirmed = Some(extents::start_after(&extent));
         }
         *confirmed = Some(wanted);
         Ok(())
+    }
+
+    /// Succeeds if the lost object is uploaded again, or the administrator has accepted its loss.
+    async fn resolve_loss(&self, archive: &Archive, extent: &Extent, cause: Error) -> Result<(), Error> {
+        let object = extents::object_of(extent);
+        let is_uploaded = match extent.level {
+            0 => match self.replica.upload_again(extent).await {
+                Err(local) if local.kind == ErrorKind::Damaged => false,
+                uploaded => uploaded?,
+            },
+            _ => false,
+        };
+        if is_uploaded || archive.is_loss_accepted(object).await? {
+            return Ok(());
+        }
+        let message = format!(
+            "{}; run `arqon archive verify --repair`, or put the object back. To give up offsets {}..{} instead, \
+             which are still on this disk, create the empty object {} in {}",
+            cause.message,
+            extent.first_offset.max(self.replica.group.log().log_start().0),
+            extent.next_offset,
+            loss_marker(object),
+            archive.url()
+        );
+        Err(Error { message, ..cause })
     }
 }
