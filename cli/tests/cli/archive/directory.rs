@@ -264,14 +264,18 @@ fn lost_objects_are_uploaded_again_or_reported_and_trims_do_not_need_the_store()
     let verified = run(&mut command(&cluster, "archive verify"), b"");
     assert!(String::from_utf8_lossy(&verified.stderr).contains("--repair"));
     eventually("an early check records the loss", TIMEOUT, || status(&cluster)["check"]["lost"].as_u64() > Some(0));
+    // The small objects of older backups are then rebuilt from these.
     for (bytes, path) in copies {
         fs::write(path, bytes).unwrap();
     }
+    eventually("the events are readable", TIMEOUT, || consume().stdout == large_lines("kept").as_bytes());
     text(&cluster, "archive verify --repair", "");
     eventually("the report ends", TIMEOUT, || status(&cluster)["problems"] == json!([]));
-    eventually("the events are readable", TIMEOUT, || consume().stdout == large_lines("kept").as_bytes());
 
+    // The node's cache would be another copy.
+    cluster.stop();
     lose();
+    let cluster = Cluster::start(1, &data);
     assert_eq!(run(&mut command(&cluster, "archive verify --repair"), b"").status.code(), Some(1));
     cluster.stop();
     let cluster = Cluster::start(1, &data);

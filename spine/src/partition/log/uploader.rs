@@ -200,16 +200,23 @@ impl Uploader {
 }
 
 impl Replica {
-    /// Uploads a lost object again. Returns false unless this replica's entries give the same name, size and checksum.
+    /// Uploads a lost object again. Returns false unless a copy of its entries gives the same name, size and checksum.
     pub(in crate::partition) async fn upload_again(&self, extent: &wire::Extent) -> Result<bool, Error> {
         let (log, range) = (self.group.log().clone(), extent.first_index..=extent.last_index);
         let is_local = log.purged().is_none_or(|purged| purged.index.0 < extent.first_index);
-        let Some(index) = self.machine.archive_index().filter(|_| is_local) else { return Ok(false) };
+        let Some(index) = self.machine.archive_index() else { return Ok(false) };
         let node = self.services.archive()?.ok_or_else(not_configured)?;
         let _permit = node.upload_permit(extent.size).await;
-        let encoded = run_blocking(log.store_has_threads(), move || encode(&log, range, 1)).await;
-        let objects =
-            encoded.map_err(|cause| error(ErrorKind::Internal, cause))?.map_err(|cause| self.read_error(cause))?;
+        let objects = if is_local {
+            let encoded = run_blocking(log.store_has_threads(), move || encode(&log, range, 1)).await;
+            encoded.map_err(|cause| error(ErrorKind::Internal, cause))?.map_err(|cause| self.read_error(cause))?
+        } else {
+            // The cache may have it. A small object of an older backup is also a part of the one that it was merged into.
+            match self.archive_reader()?.read_entries(extent.first_index..extent.last_index + 1, usize::MAX).await {
+                Err(cause) if cause.is_loss() => return Ok(false),
+                entries => Vec::from_iter(Encoded::new(log.group().0, &entries?)),
+            }
+        };
         let Some(same) = objects.first().filter(|it| it.extent.object == extent.object) else { return Ok(false) };
         node.writable(index.archive_id).await?.replace(same).await?;
         node.repaired_count.fetch_add(1, Relaxed);
