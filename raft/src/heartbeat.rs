@@ -183,6 +183,8 @@ async fn send(shared: Arc<Shared>, peer: Arc<Peer>, beats: wire::Beats, sent_ms:
             peer.acknowledged_ms.fetch_max(sent_ms, Relaxed);
         }
         Err(Failure::TimedOut) if was_connected && !was_paused() => peer.control.reset(),
+        // A new dial hangs too. Once the network is back, appends on the old connection would wait for TCP's backoff.
+        Err(Failure::TimedOut) if !peer.control.is_connected() && !was_paused() => peer.bulk.reset(),
         // The next heartbeats follow soon.
         Ok(_) | Err(_) => {}
     }

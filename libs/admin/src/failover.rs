@@ -1,7 +1,8 @@
 //! Sends each call of the control plane to a node that responds.
 //!
 //! A read is also sent to another node if the first fails or stops responding. A change is sent once, to a node that
-//! has just responded, because it may not be safe to repeat.
+//! has just responded, and fails with `UNKNOWN_OUTCOME` if that node fails. Even an idempotent change is not safe to
+//! repeat: a frozen node may apply its copy when it resumes, and so undo the caller's next change.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -23,8 +24,12 @@ use tonic::transport::{Channel, Endpoint};
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// If a node has not responded to a probe within this time, the next one is probed in parallel.
 const PROBE_NEXT_DELAY: Duration = Duration::from_millis(300);
-/// How often a node is probed while a read waits for it.
+/// How often a node is probed while a call waits for it.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// A change is abandoned if its node takes longer to respond to a probe, and another node responds.
+const SILENCE_TIMEOUT: Duration = Duration::from_millis(1_600);
+/// Extends that timeout, because on a slow link a probe queues behind the request.
+const UPLOAD_BYTES_PER_MS_MIN: u64 = 32;
 
 /// The control planes of a cluster's nodes. Each is connected when it is first needed.
 #[derive(Debug)]
@@ -129,9 +134,13 @@ async fn probe(channel: Channel, authorization: MetadataValue<Ascii>) -> Probed 
     }
 }
 
+/// Whether the request was never sent.
+fn is_connect_error(error: &dyn std::error::Error) -> bool {
+    std::iter::successors(error.source(), |&error| error.source()).any(|cause| cause.is::<tonic::ConnectError>())
+}
+
 fn explain(status: &tonic::Status) -> String {
-    let mut causes = std::iter::successors(std::error::Error::source(status), |error| error.source());
-    match causes.any(|cause| cause.is::<tonic::ConnectError>()) {
+    match is_connect_error(status) {
         true => root_cause(status),
         false => {
             format!("connected, but no gRPC response; it may be another port, or need --ca: {}", root_cause(status))
@@ -168,7 +177,40 @@ impl FailoverChannel {
             }
             node = self.nodes.search(&self.authorization).await.found.unwrap_or(node);
         }
-        self.nodes.send(node, request).await
+        if is_read(request.uri().path()) || is_download(request.uri().path()) {
+            return self.nodes.send(node, request).await;
+        }
+        self.change(node, request).await
+    }
+
+    async fn change(&self, node: usize, request: http::Request<Bytes>) -> Response {
+        let upload_time = Duration::from_millis(request.body().len() as u64 / UPLOAD_BYTES_PER_MS_MIN);
+        let reason = tokio::select! {
+            biased;
+            response = self.nodes.send(node, request) => match response {
+                Err(error) if !is_connect_error(&*error) => format!("no response from the node ({})", root_cause(&*error)),
+                response => return response,
+            },
+            () = self.silence(node, SILENCE_TIMEOUT + upload_time), if self.nodes.channels.len() > 1 => {
+                format!("{} stopped responding", self.nodes.channels[node].0)
+            }
+        };
+        let message =
+            format!("UNKNOWN_OUTCOME: {reason}; the change may or may not take effect, so check before you repeat it");
+        Err(tonic::Status::unavailable(message).into())
+    }
+
+    /// Returns once `node` has not responded for `limit` and another node does. A refused connection does not count,
+    /// because a stopping node completes its calls.
+    async fn silence(&self, node: usize, limit: Duration) {
+        loop {
+            sleep(PROBE_INTERVAL).await;
+            let probed = probe(self.nodes.channels[node].1.clone(), self.authorization.clone());
+            let is_silent = timeout(limit, probed).await.is_err();
+            if is_silent && self.nodes.search(&self.authorization).await.found.is_some_and(|found| found != node) {
+                return;
+            }
+        }
     }
 
     async fn read(&self, mut node: usize, request: http::Request<Bytes>) -> Response {
@@ -218,4 +260,35 @@ fn is_read(path: &str) -> bool {
     let method = path.rsplit('/').next().unwrap_or_default();
     ["List", "Describe", "Get"].iter().any(|verb| method.starts_with(verb))
         || ["ClusterStatus", "ArchiveStatus", "ReadAudit"].contains(&method)
+}
+
+/// Whether the response is so large that a probe would queue behind it, and a healthy node would seem silent.
+fn is_download(path: &str) -> bool {
+    path.ends_with("/ReadBackup") || path.ends_with("/BackUpMetadata")
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+    use tonic::service::Routes;
+    use tonic::transport::{Server, server::TcpIncoming};
+
+    use super::*;
+
+    /// The endpoints have no timeout or keepalive that could end the call.
+    #[tokio::test]
+    async fn a_change_at_a_frozen_node_has_an_unknown_outcome_and_is_not_repeated() {
+        let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let healthy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoints = [&frozen, &healthy]
+            .map(|listener| Endpoint::from_shared(format!("http://{}", listener.local_addr().unwrap())).unwrap());
+        tokio::spawn(Server::builder().add_routes(Routes::default()).serve_with_incoming(TcpIncoming::from(healthy)));
+        let authorization = MetadataValue::from_static("Bearer token");
+        let channel = FailoverChannel { nodes: ControlNodes::new(&endpoints), authorization };
+
+        let request = http::Request::post("/Control/DeleteTopic").body(Bytes::new()).unwrap();
+        let error = timeout(Duration::from_secs(120), channel.change(0, request)).await.unwrap().unwrap_err();
+        assert_eq!(crate::Error::from(tonic::Status::from_error(error)).code(), "UNKNOWN_OUTCOME");
+        assert_eq!(channel.nodes.current.load(Relaxed), 1);
+    }
 }

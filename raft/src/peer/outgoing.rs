@@ -10,6 +10,7 @@ use std::{
 
 use arqon_proto::{NodeId, limits, wire::PeerFrame, wire::peer_frame::Body as Message};
 use bytes::Bytes;
+use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::{
     net::TcpStream,
     sync::{Notify, Semaphore, mpsc, oneshot, watch},
@@ -225,13 +226,25 @@ async fn dial(target: &Target) -> std::io::Result<Link> {
     if address.is_empty() {
         return Err(std::io::Error::other("peer address is unknown"));
     }
-    let stream = TcpStream::connect(&address).await?;
+    let stream = hedged(|| TcpStream::connect(address.clone())).await?;
     let tls = target.tls.borrow().clone();
     let (reader, writer) = tls::connect(stream, &address, tls.as_ref()).await?;
     let mut reader = FrameReader::new(reader);
     let mut writer = FrameWriter::new(writer);
     let version = target.secret.dial(&mut reader, &mut writer, target.own_node, target.node, target.bulk).await?;
     Ok(Link { version, reader, writer })
+}
+
+/// Starts attempts at intervals until one ends. The kernel repeats a lost SYN only after one or two seconds, which would
+/// delay the recovery from a network partition. Earlier attempts continue, so that a slow link still connects.
+async fn hedged<F: Future>(mut attempt: impl FnMut() -> F) -> F::Output {
+    let mut attempts = FuturesUnordered::new();
+    loop {
+        attempts.push(attempt());
+        if let Ok(Some(outcome)) = timeout(Duration::from_millis(limits::REDIAL_MS_MAX), attempts.next()).await {
+            return outcome;
+        }
+    }
 }
 
 #[derive(Default)]
@@ -307,4 +320,20 @@ fn complete_request(waiting: &Waiting, frame: PeerFrame, body: Bytes) {
         None => Err(Failure::Protocol("an empty frame")),
     };
     drop(reply.send(answer));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_dial_is_repeated_but_not_cancelled() {
+        for (durations_ms, winner_ms) in [([3_000, 10], 10), ([700, 3_000], 700)] {
+            let mut attempts = durations_ms.into_iter().map(|ms| async move {
+                tokio::time::sleep(Duration::from_millis(ms)).await;
+                ms
+            });
+            assert_eq!(hedged(|| attempts.next().unwrap()).await, winner_ms);
+        }
+    }
 }

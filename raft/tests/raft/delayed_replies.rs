@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use arqon_proto::NodeId;
-use arqon_raft::ProposeError;
+use arqon_raft::{Host, HostOptions, ProposeError};
 use arqon_storage::{Identity, Options, Store};
 use futures_util::{FutureExt, future::select_all};
 use tokio::{
@@ -26,11 +26,16 @@ struct Proxy {
 impl Proxy {
     async fn run(self, listener: TcpListener, node: SocketAddr) -> io::Result<()> {
         loop {
-            let (from_peer, to_peer) = listener.accept().await?.0.into_split();
-            let (from_node, to_node) = TcpStream::connect(node).await?.into_split();
-            tokio::spawn(forward(from_peer, to_node, self.requests.subscribe()));
-            tokio::spawn(forward(from_node, to_peer, self.replies.subscribe()));
+            self.connect(listener.accept().await?.0, node).await?;
         }
+    }
+
+    async fn connect(&self, peer: TcpStream, node: SocketAddr) -> io::Result<()> {
+        let (from_peer, to_peer) = peer.into_split();
+        let (from_node, to_node) = TcpStream::connect(node).await?.into_split();
+        tokio::spawn(forward(from_peer, to_node, self.requests.subscribe()));
+        tokio::spawn(forward(from_node, to_peer, self.replies.subscribe()));
+        Ok(())
     }
 }
 
@@ -99,5 +104,40 @@ async fn replies_from_before_a_read_do_not_confirm_it() {
     assert!(matches!(read, Err(ProposeError::NotLeader { .. })), "{read:?}");
     for node in nodes {
         node.host.shutdown().await;
+    }
+}
+
+/// The hosts have no groups, so no append can time out and close the bulk connection.
+#[tokio::test]
+async fn both_connections_to_a_silent_peer_are_closed() {
+    let dir = tempfile::tempdir().unwrap();
+    let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (front, back) = (bind().await, bind().await);
+    let address = back.local_addr().unwrap();
+    let hosts = [(NodeId(1), bind().await), (NodeId(2), back)].map(|(node, peer_listener)| {
+        let identity = Identity { cluster: "test".into(), node };
+        let store = Store::open(&dir.path().join(node.0.to_string()), identity, Options::default()).unwrap();
+        let (cluster, secret) = ("test".into(), vec![1; 32]);
+        Host::start(HostOptions { node, cluster, secret, alternate_secret: None, tls: None, peer_listener }, store)
+    });
+    hosts[0].set_peers(vec![(NodeId(2), front.local_addr().unwrap().to_string())]);
+    let proxy = Proxy { requests: watch::Sender::new(true), replies: watch::Sender::new(true) };
+    let story = async {
+        for (stream, _) in [front.accept().await.unwrap(), front.accept().await.unwrap()] {
+            proxy.connect(stream, address).await.unwrap();
+        }
+        while !hosts[0].peer_reachable(NodeId(2)) {
+            yield_now().await;
+        }
+        // The bulk handshake runs alongside, and ends before the next few replies arrive.
+        for _ in 0..3 {
+            hosts[0].forward(NodeId(2), "unhandled", Default::default()).await.unwrap_err();
+        }
+        proxy.replies.send_replace(false);
+        proxy.requests.closed().await;
+    };
+    timeout(TIMEOUT, story).await.unwrap();
+    for host in hosts {
+        host.shutdown().await;
     }
 }
