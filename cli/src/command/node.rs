@@ -46,9 +46,12 @@ pub struct NodeArgs {
 impl NodeArgs {
     fn load(&self) -> Result<Config, Failure> {
         let mut config = Config::load_as(&self.file.config, self.node).map_err(|error| self.file.failed(error))?;
-        // Kubernetes passes an empty value for a missing label.
-        let Some(zones) = self.zone.as_deref().filter(|zones| !zones.is_empty()) else { return Ok(config) };
+        let Some(zones) = self.zone.as_deref() else { return Ok(config) };
         let invalid = |problem: String| Failure::usage(problem).at("--zone or ARQON_ZONE");
+        if zones.is_empty() {
+            let problem = "is empty; on Kubernetes, give the pod the label in nodes.zoneLabel, or use nodes.zones";
+            return Err(invalid(problem.to_owned()));
+        }
         let zone = zones.split(',').nth(if zones.contains(',') { config.node as usize - 1 } else { 0 });
         let zone = zone.ok_or_else(|| invalid(format!("{zones:?} lists no zone for node {}", config.node)))?;
         Config::check_zone(zone).map_err(|error| invalid(error.problem))?;

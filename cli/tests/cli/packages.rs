@@ -118,6 +118,38 @@ fn an_added_host_gets_the_edited_settings_and_their_files() {
 }
 
 #[test]
+fn renewal_respects_a_changed_audience_signing_key_and_secret() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name);
+    for out in ["one", "other"] {
+        succeed(&mut init(folder.path(), &format!("--host a --host b --out {out}")), b"");
+    }
+    for (host, line) in [("a", ""), ("b", "cluster_secret_alternate_file = 'node/cluster.secret'\n")] {
+        let file = path(&format!("one/hosts/{host}/node.toml"));
+        let text = fs::read_to_string(&file).unwrap().replace("[auth]", "[auth]\naudience = 'bus'");
+        fs::write(&file, format!("{line}{}", text.replace("token.pub.pem", "new.pub.pem"))).unwrap();
+        fs::copy(path("other/token.pub.pem"), file.with_file_name("new.pub.pem")).unwrap();
+    }
+    assert!(fail(&mut init(folder.path(), "--from one --out two"), b"", 1).contains("rejects the new tokens"));
+    for name in ["token.pem", "token.pub.pem"] {
+        fs::copy(path("other").join(name), path("one").join(name)).unwrap();
+    }
+    let printed = succeed(&mut init(folder.path(), "--from one --out two"), b"");
+    assert!(printed.contains("-c node/certificate.pem node/key.pem shield |"), "{printed}");
+    let error = fail(&mut init(folder.path(), "--from two --host c --out three"), b"", 1);
+    assert!(error.contains("`cluster_secret_alternate_file` differs"), "{error}");
+}
+
+/// Kubernetes passes an empty value for a missing label.
+#[test]
+fn an_empty_zone_is_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = documents(&mut init(folder.path(), "--host localhost --data data --out one --json"), b"").remove(0);
+    let error = fail(role("node", &cluster["hosts"][0]).arg("--check").env("ARQON_ZONE", ""), b"", 2);
+    assert!(error.contains("nodes.zoneLabel"), "{error}");
+}
+
+#[test]
 fn bad_input_is_named_and_changes_nothing() {
     let folder = tempfile::tempdir().unwrap();
     for out in ["good", "mixed"] {

@@ -92,7 +92,7 @@ impl ClusterApi {
                 move_statuses(published.state.topics_of(&session.tenant), &reports)
             },
             unsafe_recoveries: published.state.unsafe_recoveries().to_vec(),
-            zone_risks: zone_risks(&published.state, &reports),
+            zone_risks: zone_risks(&published.state, voters.values().copied(), &reports),
             format: published.state.format(),
             format_newest: FORMAT_NEWEST,
             restore_hold: published.state.restore_hold(),
@@ -265,7 +265,11 @@ impl ClusterApi {
 }
 
 /// One line for each reason why the cluster may not survive the loss of a zone.
-fn zone_risks(state: &MetadataState, reports: &[(NodeId, Report)]) -> Vec<String> {
+fn zone_risks(
+    state: &MetadataState,
+    voters: impl Iterator<Item = NodeId>,
+    reports: &[(NodeId, Report)],
+) -> Vec<String> {
     let mut configured = reports.iter().filter_map(|(_, report)| report.settings.as_ref());
     if state.format() < FORMAT_ZONES && configured.any(|settings| !settings.zone.is_empty()) {
         return vec!["zones have no effect until `arqon cluster finish-upgrade`".to_owned()];
@@ -280,7 +284,7 @@ fn zone_risks(state: &MetadataState, reports: &[(NodeId, Report)]) -> Vec<String
     } else {
         "add nodes in other zones"
     };
-    for risk in state.zone_risks() {
+    for risk in state.zone_risks(voters) {
         let (zone, count) = (risk.zone, risk.partition_count);
         if risk.metadata {
             lines.push(format!(

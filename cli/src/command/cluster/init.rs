@@ -91,8 +91,8 @@ pub fn init(args: &InitArgs) -> Result<(), Failure> {
     let (mut inventory, authority, earlier) = match &args.from {
         Some(from) => {
             let mut inventory = Inventory::load(from)?;
-            let authority = Authority::load(from, &inventory.name)?;
             let earlier = Earlier::load(&absolute(from)?, &mut inventory.hosts, args.like)?;
+            let authority = Authority::load(from, &inventory.name, earlier.audience())?;
             (inventory, authority, earlier)
         }
         None => {
@@ -109,7 +109,9 @@ pub fn init(args: &InitArgs) -> Result<(), Failure> {
     let mut tree = Tree::default();
     tree.public(inventory::FILE, inventory.to_toml()?);
     authority.save(&mut tree);
-    tree.private("admin.token", authority.token("admin", "admin", "admin:cluster", &validity)?);
+    let admin_token = authority.token("admin", "admin", "admin:cluster", &validity)?;
+    earlier.check_token(&admin_token, now)?;
+    tree.private("admin.token", admin_token);
     tree.public("client.env", configs::client_environment(&inventory, &out));
     let shield_names: Vec<&str> = inventory.shield_names.iter().map(String::as_str).collect();
     for host in &inventory.hosts {
@@ -168,12 +170,14 @@ fn next_steps(inventory: &Inventory, known_count: usize, out: &Path) -> String {
     if !known.is_empty() {
         lines.push("\nInstall the renewed certificates and tokens; running servers reload them:".to_owned());
     }
+    // The cluster secret may have been rotated on the hosts only.
+    let renewed = "node/certificate.pem node/key.pem shield";
     for host in known {
         let directory = path(&format!("hosts/{}", host.directory()));
         lines.push(if inventory.has_own_machine(host) {
-            copy(host, "node shield")
+            copy(host, renewed)
         } else {
-            format!("  cp -r {directory}/node {directory}/shield DIRECTORY_OF_NODE_{}", host.node)
+            format!("  tar -C {directory} -c {renewed} | tar -C DIRECTORY_OF_NODE_{} -x", host.node)
         });
     }
     if !new.is_empty() {

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use arqon_proto::{OPERATOR_TOPIC, wire};
+use arqon_proto::{NodeId, OPERATOR_TOPIC, wire};
 
 use super::MetadataState;
 use crate::error::{Error, invalid};
@@ -103,10 +103,11 @@ impl MetadataState {
         chosen
     }
 
-    /// One entry for each zone. A replica that is being moved counts where it still is.
-    pub(crate) fn zone_risks(&self) -> Vec<ZoneRisk> {
+    /// One entry for each zone. A replica that is being moved counts where it still is, and an added node only once it
+    /// is among the metadata's `voters`.
+    pub(crate) fn zone_risks(&self, voters: impl Iterator<Item = NodeId>) -> Vec<ZoneRisk> {
         let zones = self.zones();
-        let members: Vec<u64> = self.nodes.iter().map(|info| info.node).collect();
+        let voters: Vec<u64> = voters.map(|node| node.0).collect();
         // The operator topic is on every node, like the metadata.
         let topics = || self.topics().filter(|topic| topic.config.name != OPERATOR_TOPIC);
         let mut seen = BTreeSet::new();
@@ -114,7 +115,7 @@ impl MetadataState {
             let partitions = topics().flat_map(|topic| &topic.partitions);
             ZoneRisk {
                 zone: zone.clone(),
-                metadata: zones.is_critical(*node, &members),
+                metadata: zones.is_critical(*node, &voters),
                 partition_count: partitions.filter(|at| zones.is_critical(*node, &nodes_of(at))).count(),
             }
         });
@@ -185,7 +186,7 @@ mod tests {
 
     /// Whether the metadata depends on one zone, and how many partitions do.
     fn at_risk(state: &MetadataState) -> (bool, usize) {
-        let risks = state.zone_risks();
+        let risks = state.zone_risks(state.nodes.iter().map(|info| NodeId(info.node)));
         (risks.iter().any(|risk| risk.metadata), risks.iter().map(|risk| risk.partition_count).sum())
     }
 
@@ -210,6 +211,13 @@ mod tests {
             }
             assert_eq!((at_risk(&state), state.zone_moves(|_| true).len()), (risk, 0), "{zones}");
         }
+    }
+
+    #[test]
+    fn an_added_node_protects_the_metadata_only_once_it_votes() {
+        let state = cluster("aabcb");
+        let is_at_risk = |count: u64| state.zone_risks((1..=count).map(NodeId)).iter().any(|risk| risk.metadata);
+        assert_eq!((is_at_risk(4), is_at_risk(5)), (true, false));
     }
 
     #[test]

@@ -46,6 +46,7 @@ pub struct Authority {
     ca_expires: u64,
     token_key: TokenKeyPair,
     signer: TokenSigner,
+    audience: String,
     cluster_secret: String,
     metrics_token: String,
 }
@@ -63,14 +64,15 @@ impl Authority {
             ca: Issuer::new(params, key),
             ca_expires: validity.end,
             signer: signer(&token_key)?,
+            audience: AUDIENCE_DEFAULT.to_owned(),
             token_key,
             cluster_secret: secret(),
             metrics_token: secret(),
         })
     }
 
-    /// Reads what [`Authority::save`] wrote to `directory`.
-    pub fn load(directory: &Path, cluster: &str) -> Result<Self, Failure> {
+    /// Reads what [`Authority::save`] wrote to `directory`. Its tokens are for `audience`, or the default one.
+    pub fn load(directory: &Path, cluster: &str, audience: Option<&str>) -> Result<Self, Failure> {
         let invalid = |name: &str, problem: String| {
             Failure::failed(format!("{problem}; restore the directory from a backup"))
                 .at(directory.join(name).display())
@@ -91,6 +93,7 @@ impl Authority {
             ca_pem,
             ca_expires,
             signer: signer(&token_key).map_err(|error| invalid("token.pem", error.to_string()))?,
+            audience: audience.unwrap_or(AUDIENCE_DEFAULT).to_owned(),
             token_key,
             cluster_secret: read(directory, "cluster.secret")?,
             metrics_token: read(directory, "metrics.token")?,
@@ -159,7 +162,7 @@ impl Authority {
         let claims = Claims {
             sub: subject.to_owned(),
             tenant_id: TENANT.to_owned(),
-            aud: AUDIENCE_DEFAULT.to_owned(),
+            aud: self.audience.clone(),
             exp: validity.end,
             iat: validity.start,
             role: role.to_owned(),

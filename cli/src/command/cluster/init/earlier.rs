@@ -20,7 +20,8 @@ const MEMBER_KEYS: [&str; 3] = ["peers", "bootstrap", "servers"];
 const NODE_KEYS: [&str; 6] = ["node", "zone", "data", "listen", "tls.certificate_file", "tls.key_file"];
 const SHIELD_KEYS: [&str; 5] = ["listen", "admin", "spine.token_file", "tls.certificate_file", "tls.key_file"];
 /// Keys in which the hosts must agree, unless the administrator chooses the model.
-const SAFETY_KEYS: [&str; 3] = ["auth", "archive", "dev"];
+const SAFETY_KEYS: [&str; 6] =
+    ["auth", "archive", "dev", "cluster_secret", "cluster_secret_file", "cluster_secret_alternate_file"];
 /// Files that every host gets from the top of the directory.
 const SHARED_FILES: [&str; 3] = ["ca.pem", "token.pub.pem", "metrics.token"];
 
@@ -72,9 +73,40 @@ impl Earlier {
         Ok(Self { configs, model })
     }
 
+    /// The audience that the nodes require in a token, if they name one.
+    pub fn audience(&self) -> Option<&str> {
+        self.named("node.toml").find_map(|config| config.table.get("auth")?.get("audience")?.as_str())
+    }
+
+    /// Checks that the nodes accept a new `token`: their keys may have been rotated. It only warns if the Shields use
+    /// other tokens than the generated ones.
+    pub fn check_token(&self, token: &str, now: u64) -> Result<(), Failure> {
+        let rejection = self.named("node.toml").find_map(|config| {
+            let path = config.directory.join(config.name);
+            // A key may exist only on the host.
+            let error = arqon_spine::Config::load(&path).ok()?.verifier().ok()?.verify(token, now).err()?;
+            Some(format!("{} rejects the new tokens: {error}", path.display()))
+        });
+        let Some(rejection) = rejection else { return Ok(()) };
+        let mut files =
+            self.named("shield.toml").filter_map(|config| config.table.get("spine")?.get("token_file")?.as_str());
+        if files.any(|file| file == "shield/token") {
+            return Err(Failure::failed(format!(
+                "{rejection}; put a key pair that all nodes trust in token.pem and token.pub.pem, or give the Shields \
+                 another spine.token_file"
+            )));
+        }
+        eprintln!("arqon: warning: {rejection}");
+        Ok(())
+    }
+
+    fn named(&self, name: &'static str) -> impl Iterator<Item = &Config> {
+        self.configs.iter().filter(move |config| config.name == name)
+    }
+
     /// The configuration called `name` that `host` starts from.
-    fn source(&self, host: &Host, name: &str) -> Result<Option<&Config>, Failure> {
-        let all = || self.configs.iter().filter(|config| config.name == name);
+    fn source(&self, host: &Host, name: &'static str) -> Result<Option<&Config>, Failure> {
+        let all = || self.named(name);
         let of = |node: u32| all().find(|config| config.node == node);
         if let Some(chosen) = of(host.node).or_else(|| of(self.model?)) {
             return Ok(Some(chosen));
@@ -93,7 +125,7 @@ impl Earlier {
     }
 
     /// Adds the configuration `name` of `host` to `tree`: `generated`, with the administrator's edits.
-    pub fn write(&self, tree: &mut Tree, host: &Host, name: &str, generated: &str) -> Result<(), Failure> {
+    pub fn write(&self, tree: &mut Tree, host: &Host, name: &'static str, generated: &str) -> Result<(), Failure> {
         let directory = Path::new("hosts").join(host.directory());
         let fresh: Table = toml::from_str(generated).map_err(Failure::failed)?;
         let Some(source) = self.source(host, name)? else {

@@ -33,7 +33,7 @@ pub(super) fn encode(out: &mut MetricWriter<'_>, router: &Router) -> fmt::Result
     let without_zone = without_zone.map(|node| ([("member", node.to_string()), ("setting", "zone".to_owned())], 1));
     let help = "1 if the node `member` differs from the others in a safety setting, or lacks a zone";
     out.gauges("settings_differing", help, differing.chain(without_zone))?;
-    let risks = if leads { state.zone_risks() } else { Vec::new() };
+    let risks = if leads { state.zone_risks(status.voters.iter().copied()) } else { Vec::new() };
     let risks = risks.iter().map(|it| ([("failed_zone", &it.zone)], it.partition_count + usize::from(it.metadata)));
     out.gauges("zone_groups_at_risk", "Raft groups that would lose their quorum if the zone failed", risks)?;
 
