@@ -19,7 +19,8 @@ pub enum ArchiveCommand {
     Status(status::StatusArgs),
     /// Read every object of the newest backup and check it against its checksum
     #[command(after_help = "Examples:\n  arqon archive verify\n  arqon archive verify s3://backups/2031-05-01\n\n\
-        Reads the store from this machine. With a URL it needs no running cluster.")]
+        Reads the store from this machine. With a URL it needs no running cluster.\n\
+        Without one, a lost object makes the cluster check and repair its archive.")]
     Verify(verify::VerifyArgs),
     /// Stop using the archive, and drop the events that only it has
     #[command(after_help = "Example: arqon archive disable\n\n\

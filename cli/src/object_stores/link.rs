@@ -248,9 +248,10 @@ fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
 }
 
 impl Received {
-    /// A proxy's login or maintenance page would pass for a damaged object, or an empty listing.
+    /// A proxy's login or maintenance page would pass for a damaged object, an empty listing or a stored upload.
     fn is_web_page(&self, method: &Method) -> bool {
-        *method != Method::PUT
+        // Some services label their empty response to an upload as HTML.
+        (*method != Method::PUT || !matches!(header(&self.headers, CONTENT_LENGTH.as_str()), "" | "0"))
             && self.status == StatusCode::OK
             && header(&self.headers, CONTENT_TYPE.as_str()).starts_with("text/html")
             && !self.headers.contains_key("x-amz-request-id")
@@ -292,5 +293,22 @@ impl HttpService for Link {
         *response.status_mut() = received.status;
         *response.headers_mut() = received.headers;
         Ok(response)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_web_page_does_not_acknowledge_an_upload() {
+        let is_acknowledged = |size: &str| {
+            let mut response = Received::default();
+            for (name, value) in [(CONTENT_TYPE, "text/html"), (ETAG, "1"), (CONTENT_LENGTH, size)] {
+                response.headers.insert(name, value.parse().unwrap());
+            }
+            response.check(&Method::PUT).is_ok()
+        };
+        assert_eq!(["0", "512"].map(is_acknowledged), [true, false]);
     }
 }

@@ -46,12 +46,11 @@ pub(super) async fn verify(
     VerifyArgs { url, key_file, repair, mut store, connect, json }: VerifyArgs,
 ) -> Result<(), Failure> {
     let key = read_key(key_file)?;
-    let advice = match (repair, &url) {
-        (true, _) => "",
-        (false, None) => "; run `arqon archive verify --repair` to repair lost objects and record those that stay lost",
-        (false, Some(_)) => {
-            "; if a cluster uses this archive, `arqon archive verify --repair` repairs or records losses"
-        }
+    let is_own = url.is_none();
+    let mut advice = if is_own {
+        ""
+    } else {
+        "; if a cluster uses this archive, `arqon archive verify --repair` repairs or records losses"
     };
     let url = match url {
         Some(url) => url,
@@ -72,14 +71,23 @@ pub(super) async fn verify(
     let mut verified = BTreeMap::<u64, Verified>::new();
     let (mut backup, mut problems) = read_newest(&archive, &stores, key.as_ref(), &mut verified).await?;
     let mut check = None;
+    let damaged = verified.values().flat_map(|it| it.damaged.iter().cloned());
+    let suspects = backup.metadata.iter().map(|it| it.name.clone()).chain(damaged).take(NAMED_COUNT_MAX).collect();
     if repair {
-        let damaged = verified.values().flat_map(|it| it.damaged.iter().cloned());
-        let suspects = backup.metadata.iter().map(|it| it.name.clone()).chain(damaged).take(NAMED_COUNT_MAX).collect();
         let check = check.insert(run_check(&connect, suspects).await?);
         verified.retain(|_, it| it.problems.is_empty());
         (backup, problems) = read_newest(&archive, &stores, key.as_ref(), &mut verified).await?;
         problems.retain(|problem| !check.lost.iter().any(|lost| problem.contains(&lost.name)));
         problems.extend(check.lost.iter().map(|lost| lost.problem.clone()));
+    } else if is_own && !problems.is_empty() && has_loss(&archive, &backup, &verified).await {
+        // Like a read that meets a loss, this starts a check, whose result reaches the status and the alert.
+        match run_check(&connect, suspects).await {
+            Ok(result) => {
+                check = Some(result);
+                advice = "; `arqon archive status` lists the objects that the cluster could not repair";
+            }
+            Err(cause) => eprintln!("warning: `arqon archive status` may not show these problems: {cause}"),
+        }
     }
     let (object_count, size) =
         verified.values().fold((0_u64, 0_u64), |sum, it| (sum.0 + it.object_count, sum.1 + it.size));
@@ -137,6 +145,12 @@ async fn read_newest(
     }
     bar.finish_and_clear();
     Ok((backup, problems))
+}
+
+/// Whether an object is missing or damaged, as opposed to a key that does not decrypt the metadata.
+async fn has_loss(archive: &Archive, backup: &ClusterBackup, verified: &BTreeMap<u64, Verified>) -> bool {
+    verified.values().any(|it| !it.problems.is_empty())
+        || archive.get(&backup.metadata.clone().unwrap_or_default()).await.is_err_and(|error| error.is_loss())
 }
 
 /// Has the cluster check and repair its archive, and waits for the result.

@@ -222,6 +222,13 @@ fn objects_are_swept_checked_and_protected_from_other_clusters() {
     assert_eq!(verified.status.code(), Some(1));
     let report = String::from_utf8([verified.stdout, verified.stderr].concat()).unwrap();
     let cluster = Cluster::start(1, &data);
+    // The background check compares only sizes, and no read has met the damage yet.
+    let is_recorded = || status(&cluster)["check"]["lost_objects"].to_string().contains("is damaged");
+    assert!(!is_recorded());
+    eventually("a plain verify records the damage", TIMEOUT, || {
+        assert_eq!(run(&mut command(&cluster, "archive verify"), b"").status.code(), Some(1));
+        is_recorded()
+    });
     for (topic, paths) in [("damaged", damaged), ("missing", missing)] {
         let problem = |path: &PathBuf| format!("{} is {topic}", path.strip_prefix(&archive).unwrap().display());
         let error = fail(&mut command(&cluster, &format!("consume {topic} --from 0 --stop-at-end")), b"", 1);
@@ -261,8 +268,6 @@ fn lost_objects_are_uploaded_again_or_reported_and_trims_do_not_need_the_store()
     let reported = run(&mut command(&cluster, "archive status"), b"");
     assert_eq!(reported.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&reported.stdout).contains("is missing"));
-    let verified = run(&mut command(&cluster, "archive verify"), b"");
-    assert!(String::from_utf8_lossy(&verified.stderr).contains("--repair"));
     eventually("an early check records the loss", TIMEOUT, || status(&cluster)["check"]["lost"].as_u64() > Some(0));
     // The small objects of older backups are then rebuilt from these.
     for (bytes, path) in copies {
@@ -292,6 +297,45 @@ fn lost_objects_are_uploaded_again_or_reported_and_trims_do_not_need_the_store()
     // The active segment stays, with three of the eight events.
     let is_freed = || topic_status(&cluster, "new")["local_bytes"].as_u64().is_some_and(|size| size < 1_000_000);
     eventually("events that were never uploaded leave the disk", TIMEOUT, is_freed);
+    cluster.stop();
+}
+
+/// The store loses an object of which the disk has only the last events, so the node cannot upload it again.
+#[test]
+fn the_local_part_of_a_lost_object_is_kept_until_a_marker_accepts_the_loss() {
+    let folder = tempfile::tempdir().unwrap();
+    let (data, archive) = (prepare(folder.path(), "bus"), folder.path().join("bus-archive"));
+    let publish = |cluster: &Cluster, name: &str| {
+        large_lines(name).lines().for_each(|line| drop(text(cluster, "publish a", line)));
+    };
+    // Events from before the archive become one object, which spans two segments.
+    let file = data.join("node-1.toml");
+    let config = fs::read_to_string(&file).unwrap();
+    fs::write(&file, config.rsplit_once("[archive]").unwrap().0).unwrap();
+    let cluster = Cluster::start(1, &data);
+    text(&cluster, "topic create a", "");
+    publish(&cluster, "first");
+    cluster.stop();
+    fs::write(file, config).unwrap();
+    let cluster = Cluster::start(1, &data);
+    wait_until_remote(&cluster, "a");
+    let count = |field: &str| topic_status(&cluster, "a")[field].as_u64();
+    eventually("the first segment is freed", TIMEOUT, || count("local_bytes").is_some_and(|size| size < 1_000_000));
+    wait_for_backup(|| status(&cluster));
+    files_with(&archive, "first").iter().for_each(|path| fs::remove_file(path).unwrap());
+
+    // These fill the second segment, of 8 MiB.
+    (0..6).for_each(|_| publish(&cluster, "later"));
+    let marker = || {
+        let problems = status(&cluster)["problems"].to_string();
+        problems.split(' ').find(|word| word.starts_with("lost-")).map(str::to_owned)
+    };
+    eventually("local retention pauses", TIMEOUT, || marker().is_some());
+    assert!(text(&cluster, "consume a --from 7 --limit 1", "").starts_with("first-7-"));
+
+    fs::write(archive.join(marker().unwrap()), "").unwrap();
+    eventually("local retention resumes", TIMEOUT, || count("remote_events") > Some(8) && marker().is_none());
+    assert!(text(&cluster, "consume a --from 8 --stop-at-end", "") == large_lines("later").repeat(6));
     cluster.stop();
 }
 
