@@ -89,8 +89,15 @@ pub(crate) fn take_full_page(extents: &mut Vec<Extent>) -> Option<Vec<Extent>> {
     extents[start..].iter().all(|extent| extent.level == extents[start].level).then(|| extents.split_off(start))
 }
 
-/// Whether `tail` has no gap, and either follows `extents`, which end before `next_index`, or replaces their end with
-/// more.
+/// Whether `extent` has at least one entry, its offsets do not run backwards, and another entry can follow it.
+#[must_use]
+pub fn is_well_formed(extent: &Extent) -> bool {
+    (extent.first_index..u64::MAX).contains(&extent.last_index) && extent.first_offset <= extent.next_offset
+}
+
+/// Whether `tail` adds entries to `extents`, which end before `next_index`, without a gap. It may start at `next_index`.
+/// After a merge it starts at the first entry of an existing extent instead, and replaces that extent and all later ones.
+/// All extents must be [well formed](is_well_formed).
 #[must_use]
 pub fn continues(extents: &[Extent], next_index: u64, tail: &[Extent]) -> bool {
     let (Some(first), Some(last)) = (tail.first(), tail.last()) else { return false };

@@ -282,6 +282,8 @@ impl Partition {
     /// Like [`Self::status`], plus retention holds, queue backlogs and whether new records are rejected.
     #[must_use]
     pub fn full_status(&self) -> wire::PartitionStatus {
+        // Read first, so that the log end covers all writes with a lower count.
+        let partition_count_min = self.replica().machine.lock().state.partition_count_min();
         let status = self.status();
         let refuses = self.parts.size_limits.current_rejection().map(|error| error.message).unwrap_or_default();
         let dropped_unworked = self.parts.retention.dropped_unworked();
@@ -292,6 +294,7 @@ impl Partition {
         let layouts = self.replica().machine.lock().state.layouts().to_vec();
         wire::PartitionStatus {
             layouts,
+            partition_count_min,
             archive,
             holders,
             refuses,
@@ -315,6 +318,13 @@ impl Partition {
         let is_asked = |topic: &str| topic == request.artifacts_topic || (topic.is_empty() && is_related);
         let artifacts_ms = state.oldest_artifact_ms(is_asked).unwrap_or(0);
         wire::PartitionStatus { raft_group, term, artifacts_ms, ..Default::default() }
+    }
+
+    /// The answer to a request that names joined topics.
+    pub(crate) fn joins_status(&self, topics: &[String]) -> wire::PartitionStatus {
+        let (raft_group, term) = (self.group_id().0, self.group().status().term.0);
+        let joins_ms = self.parts.holds.joins.oldest_ms(topics);
+        wire::PartitionStatus { raft_group, term, joins_ms, ..Default::default() }
     }
 
     /// The partition's unfinished work. Only the leader's is accurate. Reads at most one batch for each queue group.

@@ -61,6 +61,12 @@ impl Eraser {
     /// The log is closed for writing, damage extends from purged entries to retained ones, there is no space for a
     /// copy of the file, or the disk failed. A failed sync poisons the log.
     pub async fn round(&mut self, includes_purged: bool) -> io::Result<()> {
+        let result = self.steps(includes_purged).await;
+        self.log.core.engine.metrics.erase_failure_count.fetch_add(u64::from(result.is_err()), Relaxed);
+        result
+    }
+
+    async fn steps(&mut self, includes_purged: bool) -> io::Result<()> {
         let core = &self.log.core;
         let seen = {
             let state = core.lock();

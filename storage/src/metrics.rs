@@ -109,6 +109,8 @@ pub struct Metrics {
     pub poisoned_count: AtomicU64,
     /// Reads that hit corrupt data or a known damaged range.
     pub damaged_read_count: AtomicU64,
+    /// Rounds of erasing that failed.
+    pub erase_failure_count: AtomicU64,
     /// Currently known damaged ranges.
     pub damage_count: AtomicU64,
     /// Ranges of damaged entries found so far: at open, by reads, by the scrubber.

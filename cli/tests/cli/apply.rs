@@ -388,3 +388,16 @@ fn deleting_a_queue_keeps_the_artifacts_that_another_queue_references() {
     site.apply("--prune --yes --force");
     assert_eq!(site.topics(), ["other"]);
 }
+
+#[test]
+fn a_plan_warns_of_a_paused_edge_into_a_growing_topic() {
+    let site = Site::start();
+    let circuit = ("Circuit", "c", "{edges: [{name: e, from: a, to: b}]}");
+    site.declare(&[("Topic", "a", "{partitions: 1}"), ("Topic", "b", "{partitions: 1}"), circuit]);
+    site.apply("");
+    site.declare(&[("Topic", "a", "{partitions: 1}"), ("Topic", "b", "{partitions: 2}"), circuit]);
+    let warns = || site.apply("--dry-run")["warnings"].to_string().contains("arqon circuit resume c");
+    assert!(!warns());
+    succeed(&mut site.arqon("circuit pause c"), b"");
+    assert!(warns());
+}

@@ -76,6 +76,9 @@ fn the_latest_run_decides_for_retries_joins_and_job_ids() {
     assert_eq!([retry(&cluster, "a.jobs"), retry(&cluster, "b.jobs")], [0, 0]);
     assert_eq!(text(&cluster, "publish a.jobs --job-id run/0 --wait", "again\n").trim(), "job");
     assert_eq!(json_of(&cluster, "job show a.jobs --id run/0", "")["outcome"], "succeeded");
+    text(&cluster, "topic trim a.results --before-time 0s", "");
+    let error = fail(&mut cluster.arqon(&["publish", "a.jobs", "--job-id", "run/0", "--wait"]), b"again\n", 1);
+    assert!(error.contains("its result, if it had one, is no longer retained"), "{error}");
     text(&cluster, "topic delete a.jobs --all --yes", "");
     let error = fail(&mut cluster.arqon(&["job", "results", "b.jobs/0/0"]), b"", 1);
     assert!(error.contains("no longer retained"), "{error}");

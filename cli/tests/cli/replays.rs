@@ -87,6 +87,10 @@ fn a_baseline_counts_only_if_its_version_produced_the_original_results() {
         succeed(&mut arqon("replay promote right --retire 1 --if data.newly_failing==0"), b"");
     }
     assert_eq!(documents(&mut arqon("consume genesis.replays --from earliest --stop-at-end --json"), b"").len(), 1);
+    let raised = succeed(&mut arqon("topic alter genesis.jobs --retention 4000d"), b"");
+    for name in ["genesis.replays", "genesis.replays.results"] {
+        assert!(raised.contains(&format!("{name}: retention also raised")), "{raised}");
+    }
     succeed(&mut arqon("replay promote right --undo"), b"");
     assert_eq!(documents(&mut arqon("replay list --json"), b"")[0]["promotions"], json!([]));
 

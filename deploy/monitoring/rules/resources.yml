@@ -41,6 +41,15 @@ groups:
           summary: Node {{ $labels.instance }} has corrupt data that it could not repair
           runbook_url: docs/operating/runbook.md#arqonlogdamaged
 
+      # Each log tries once a minute.
+      - alert: ArqonErasingBlocked
+        expr: increase(arqon_log_erase_failures_total[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.instance }} cannot erase expired events from its disk
+          runbook_url: docs/operating/runbook.md#arqonerasingblocked
+
       # A Shield without TLS reports 0.
       - alert: ArqonCertificateExpiresSoon
         expr: |

@@ -104,6 +104,25 @@ tests:
     alert_rule_test:
       - {alertname: ArqonLogDamaged, eval_time: 25m, exp_alerts: []}
 
+  - name: ArqonErasingBlocked fires
+    interval: 1m
+    input_series:
+      - {series: 'arqon_log_erase_failures_total{instance="a"}', values: 0+1x60}
+    alert_rule_test:
+      - alertname: ArqonErasingBlocked
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: Node a cannot erase expired events from its disk
+              runbook_url: docs/operating/runbook.md#arqonerasingblocked
+  - name: ArqonErasingBlocked is quiet when healthy
+    interval: 1m
+    input_series:
+      - {series: 'arqon_log_erase_failures_total{instance="a"}', values: 0x22 1x37}
+    alert_rule_test:
+      - {alertname: ArqonErasingBlocked, eval_time: 25m, exp_alerts: []}
+
   - name: ArqonCertificateExpiresSoon fires
     interval: 1m
     input_series:

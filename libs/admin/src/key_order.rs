@@ -14,6 +14,17 @@ pub async fn is_switch_pending(control: &mut Control, topic: &str) -> bool {
     described.leaders.iter().any(|it| logged(it) > 0) && described.leaders.iter().any(|it| logged(it) < count)
 }
 
+/// A warning if `circuit` has a paused edge into `topic`, which is about to get more partitions.
+#[must_use]
+pub fn paused_edge_warning(circuit: &wire::Circuit, topic: &str) -> Option<String> {
+    let edge = circuit.edges.iter().find(|edge| edge.to == topic && circuit.paused.contains(&edge.name))?;
+    Some(format!(
+        "paused edge {:?} writes to it; if the edge has a backlog, adding partitions blocks the topic's other writers, \
+         or is refused for a queue or with keep_key_order; run `arqon circuit resume {}` first",
+        edge.name, circuit.name
+    ))
+}
+
 /// The groups of a topic without `keep_key_order` that have members or unread events. `None` if they are unknown.
 #[derive(Debug)]
 pub struct GroupsAtRisk(pub Option<Vec<String>>);

@@ -638,6 +638,8 @@ pub struct ControlRecord {
     pub rig: ::prost::alloc::vec::Vec<RigCommand>,
     #[prost(message, optional, tag = "11")]
     pub archive: ::core::option::Option<ArchiveCommand>,
+    #[prost(uint32, tag = "30")]
+    pub partition_count_min: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RigCommand {
@@ -1110,6 +1112,8 @@ pub struct PartitionState {
     pub archive: ::core::option::Option<ArchiveState>,
     #[prost(message, optional, tag = "17")]
     pub rig_history: ::core::option::Option<RigHistory>,
+    #[prost(uint32, tag = "30")]
+    pub partition_count_min: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RigHistory {
@@ -1241,6 +1245,8 @@ pub struct EdgeState {
     pub losses: u64,
     #[prost(message, optional, tag = "6")]
     pub stopped: ::core::option::Option<EdgeStop>,
+    #[prost(message, repeated, tag = "7")]
+    pub target_layouts: ::prost::alloc::vec::Vec<Layout>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EdgeBoundary {
@@ -2948,8 +2954,12 @@ pub struct PartitionStatus {
     pub backlogs: ::prost::alloc::vec::Vec<QueueBacklog>,
     #[prost(message, optional, tag = "21")]
     pub archive: ::core::option::Option<PartitionArchiveStatus>,
+    #[prost(uint64, optional, tag = "29")]
+    pub joins_ms: ::core::option::Option<u64>,
     #[prost(message, repeated, tag = "30")]
     pub layouts: ::prost::alloc::vec::Vec<Layout>,
+    #[prost(uint32, tag = "40")]
+    pub partition_count_min: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueueBacklog {
@@ -7636,6 +7646,8 @@ pub struct StatusRequest {
     pub artifacts_topic: ::prost::alloc::string::String,
     #[prost(uint64, repeated, tag = "4")]
     pub related_groups: ::prost::alloc::vec::Vec<u64>,
+    #[prost(string, repeated, tag = "5")]
+    pub joined_topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatusAnswer {

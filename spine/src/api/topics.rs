@@ -152,7 +152,8 @@ impl TopicApi {
         }
         let grows = request.partitions.is_some_and(|count| count as usize > topic.partitions.len());
         if grows {
-            growth::check_inbound_edges(&self.statuses, &topic).await?;
+            let keep_key_order = request.keep_key_order.unwrap_or(topic.config.keep_key_order);
+            growth::check_inbound_edges(&self.statuses, &topic, keep_key_order).await?;
         }
         let must_be_empty = grows && topic.config.class == TopicClass::Jobs.name();
         let empty = must_be_empty && self.is_empty(&tenant, &topic).await?;

@@ -7,7 +7,7 @@
 use std::collections::{BTreeSet, HashSet, VecDeque};
 
 use arqon_archive::extents;
-use arqon_proto::{Batch, BatchKind, FORMAT_NEWEST, Header, Offset, RaftIndex, Term, limits, wire};
+use arqon_proto::{Batch, BatchKind, FORMAT_NEWEST, FORMAT_ZONES, Header, Offset, RaftIndex, Term, limits, wire};
 use arqon_raft::StateMachine;
 use bytes::Bytes;
 use prost::Message;
@@ -118,6 +118,12 @@ impl Case {
         let time_ms = {
             let shared = &mut *self.leader.lock();
             keep_grants_of_waiting_jobs(&mut record, &shared.state, if is_current { self.applied_offset } else { 0 });
+            // Older formats trust the leader to propose only extents of real entries.
+            if shared.state.format() < FORMAT_ZONES
+                && let Some(wire::ArchiveCommand { command: Some(ArchiveCommand::Append(tail)) }) = &mut record.archive
+            {
+                tail.extents.retain(extents::is_well_formed);
+            }
             shared.in_flight.time_ms(&shared.state, self.now_ms)
         };
         self.propose(Batch::internal(BatchKind::Control, record.encode_to_vec().into()), time_ms);
@@ -200,6 +206,7 @@ impl Case {
         assert_eq!(self.leader.apply(&batch).unwrap(), self.follower.apply(&batch).unwrap(), "{}", shown());
         if let Some(index) = self.leader.lock().state.archived().map(|archived| &archived.index) {
             let is_contiguous = index.extents.windows(2).all(|pair| pair[0].last_index + 1 == pair[1].first_index);
+            assert!(index.extents.iter().all(extents::is_well_formed), "{:?} after {}", index.extents, shown());
             assert!(is_contiguous, "a gap in {:?} after {}", index.extents, shown());
             assert!(extents::first_index(index.local_start) <= index.next_index, "trimmed before upload: {}", shown());
         }

@@ -261,6 +261,14 @@ impl Services for NodeServices {
         })
     }
 
+    fn oldest_join(&self, topic: Arc<wire::TopicConfig>) -> BoxFuture<'static, Result<Option<(u64, String)>, Error>> {
+        let (router, operators) = (self.router.clone(), self.operators.clone());
+        Box::pin(async move {
+            let statuses = PartitionStatuses { router: running(&router)?, operators };
+            catch_panic(statuses.oldest_join(&topic)).await
+        })
+    }
+
     fn policies(&self, tenant: &str, topic: &str) -> Option<BoundPolicies> {
         self.router.upgrade()?.metadata.published().state.policies_for(tenant, topic)
     }

@@ -12,6 +12,7 @@
 //!   proposer.rs      the task that admits and proposes     size_limits.rs  topic and disk size limits
 //!   submitted.rs     waits for the outcome of a batch      duplicates.rs   compares a retried batch with the log
 //!   failed_results.rs  counts failures by operator version
+//!   join_holds.rs      retention holds of joins
 //!   result_index.rs    finds the results of given jobs
 //!   result_search.rs   finds results for listings of jobs
 //!   scan.rs            reads backwards in steps
@@ -25,6 +26,7 @@ mod fetch;
 mod history;
 mod holds;
 pub(super) mod job_stamps;
+mod join_holds;
 mod lease_stamps;
 mod policies;
 mod produce;

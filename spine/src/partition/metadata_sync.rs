@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use arqon_proto::{
-    FORMAT_IDENTITY, FORMAT_OUTCOMES,
+    FORMAT_IDENTITY, FORMAT_OUTCOMES, FORMAT_ZONES,
     wire::{self, edge_command::Command as EdgeCommand, queue_command::Command},
 };
 use tokio::time::{Duration, sleep};
@@ -51,7 +51,7 @@ impl MetadataSync {
                     replica.services.next_partition_count(&replica.topic, replica.partition, logged, wanted).await;
                 let mark = next.map(|partition_count| wire::ControlRecord { partition_count, ..Default::default() });
                 // Edges go first. Otherwise a key that moves here could go back to a target's old partition count.
-                record = self.unrecorded().or(mark);
+                record = self.unrecorded().or(mark).or_else(|| self.fence(wanted));
             }
             if let Some(record) = record {
                 if self.leading.propose(record).await.is_err() {
@@ -65,6 +65,13 @@ impl MetadataSync {
                 () = sleep(if has_grown { SWITCH_POLL_INTERVAL } else { CLEANUP_INTERVAL }) => {}
             }
         }
+    }
+
+    /// The entry that ends writes with fewer than `count` partitions, also under a later leader whose metadata lags.
+    fn fence(&self, count: u32) -> Option<wire::ControlRecord> {
+        let shared = self.replica.machine.lock();
+        let is_due = shared.state.format() >= FORMAT_ZONES && shared.state.partition_count_min() < count;
+        is_due.then(|| wire::ControlRecord { partition_count_min: count, ..Default::default() })
     }
 
     /// The metadata changes that are not in the log yet, except the partition count.

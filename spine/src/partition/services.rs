@@ -132,6 +132,9 @@ pub trait Services: Send + Sync + 'static {
     /// Upload time of the oldest artifact in a topic that is still referenced, if there is one.
     fn artifacts_needed_ms(&self, artifacts: Arc<wire::TopicConfig>) -> BoxFuture<'static, Result<Option<u64>, Error>>;
 
+    /// The submission time and the topic of the oldest follow-up that needs the jobs or results in `topic`.
+    fn oldest_join(&self, topic: Arc<wire::TopicConfig>) -> BoxFuture<'static, Result<Option<(u64, String)>, Error>>;
+
     /// The policies attached to a topic, if any.
     fn policies(&self, tenant: &str, topic: &str) -> Option<BoundPolicies>;
 

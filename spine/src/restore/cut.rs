@@ -127,7 +127,7 @@ fn adds_partitions(metadata: &MetadataState, topic: &Topic, entry: &Batch) -> bo
         let known = metadata.topic(&topic.config.tenant, &target.topic);
         known.is_some_and(|known| known.uuid() == target.topic_id && target.partition_count > known.config.partitions)
     };
-    record.partition_count > topic.config.partitions
+    record.partition_count.max(record.partition_count_min) > topic.config.partitions
         || definitions.flat_map(|definition| [definition.target, definition.failed]).flatten().any(has_grown)
 }
 

@@ -1,7 +1,8 @@
 //! When the partitions of a topic switch to a higher partition count. See docs/internals/adr/0050-key-order.md.
 //!
 //! A partition accepts writes with a new count once it has logged it, so it logs it only after the writes with the old
-//! count have ended. It waits only for upstream edges, lower partitions and workers, so the waits form no cycle.
+//! count have ended. It waits only for upstream edges, lower partitions, workers and fences, which a waiting partition
+//! logs at once, so the waits form no cycle.
 
 use std::{sync::Arc, time::Duration};
 
@@ -41,24 +42,32 @@ impl InboundEdge {
     }
 
     /// Why `target` cannot get more partitions now.
-    fn rejection(&self, target: &Topic) -> Option<Error> {
+    fn rejection(&self, target: &wire::TopicConfig) -> Option<Error> {
         let message = |state: &str, advice: &str| {
             format!(
                 "cannot add partitions to {:?} and keep key order: edge {:?} of circuit {:?} writes to it and {state}; \
                  {advice}",
-                target.config.name, self.edge.name, self.circuit
+                target.name, self.edge.name, self.circuit
             )
         };
         let retry = |state: &str| Some(error(ErrorKind::Overloaded, message(state, "retry when it has caught up")));
         if !self.all(|_, _| true) {
             return retry("has not reported its progress");
         }
-        // Resuming it can repartition the backlog of one source partition, but not of the others.
-        if !self.all(|_, progress| !progress.stopped) {
+        // The target's other writers would be blocked until an administrator resumes the edge.
+        let resume = |state: &str| {
             let advice = format!("run `arqon circuit resume {}` first", self.circuit);
-            return Some(invalid("partitions", message("is stopped", &advice)));
+            Some(invalid("partitions", message(state, &advice)))
+        };
+        if !self.all(|_, progress| !progress.stopped) {
+            return resume("is stopped");
         }
-        if is_queue(target) && !self.all(|leader, progress| progress.next >= leader.committed) {
+        let has_backlog = !self.all(|leader, progress| progress.next >= leader.committed);
+        // Without the setting, scripts that pause, add partitions and resume must keep working.
+        if target.keep_key_order && self.edge.paused && has_backlog {
+            return resume("is paused with a backlog, which would block the topic's other writers");
+        }
+        if is_queue(target) && has_backlog {
             return retry("has a backlog, but a queue must be empty");
         }
         None
@@ -71,8 +80,8 @@ impl InboundEdge {
     }
 }
 
-fn is_queue(topic: &Topic) -> bool {
-    topic.config.class == TopicClass::Jobs.name()
+fn is_queue(topic: &wire::TopicConfig) -> bool {
+    topic.class == TopicClass::Jobs.name()
 }
 
 async fn inbound_edges(statuses: &PartitionStatuses, target: &Topic) -> Vec<InboundEdge> {
@@ -100,11 +109,17 @@ async fn inbound_edges(statuses: &PartitionStatuses, target: &Topic) -> Vec<Inbo
 /// Checks that the edges that write to `target` can switch to a new partition count in order.
 ///
 /// # Errors
-/// VALIDATION_ERROR if one is stopped; OVERLOADED if one has a backlog for a queue, or its progress is unknown.
-pub(crate) async fn check_inbound_edges(statuses: &PartitionStatuses, target: &Topic) -> Result<(), Error> {
+/// VALIDATION_ERROR if one is stopped or, with `keep_key_order`, paused with a backlog; OVERLOADED if one has a backlog
+/// for a queue, or its progress is unknown.
+pub(crate) async fn check_inbound_edges(
+    statuses: &PartitionStatuses,
+    target: &Topic,
+    keep_key_order: bool,
+) -> Result<(), Error> {
+    let config = wire::TopicConfig { keep_key_order, ..(*target.config).clone() };
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     loop {
-        let rejection = inbound_edges(statuses, target).await.iter().find_map(|edge| edge.rejection(target));
+        let rejection = inbound_edges(statuses, target).await.iter().find_map(|edge| edge.rejection(&config));
         match rejection {
             Some(cause) if cause.kind == ErrorKind::Overloaded && Instant::now() < deadline => {
                 sleep(POLL_INTERVAL).await;
@@ -144,26 +159,8 @@ pub(crate) async fn next_partition_count(
     if count <= logged.max(partition) {
         return None;
     }
-    let mut older = Vec::new();
-    if logged == 0 {
-        // Keys move here, so the partitions of all earlier counts must reject them first.
-        let mut older_count = first_count;
-        while older.len() < older_count as usize {
-            older = leaders_below(statuses, topic, older_count).await?;
-            let counts = older.iter().flat_map(|leader| &leader.layouts).map(|layout| layout.partition_count);
-            older_count = counts.filter(|earlier| *earlier < count).fold(older_count, u32::max).min(partition);
-        }
-        if !older.iter().all(|leader| has_logged(leader, count)) {
-            return None;
-        }
-    } else if !count.is_multiple_of(logged) {
-        // Keys move between old partitions, which cannot all log last. A node that knows the count rejects the old one.
-        router.propagate_metadata().await;
-        if is_queue(topic) {
-            older = leaders_below(statuses, topic, logged).await?;
-        }
-    }
-    if is_queue(topic) && older.iter().any(|leader| has_earlier_jobs(leader, count)) {
+    let switch = Switch { partition, first_count, logged, count, is_queue: is_queue(&topic.config) };
+    if !switch.is_safe(&statuses.leader_statuses(topic).await) {
         return None;
     }
     // The target of an edge from this topic may have grown meanwhile, which the caller must log first.
@@ -172,12 +169,34 @@ pub(crate) async fn next_partition_count(
     (is_refreshed && configured.as_ptr() == Arc::as_ptr(&router.metadata.published())).then_some(count)
 }
 
-/// The statuses of the first `count` partitions, if all their leaders respond.
-async fn leaders_below(statuses: &PartitionStatuses, topic: &Topic, count: u32) -> Option<Vec<wire::PartitionStatus>> {
-    let mut topic = topic.clone();
-    topic.partitions.truncate(count as usize);
-    let leaders = statuses.leader_statuses(&topic).await;
-    (leaders.len() == count as usize).then_some(leaders)
+/// One partition's step from the `logged` partition count (0: none yet) to `count`.
+struct Switch {
+    partition: u32,
+    first_count: u32,
+    logged: u32,
+    count: u32,
+    is_queue: bool,
+}
+
+impl Switch {
+    /// Whether the partitions of all earlier counts are done with the keys that move here.
+    fn is_safe(&self, leaders: &[wire::PartitionStatus]) -> bool {
+        let Self { partition, first_count, logged, count, is_queue } = *self;
+        let counts = leaders.iter().flat_map(|leader| &leader.layouts).map(|layout| layout.partition_count);
+        let older_count = counts.filter(|earlier| *earlier < count).fold(first_count.max(logged), u32::max);
+        let is_added = logged == 0;
+        let waits_for_jobs = is_queue && (is_added || !count.is_multiple_of(logged));
+        let is_done = |leader: &wire::PartitionStatus| {
+            // Keys can also move between old partitions, which cannot all log last. They wait for each other's fences.
+            let rejects_old_count = match is_added && leader.partition < partition {
+                true => has_logged(leader, count),
+                false => leader.partition_count_min >= count,
+            };
+            rejects_old_count && !(waits_for_jobs && has_earlier_jobs(leader, count))
+        };
+        let mut others = (0..older_count).filter(|other| *other != partition);
+        others.all(|other| leaders.iter().any(|leader| leader.partition == other && is_done(leader)))
+    }
 }
 
 fn has_logged(leader: &wire::PartitionStatus, count: u32) -> bool {
@@ -195,6 +214,75 @@ fn has_earlier_jobs(leader: &wire::PartitionStatus, count: u32) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A leader that has logged `counts`, and a fence.
+    fn leader(partition: u32, counts: &[u32], partition_count_min: u32) -> wire::PartitionStatus {
+        let layouts = counts.iter().map(|&partition_count| wire::Layout { partition_count, offset: 1 }).collect();
+        wire::PartitionStatus { partition, layouts, partition_count_min, log_end: 1, ..Default::default() }
+    }
+
+    fn switch(partition: u32, logged: u32, count: u32) -> Switch {
+        Switch { partition, first_count: 2, logged, count, is_queue: false }
+    }
+
+    /// An edge with a backlog in two source partitions, whose leaders report these target counts.
+    fn inbound(counts: &[u32]) -> InboundEdge {
+        let report = |&target_partition_count: &u32| {
+            let edges = vec![wire::EdgeProgress { target_partition_count, ..Default::default() }];
+            wire::PartitionStatus { edges, committed: 1, ..Default::default() }
+        };
+        let leaders = counts.iter().map(report).collect();
+        InboundEdge { circuit: "c".into(), edge: wire::CircuitEdge::default(), source_partition_count: 2, leaders }
+    }
+
+    #[test]
+    fn an_old_partition_waits_for_the_fences_of_the_others() {
+        assert!(!switch(0, 2, 3).is_safe(&[]), "partition 1 is silent");
+        assert!(!switch(0, 2, 3).is_safe(&[leader(1, &[2], 2)]), "its metadata lags");
+        assert!(switch(0, 2, 3).is_safe(&[leader(1, &[2], 3)]));
+        assert!(
+            !switch(0, 2, 4).is_safe(&[leader(1, &[2, 3], 4), leader(2, &[], 3)]),
+            "partition 0 has missed a count"
+        );
+        assert!(switch(0, 2, 4).is_safe(&[leader(1, &[2, 3], 4), leader(2, &[], 4)]));
+    }
+
+    #[test]
+    fn an_added_partition_waits_for_the_marks_of_all_earlier_counts() {
+        let leaders = |third: &[u32]| [leader(0, &[2, 3, 6], 6), leader(1, &[2, 6], 6), leader(2, third, 6)];
+        assert!(!switch(5, 0, 6).is_safe(&leaders(&[3])));
+        assert!(!switch(5, 0, 6).is_safe(&leaders(&[3, 6])[..2]));
+        assert!(switch(5, 0, 6).is_safe(&leaders(&[3, 6])));
+    }
+
+    #[test]
+    fn a_late_job_holds_back_the_partitions_that_its_key_can_move_to() {
+        let is_safe = |partition, logged, count| {
+            let leaders = [0, 1].map(|other| leader(other, &[2, count], count));
+            Switch { is_queue: true, ..switch(partition, logged, count) }.is_safe(&leaders)
+        };
+        assert_eq!([is_safe(2, 0, 4), is_safe(0, 2, 3), is_safe(0, 2, 4)], [false, false, true]);
+    }
+
+    #[test]
+    fn the_slowest_source_partition_limits_the_count_of_the_target() {
+        assert_eq!(inbound(&[4, 3]).target_partition_count(), 3);
+        assert_eq!(inbound(&[4]).target_partition_count(), 0);
+    }
+
+    #[test]
+    fn an_edge_that_would_block_other_writers_prevents_the_increase() {
+        let refuses = |edge: &InboundEdge| {
+            let config = |keep_key_order| wire::TopicConfig { keep_key_order, ..Default::default() };
+            [false, true].map(|keep_key_order| edge.rejection(&config(keep_key_order)).is_some())
+        };
+        let mut edge = inbound(&[2, 2]);
+        assert_eq!(refuses(&edge), [false, false]);
+        edge.edge.paused = true;
+        assert_eq!(refuses(&edge), [false, true]);
+        edge.leaders[1].edges[0].stopped = true;
+        assert_eq!(refuses(&edge), [true, true]);
+    }
 
     #[test]
     fn a_queue_waits_until_all_groups_have_settled_the_jobs_before_the_mark() {

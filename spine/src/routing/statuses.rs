@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{GroupId, NodeId, wire};
+use arqon_proto::{GroupId, NodeId, TopicClass, wire};
 use futures_util::future::join_all;
 
 use super::{Router, has_quorum, leader_requests::AddGroup};
@@ -119,7 +119,7 @@ impl PartitionStatuses {
                 .filter(|(name, _)| related.contains(*name))
                 .map(|(_, group)| *group)
                 .collect(),
-            replay: None,
+            ..Default::default()
         };
         let (statuses, mut users) = (self.ask_all(&request).await, Vec::new());
         // A leader that has lost its quorum may not know the newest references.
@@ -136,12 +136,42 @@ impl PartitionStatuses {
         Ok(users)
     }
 
+    /// The submission time and the topic of the oldest follow-up that needs the jobs or results in `held`.
+    ///
+    /// # Errors
+    /// OVERLOADED if a jobs partition of the tenant has no leader with a quorum, which leaves its follow-ups unknown.
+    pub(crate) async fn oldest_join(&self, held: &wire::TopicConfig) -> Result<Option<(u64, String)>, Error> {
+        self.router.require_started()?;
+        let state = &self.router.metadata.published().state;
+        let (mut request, mut partitions) = (wire::StatusRequest::default(), Vec::new());
+        for topic in state.topics_of(&held.tenant).filter(|topic| topic.config.class == TopicClass::Jobs.name()) {
+            if topic.config.name == held.name || topic.config.results_topic == held.name {
+                request.joined_topics.push(topic.config.name.clone());
+            }
+            request.groups.extend(topic.partitions.iter().map(|at| at.group));
+            partitions.extend(topic.partitions.iter().map(|at| (&topic.config.name, at)));
+        }
+        if request.joined_topics.is_empty() {
+            return Ok(None);
+        }
+        let (statuses, mut joins) = (self.ask_all(&request).await, Vec::new());
+        for (name, placement) in partitions {
+            let is_current = has_quorum(placement, |node| self.router.host.peer_reachable(node));
+            let silent = || error(ErrorKind::Overloaded, format!("some partition leaders of {name:?} did not respond"));
+            let status = statuses.get(&placement.group).filter(|_| is_current).ok_or_else(silent)?;
+            joins.extend(status.joins_ms.map(|time_ms| (time_ms, name.clone())));
+        }
+        Ok(joins.into_iter().min())
+    }
+
     pub(crate) fn led_statuses(&self, request: &wire::StatusRequest) -> wire::StatusAnswer {
         let open = request.groups.iter().filter_map(|group| self.router.replicas.get(GroupId(*group)));
         let led = open.filter(|partition| partition.group().is_ready());
         let status = |partition: Partition| wire::PartitionStatus {
             replay: request.replay.as_ref().map(|spec| self.replay_outlook(&partition, spec)),
-            ..if request.artifacts_topic.is_empty() {
+            ..if !request.joined_topics.is_empty() {
+                partition.joins_status(&request.joined_topics)
+            } else if request.artifacts_topic.is_empty() {
                 partition.full_status()
             } else {
                 partition.artifacts_status(request)

@@ -8,12 +8,14 @@
 //!
 //! A command has no effect if it is repeated, or arrives late from a former leader.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use arqon_proto::{
-    DecodeError,
+    DecodeError, FORMAT_ZONES,
     wire::{self, EdgeBoundary, EdgeDefinition, EdgeStart, edge_command::Command},
 };
+
+use crate::layouts::partition_count_at;
 
 /// The replicated state of one edge.
 #[derive(Clone, Debug, PartialEq)]
@@ -22,6 +24,8 @@ pub struct Edge {
     cursor: u64,
     /// Never empty; the first one applies at the cursor.
     boundaries: Vec<EdgeBoundary>,
+    /// The target's partition counts by source offset, also behind the cursor. Empty until the target grows.
+    target_layouts: Vec<wire::Layout>,
     resumes: u64,
     losses: u64,
     stopped: Option<wire::EdgeStop>,
@@ -84,6 +88,37 @@ impl Edge {
                 self.boundaries[0].offset = self.boundaries[0].offset.min(log_start);
             }
         }
+        self.restore_target_layouts();
+    }
+
+    /// Remembers where the target's partition count changes, before the cursor passes those boundaries.
+    fn record_target_layouts(&mut self) {
+        for EdgeBoundary { offset, definition } in &self.boundaries {
+            let Some(target) = definition.as_ref().and_then(|definition| definition.target.as_ref()) else { continue };
+            if target.partition_count > partition_count_at(&self.target_layouts, u64::MAX) {
+                self.target_layouts.push(wire::Layout { partition_count: target.partition_count, offset: *offset });
+            }
+        }
+        if self.target_layouts.len() == 1 {
+            self.target_layouts.clear();
+        }
+    }
+
+    /// Gives each event its original target count, whichever definition applies to it now. With another count, its
+    /// output could overtake those of other source partitions, or be stored again in another partition.
+    fn restore_target_layouts(&mut self) {
+        let [_, increases @ ..] = &self.target_layouts[..] else { return };
+        let increases = increases.iter().map(|layout| layout.offset);
+        let offsets: BTreeSet<u64> = self.boundaries.iter().map(|boundary| boundary.offset).chain(increases).collect();
+        let boundary_at = |offset: u64| {
+            let mut definition = self.boundaries.iter().rfind(|it| it.offset <= offset)?.definition.clone()?;
+            if let Some(target) = &mut definition.target {
+                target.partition_count = partition_count_at(&self.target_layouts, offset);
+            }
+            Some(EdgeBoundary { offset, definition: Some(definition) })
+        };
+        self.boundaries = offsets.into_iter().filter_map(boundary_at).collect();
+        self.advance(self.cursor);
     }
 }
 
@@ -120,11 +155,11 @@ impl Edges {
     }
 
     /// Applies the edge commands of an entry that precedes offset `end`. `log_start` is the first retained offset.
-    pub(crate) fn apply(&mut self, record: &wire::ControlRecord, log_start: u64, end: u64) {
+    pub(crate) fn apply(&mut self, record: &wire::ControlRecord, log_start: u64, end: u64, format: u32) {
         for wire::EdgeCommand { edge_id, command } in &record.edges {
             self.version += 1;
             match command {
-                Some(Command::Apply(apply)) => self.apply_definition(*edge_id, apply, log_start, end),
+                Some(Command::Apply(apply)) => self.apply_definition(*edge_id, apply, log_start, end, format),
                 Some(Command::Stop(stop)) => {
                     if let Some(edge) = self.edges.get_mut(edge_id)
                         && edge.resumes == stop.resumes
@@ -149,19 +184,23 @@ impl Edges {
         }
     }
 
-    fn apply_definition(&mut self, id: u64, apply: &wire::EdgeApply, log_start: u64, end: u64) {
+    fn apply_definition(&mut self, id: u64, apply: &wire::EdgeApply, log_start: u64, end: u64, format: u32) {
         let Some(definition) = &apply.definition else { return };
         let boundary = |offset| EdgeBoundary { offset, definition: Some(definition.clone()) };
         match self.edges.get_mut(&id) {
             Some(edge) if is_newer(definition, edge.definition()) => {
                 edge.boundaries.push(boundary(end));
+                if format >= FORMAT_ZONES {
+                    edge.record_target_layouts();
+                }
                 edge.advance(edge.cursor);
             }
             Some(_) => {}
             None => {
                 let cursor = if apply.earliest { log_start } else { end };
                 let (boundaries, losses, resumes) = (vec![boundary(cursor)], apply.losses, apply.resumes);
-                self.edges.insert(id, Edge { cursor, boundaries, resumes, losses, stopped: None });
+                let target_layouts = Vec::new();
+                self.edges.insert(id, Edge { cursor, boundaries, target_layouts, resumes, losses, stopped: None });
             }
         }
     }
@@ -171,6 +210,7 @@ impl Edges {
             edge_id: *id,
             cursor: edge.cursor,
             boundaries: edge.boundaries.clone(),
+            target_layouts: edge.target_layouts.clone(),
             resumes: edge.resumes,
             losses: edge.losses,
             stopped: edge.stopped.clone(),
@@ -180,11 +220,11 @@ impl Edges {
 
     pub(crate) fn decode(states: Vec<wire::EdgeState>) -> Result<Self, DecodeError> {
         let mut edges = BTreeMap::new();
-        for wire::EdgeState { edge_id, cursor, boundaries, resumes, losses, stopped } in states {
+        for wire::EdgeState { edge_id, cursor, boundaries, target_layouts, resumes, losses, stopped } in states {
             if boundaries.is_empty() || boundaries.iter().any(|boundary| boundary.definition.is_none()) {
                 return Err(DecodeError::Protobuf { what: "edge without a definition" });
             }
-            edges.insert(edge_id, Edge { cursor, boundaries, resumes, losses, stopped });
+            edges.insert(edge_id, Edge { cursor, boundaries, target_layouts, resumes, losses, stopped });
         }
         Ok(Self { edges, version: 0 })
     }
@@ -201,7 +241,7 @@ mod tests {
 
     fn run(edges: &mut Edges, end: u64, command: Command) {
         let edges_of = vec![wire::EdgeCommand { edge_id: 7, command: Some(command) }];
-        edges.apply(&wire::ControlRecord { edges: edges_of, ..Default::default() }, 3, end);
+        edges.apply(&wire::ControlRecord { edges: edges_of, ..Default::default() }, 3, end, FORMAT_ZONES);
     }
 
     fn apply(edges: &mut Edges, end: u64, definition: EdgeDefinition, earliest: bool) {
@@ -214,7 +254,7 @@ mod tests {
 
     fn advance(edges: &mut Edges, offset: u64) {
         let cursors = vec![wire::Cursor { edge_id: 7, offset }];
-        edges.apply(&wire::ControlRecord { cursors, ..Default::default() }, 3, 100);
+        edges.apply(&wire::ControlRecord { cursors, ..Default::default() }, 3, 100, FORMAT_ZONES);
     }
 
     /// (cursor, offsets and revisions of the boundaries)
@@ -268,6 +308,26 @@ mod tests {
         assert_eq!(shape(&edges).0, 12);
         run(&mut edges, 20, resume(2, EdgeStart::Earliest));
         assert_eq!(shape(&edges), (3, vec![(3, 1)]));
+    }
+
+    #[test]
+    fn a_resumed_or_rewound_edge_keeps_the_target_count_of_each_event() {
+        let resume = |edges: &mut Edges, resumes, from: EdgeStart| {
+            run(edges, 60, Command::Resume(wire::EdgeResume { resumes, from: from.into(), losses: 0 }));
+            edges.get(7).unwrap().boundaries().to_vec()
+        };
+        let corrected = |offset, count| EdgeBoundary { offset, definition: Some(definition(2, count)) };
+        let mut edges = Edges::default();
+        apply(&mut edges, 10, definition(1, 2), false);
+        apply(&mut edges, 40, definition(1, 3), false);
+        advance(&mut edges, 20);
+        run(&mut edges, 50, Command::Stop(wire::EdgeStop { resumes: 0, offset: 19, reason: "no".to_owned() }));
+        apply(&mut edges, 50, definition(2, 3), false);
+        assert_eq!(resume(&mut edges, 1, EdgeStart::Cursor), [corrected(20, 2), corrected(40, 3)]);
+        advance(&mut edges, 60);
+        let mut edges = Edges::decode(edges.encode()).unwrap();
+        assert_eq!(resume(&mut edges, 2, EdgeStart::Earliest), [corrected(3, 2), corrected(40, 3)]);
+        assert_eq!(resume(&mut edges, 3, EdgeStart::Latest), [corrected(40, 3)]);
     }
 
     /// Regression: an expression failed on every event and was corrected, but the backlog still used the old one.

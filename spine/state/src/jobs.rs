@@ -392,6 +392,12 @@ impl Jobs {
         &self.joins
     }
 
+    /// The first job from `from` on that may be an unsettled follow-up: a join that waits, or any job that became due.
+    pub fn next_possible_follow_up(&self, from: u64) -> Option<u64> {
+        let due = self.moved.to_original.range(from..).next().map(|(offset, _)| *offset);
+        iter_from(&self.joins, from).next().into_iter().chain(due).min()
+    }
+
     /// The last firing of each schedule.
     pub fn firings(&self) -> &Firings {
         &self.firings

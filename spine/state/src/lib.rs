@@ -168,6 +168,7 @@ pub struct PartitionState {
     last_time_ms: u64,
     log_start: Option<wire::LogStart>,
     layouts: Vec<wire::Layout>,
+    partition_count_min: u32,
     edges: Edges,
     derived: Derived,
     consumers: Consumers,
@@ -246,12 +247,13 @@ impl PartitionState {
             }
         }
         record.forgotten.iter().for_each(|queue| self.results.forget(queue));
+        self.partition_count_min = self.partition_count_min.max(record.partition_count_min);
         if record.partition_count > self.partition_count() {
             let offset = header.base_offset.0;
             self.layouts.push(wire::Layout { partition_count: record.partition_count, offset });
         }
         let kept = self.log_start.map_or(0, |start| start.offset);
-        self.edges.apply(&record, kept, header.base_offset.0);
+        self.edges.apply(&record, kept, header.base_offset.0, self.format);
         self.derived.close(&record.closed_edges);
         let mut command = record.jobs.take().unwrap_or_default();
         for report in command.reports.drain(..) {
@@ -301,7 +303,7 @@ impl PartitionState {
                 self.archived = Some(Archived::begin(begin, self.log_start, header))
             }
             (ArchiveCommand::Append(tail), Some(archived)) => {
-                archived.append(tail.extents);
+                archived.append(tail.extents, self.format);
                 archived.trim(self.log_start);
             }
             (ArchiveCommand::LocalStart(start), Some(archived)) => archived.set_local_start(start),
@@ -455,6 +457,11 @@ impl PartitionState {
         self.layouts.last().map_or(0, |layout| layout.partition_count)
     }
 
+    /// The lowest count that producers may partition by. It is ahead of the partition count during an increase.
+    pub fn partition_count_min(&self) -> u32 {
+        self.partition_count_min.max(self.partition_count())
+    }
+
     /// The circuit edges that read from this partition.
     pub fn edges(&self) -> &Edges {
         &self.edges
@@ -495,6 +502,7 @@ impl PartitionState {
             last_time_ms: self.last_time_ms,
             log_start: self.log_start,
             layouts: self.layouts.clone(),
+            partition_count_min: self.partition_count_min,
             format: self.format,
             edges: self.edges.encode(),
             derived,
@@ -528,6 +536,7 @@ impl PartitionState {
             last_time_ms: state.last_time_ms,
             log_start: state.log_start,
             layouts: state.layouts,
+            partition_count_min: state.partition_count_min,
             edges: Edges::decode(state.edges)?,
             derived: Derived::decode(state.derived, &state.closed_edges)?,
             consumers: Consumers::decode(state.consumers)?,

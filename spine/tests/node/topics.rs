@@ -298,6 +298,7 @@ async fn a_circuit_keeps_key_order_when_its_source_and_target_grow() {
         until("the target has grown", async || grow("to", 2 + round).await.is_ok()).await;
         publish(round).await;
     }
+    until("the target is fenced", async || status(&cluster, 0, "to").await.partition_count_min == 4).await;
     assert!(status(&cluster, 0, "to").await.layouts.len() < 3, "the target waits for the backlog");
     let resume = wire::ResumeCircuitRequest { name: name(), ..Default::default() };
     control.resume_circuit(authorized(resume, &admin)).await.unwrap();

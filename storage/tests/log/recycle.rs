@@ -424,3 +424,27 @@ fn erasing_passes_a_damaged_header_and_leaves_held_batches_intact() {
         assert_eq!(read_entries(&log, 4, 10_000).len(), 3);
     }
 }
+
+#[test]
+fn a_failed_round_of_erasing_is_counted() {
+    for fixture in fixtures() {
+        let (store, log, _) = fixture.open();
+        append_many(&log, 1, 2, 200);
+        let (path, damaged_at) = tail_of(&*fixture.disk());
+        append_many(&log, 1, 3, 200);
+        let (_, damaged_end) = tail_of(&*fixture.disk());
+        append_many(&log, 1, 1, 200);
+        log.save_committed(position(1, 5));
+        close(store, log);
+        let (store, log, _) = fixture.open();
+        block_on(log.purge_through(position(1, 2))).unwrap();
+        // The damage covers both purged and retained entries.
+        let file = fixture.disk().open(&path).unwrap();
+        file.write_at(&[vec![0xff_u8; (damaged_end - damaged_at) as usize].into()], damaged_at).unwrap();
+        file.sync().unwrap();
+        let mut eraser = Eraser::new(log);
+        block_on(eraser.round(true)).unwrap();
+        block_on(eraser.round(true)).unwrap_err();
+        assert_eq!(store.metrics().erase_failure_count.load(std::sync::atomic::Ordering::Relaxed), 1);
+    }
+}

@@ -81,7 +81,7 @@ pub(super) async fn report(args: &PublishArgs, follow_up: &JobHandle, count: usi
     let outcome = waited.map_err(timed_out)??;
     let result = outcome.result();
     let problem = match &outcome {
-        JobOutcome::Gone => Some("the job is no longer retained".to_owned()),
+        JobOutcome::Gone => Some(super::results::RESULT_GONE.to_owned()),
         _ => result.and_then(|result| result.job_error()),
     };
     if args.json {

@@ -12,6 +12,9 @@ use super::receipt_document;
 use crate::command::consume::{event_document, print_result};
 use crate::{Failure, output};
 
+/// Describes [`JobOutcome::Gone`], which says nothing about whether the job itself is retained.
+pub(super) const RESULT_GONE: &str = "the job has ended, and its result, if it had one, is no longer retained";
+
 /// The outcome of waiting for one job. `None` means that the wait timed out.
 pub(super) type Finished = Result<Result<Option<JobOutcome>, Error>, JoinError>;
 
@@ -67,7 +70,7 @@ impl PendingResults {
         let (state, problem) = match &outcome {
             Ok(Some(JobOutcome::Result(result))) => ("done", result.job_error()),
             Ok(Some(JobOutcome::Settled)) => ("done", None),
-            Ok(Some(JobOutcome::Gone)) => ("gone", Some("the job is no longer retained".to_owned())),
+            Ok(Some(JobOutcome::Gone)) => ("gone", Some(RESULT_GONE.to_owned())),
             Ok(None) => ("unfinished", Some("timed out waiting for the result; the job keeps running".to_owned())),
             Err(error) => ("unknown", Some(error.to_string())),
         };

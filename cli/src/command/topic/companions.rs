@@ -1,5 +1,5 @@
-//! Raises the retention of a queue's results and dead letters with that of its jobs. Artifacts need no change, because
-//! they are kept while they are referenced.
+//! Raises the retention of a queue's results, dead letters and replays with that of its jobs. Artifacts need no change,
+//! because they are kept while they are referenced.
 
 use arqon_proto::{TopicClass, wire};
 
@@ -19,7 +19,13 @@ pub(super) async fn raise_retention(
     if before.class != TopicClass::Jobs.name() || !sets_retention {
         return raised;
     }
-    for name in [before.results_topic.clone(), format!("{}.dead", before.topic)] {
+    let mut names = vec![before.results_topic.clone(), format!("{}.dead", before.topic)];
+    let request = control.request(wire::ListTopicsRequest {});
+    match control.client().list_topics(request).await {
+        Ok(all) => names.extend(replay_topics(&before.topic, &all.into_inner().topics)),
+        Err(status) => eprintln!("arqon: warning: cannot check the retention of replay topics: {}", status.message()),
+    }
+    for name in names {
         match follow(control, &name, before, change).await {
             Ok(companion) => raised.extend(companion),
             Err(failure) => eprintln!(
@@ -29,6 +35,14 @@ pub(super) async fn raise_retention(
         }
     }
     raised
+}
+
+/// The topics among `all` that replays of the topic `jobs` have created.
+pub(super) fn replay_topics(jobs: &str, all: &[wire::TopicDescription]) -> Vec<String> {
+    let manifests = format!("{}.replays", jobs.strip_suffix(".jobs").unwrap_or(jobs));
+    // A replay creates both topics. If only `X.replays` exists, it is an unrelated topic of the user's.
+    let names = [format!("{manifests}.results"), manifests];
+    names.into_iter().take_while(|name| all.iter().any(|topic| topic.topic == *name)).collect()
 }
 
 /// Compares two limits, where 0 means unlimited.

@@ -164,13 +164,10 @@ async fn describe_with_companions(
     let request = control.request(wire::ListTopicsRequest {});
     let all = control.client().list_topics(request).await?.into_inner().topics;
     let mut companions = Vec::new();
-    let manifests = format!("{}.replays", name.strip_suffix(".jobs").unwrap_or(name));
-    let replayed = format!("{manifests}.results");
-    // A replay creates both topics. If only `X.replays` exists, it is an unrelated topic of the user's.
-    let replays = all.iter().any(|topic| topic.topic == replayed).then_some([replayed, manifests]);
+    let replays = super::companions::replay_topics(name, &all);
     let own = [description.results_topic, dead_topic(name)];
     // Artifacts are deleted last, after the topics that reference them.
-    for companion in own.into_iter().chain(replays.into_iter().flatten()).chain([description.artifacts_topic]) {
+    for companion in own.into_iter().chain(replays).chain([description.artifacts_topic]) {
         if all.iter().all(|topic| topic.topic != companion) {
             continue;
         }

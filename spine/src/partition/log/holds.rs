@@ -10,7 +10,7 @@ use std::{
 use arqon_proto::{Offset, TopicClass, wire};
 use tokio::time::Instant;
 
-use super::ArtifactRetention;
+use super::{ArtifactRetention, join_holds::JoinHolds};
 use crate::{
     metadata::{has_ended, replay_spec},
     partition::{Replica, replay::Replay},
@@ -114,6 +114,7 @@ impl Hold {
 pub(crate) struct Holds {
     replica: Arc<Replica>,
     pub artifacts: Arc<ArtifactRetention>,
+    pub joins: JoinHolds,
     backup: Mutex<Option<BackupHold>>,
 }
 
@@ -127,7 +128,7 @@ struct BackupHold {
 
 impl Holds {
     pub(crate) fn new(replica: Arc<Replica>, artifacts: Arc<ArtifactRetention>) -> Self {
-        Self { replica, artifacts, backup: Mutex::default() }
+        Self { joins: JoinHolds::new(replica.clone()), replica, artifacts, backup: Mutex::default() }
     }
 
     /// Keeps strict retention from passing the checkpoint that an on-demand backup is about to take.
@@ -239,10 +240,10 @@ impl Holds {
         replays
     }
 
-    /// When the oldest replay that holds results started. Results that had expired by then are not held, so a series of
-    /// overlapping replays does not keep them forever.
+    /// When the oldest replay or join that holds results started. Results that had expired by then are not held, so a
+    /// series of overlapping ones does not keep them forever.
     pub(super) fn results_held_since_ms(&self) -> Option<u64> {
-        self.result_holds().iter().map(|replay| replay.created_ms).min()
+        self.result_holds().iter().map(|replay| replay.created_ms).chain(self.joins.since_ms()).min()
     }
 
     /// All holds, including those of replays, each with the records and bytes that it retains.
@@ -263,7 +264,8 @@ impl Holds {
         let results = self.result_holds().into_iter();
         let results =
             results.map(|replay| status("replay", replay_spec(&replay).name.clone(), self.replica.log_start()));
-        let replays = replays.chain(results);
+        let join = self.joins.name().map(|name| status("join", name, self.replica.log_start()));
+        let replays = replays.chain(results).chain(join);
         let restore = self.replica.settings().is_held_by_restore.then(|| self.replica.log_start());
         let others = [("restore", restore), ("backup", self.backup_floor())].into_iter();
         let others = others.filter_map(|(kind, floor)| Some(status(kind, String::new(), floor?)));

@@ -166,10 +166,12 @@ impl Proposer {
         if partition_count == 0 || self.replica.settings().format < FORMAT_IDENTITY {
             return Ok(());
         }
-        let applied = self.replica.machine.lock().state.partition_count();
+        let shared = self.replica.machine.lock();
+        let (applied, count_min) = (shared.state.partition_count(), shared.state.partition_count_min());
+        drop(shared);
         let current_count = self.proposed_partition_count.max(applied);
         // Other partitions can accept the new count before this one has logged it, so old routing must end now.
-        let newest_count = current_count.max(self.replica.settings().partition_count);
+        let newest_count = current_count.max(count_min).max(self.replica.settings().partition_count);
         if partition_count < newest_count {
             let message = format_args!("topic {} now has {newest_count} partitions", self.replica.topic.name);
             return Err(error(ErrorKind::PartitionsAdded, message).about("partition_count"));

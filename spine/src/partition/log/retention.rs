@@ -289,7 +289,7 @@ impl Retention {
         let now_ms = self.replica.services.now_ms();
         let held_ms = self.holds.results_held_since_ms().map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
         let age_ms = limit(settings.retention_ms).map(|age_ms| age_ms.saturating_add(held_ms));
-        (age_ms.filter(|_| may_expire), limit(settings.retention_bytes).filter(|_| is_free))
+        (age_ms.filter(|_| may_expire && held_ms < now_ms), limit(settings.retention_bytes).filter(|_| is_free))
     }
 
     /// Like [`Self::propose_start`], and counts the jobs that no worker has received.

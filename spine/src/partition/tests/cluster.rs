@@ -240,6 +240,16 @@ impl Services for Shared {
         Box::pin(async { first_ms })
     }
 
+    fn oldest_join(&self, _: Arc<wire::TopicConfig>) -> BoxFuture<'static, Result<Option<(u64, String)>, Error>> {
+        let replicas = self.partitions.lock().unwrap().get(JOBS).cloned().unwrap_or_default();
+        Box::pin(async move {
+            let leader = replicas.iter().find(|(_, partition)| partition.replica().leading_term().is_some());
+            let (_, leader) = leader.ok_or_else(|| error(ErrorKind::NotLeader(None), ""))?;
+            leader.parts.holds.joins.list().await;
+            Ok(leader.joins_status(&[JOBS.to_owned()]).joins_ms.map(|time_ms| (time_ms, JOBS.to_owned())))
+        })
+    }
+
     fn policies(&self, _tenant: &str, _topic: &str) -> Option<BoundPolicies> {
         None
     }

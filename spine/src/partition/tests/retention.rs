@@ -6,15 +6,16 @@ use std::{
 };
 
 use arqon_proto::{
-    Offset,
+    JoinedJobs, Offset, Record,
     wire::{self, ErrorCode},
 };
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    cluster::{Cluster, EVENTS, JOBS, TIMEOUT, batch_of, code, drain, facts, produce_to, topic},
-    queue::{ack, put_jobs, take},
+    cluster::{Cluster, EVENTS, JOBS, RESULTS, TIMEOUT, batch_of, code, drain, facts, produce_to, topic},
+    jobs::{put, take_one},
+    queue::{ack, put_jobs, result_of, take},
 };
 use crate::{
     error::Error,
@@ -279,6 +280,7 @@ async fn a_replay_holds_results_until_an_hour_after_its_end() {
     let ended_ms = advance(7_200_000);
     configure(&replay, 20_000);
     assert_eq!(trimmed(&results).await, 1, "only the first result had expired when the replay started");
+    assert_eq!(results.full_status().holders[0].kind, "replay", "the hold of a paused replay is shown");
 
     (replay.phase, replay.ended_ms) = (wire::ReplayPhase::Done.into(), ended_ms);
     configure(&replay, 20_000);
@@ -290,5 +292,43 @@ async fn a_replay_holds_results_until_an_hour_after_its_end() {
     configure(&replay, 10_000);
     let mut start = results.replica().machine.log_start();
     let expired = start.wait_for(|start| start.is_some_and(|start| start.offset == 2));
+    assert!(timeout(TIMEOUT, expired).await.unwrap().is_ok());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_join_holds_results_until_its_follow_up_is_settled() {
+    let cluster = Cluster::start(1).await;
+    let (jobs, results) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
+    let advance = || cluster.shared.now_ms.fetch_add(60_000, Ordering::Relaxed) + 60_000;
+    let configure = |retention_ms: u64| {
+        let config = wire::TopicConfig { retention_ms, retention_bytes: 0, ..topic(RESULTS) };
+        results.configure(&PartitionSpec { strict_retention: true, ..facts(config) });
+    };
+    let finish_one = async || {
+        let (_, lease) = take_one(&jobs).await;
+        result_of(&results, &lease).await.unwrap();
+        jobs.ack(ack(&[lease])).await.unwrap();
+    };
+    put_jobs(&jobs, 3).await;
+    finish_one().await;
+    let submitted_ms = advance();
+    let joined = JoinedJobs { topic: JOBS.into(), topic_id: facts(topic(JOBS)).topic_id, jobs: vec![(0, 1), (0, 2)] };
+    put(&jobs, [Record { headers: joined.to_headers(), ..Default::default() }]).await;
+    finish_one().await;
+    advance();
+    configure(20_000);
+    assert_eq!(trimmed(&results).await, 1, "only the first result had expired when the join was submitted");
+    assert_eq!(results.full_status().holders[0].kind, "join");
+
+    finish_one().await;
+    let (_, follow_up) = take_one(&jobs).await;
+    jobs.parts.holds.joins.list().await;
+    assert_eq!(jobs.joins_status(&[JOBS.into()]).joins_ms, Some(submitted_ms), "a running follow-up still holds");
+    assert_eq!(jobs.joins_status(&["other.jobs".into()]).joins_ms, None);
+    jobs.ack(ack(&[follow_up])).await.unwrap();
+    advance();
+    configure(10_000);
+    let mut start = results.replica().machine.log_start();
+    let expired = start.wait_for(|start| start.is_some_and(|start| start.offset == 3));
     assert!(timeout(TIMEOUT, expired).await.unwrap().is_ok());
 }

@@ -157,6 +157,7 @@ impl MetricWriter<'_> {
         self.gauge("log_damage", "Ranges of damaged entries that are not repaired yet", load(&metrics.damage_count))?;
         self.counter("log_damage_found", "Ranges of damaged entries found", &metrics.damage_found_count)?;
         self.counter("log_damage_repaired", "Ranges of damaged entries repaired", &metrics.repaired_count)?;
+        self.counter("log_erase_failures", "Failed attempts to erase expired events", &metrics.erase_failure_count)?;
         self.counter("log_scrubbed_bytes", "Bytes checked by the scrubber", &metrics.scrubbed_size)?;
         self.counter("log_scrub_rounds", "Scrubber passes over all segments", &metrics.scrub_round_count)?;
         self.gauge("log_queue_entries", "Entries waiting to be flushed", load(&metrics.queue_depth))?;

@@ -7,7 +7,7 @@ use crate::Error;
 use crate::apply::objects::{Id, Kind, Topic, is, local_retention, retention};
 use crate::apply::step::{Action, Step};
 use crate::apply::{tenant, write};
-use crate::key_order::GroupsAtRisk;
+use crate::key_order::{GroupsAtRisk, paused_edge_warning};
 
 impl Planner<'_> {
     /// Plans the declared topics whose names are selected.
@@ -132,6 +132,10 @@ impl Planner<'_> {
         if new.partitions > old.partitions && !new.keep_key_order && self.tenant.objects.topics.contains_key(&id.name) {
             let groups = GroupsAtRisk::find(self.control, &id.name, &old.class).await;
             self.plan.warnings.extend(groups.warning("set `keep_key_order: true`").map(|text| format!("{id}: {text}")));
+        }
+        if new.partitions > old.partitions && self.tenant.cluster.format >= arqon_proto::FORMAT_ZONES {
+            let paused = self.tenant.objects.circuits.values().filter_map(|it| paused_edge_warning(it, &id.name));
+            self.plan.warnings.extend(paused.map(|text| format!("{id}: {text}")));
         }
         fn changed<T: PartialEq>(old: T, new: T) -> Option<T> {
             (old != new).then_some(new)

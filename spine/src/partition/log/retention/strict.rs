@@ -43,10 +43,15 @@ fn start_after(header: &Header) -> LogStart {
 }
 
 impl Retention {
-    /// Expires batches while this replica leads.
+    /// Expires batches while this replica leads, and lists the follow-ups that hold batches in any partition.
     pub(crate) async fn expire_batches(self: Arc<Self>, leading: Leading) {
+        futures_util::future::join(self.holds.joins.run(), self.expire_in_rounds(leading)).await;
+    }
+
+    async fn expire_in_rounds(&self, leading: Leading) {
         let (mut expiry, mut settings) = (Expiry::default(), self.replica.settings.subscribe());
         while settings.wait_for(|settings| settings.strict_retention && settings.retention_ms > 0).await.is_ok() {
+            Box::pin(self.holds.joins.poll()).await;
             let expired = Box::pin(self.expire(&leading, &mut expiry)).await;
             if let Err(cause) = &expired {
                 tracing::debug!(
