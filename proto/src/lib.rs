@@ -32,6 +32,7 @@
 //!   version.rs           protocol version negotiation
 //!   planted.rs           injected bugs and crash points for the fault tests (feature-gated)
 //!   wire.rs              generated protobuf and gRPC
+//!   compression.rs       codec names, and when a batch is compressed
 //!   zstandard.rs         zstd, using one of two libraries
 //! ```
 //!
@@ -41,6 +42,7 @@
 mod artifact;
 mod batch;
 mod batch_slice;
+mod compression;
 mod error;
 mod frame;
 mod frame_buffer;

@@ -250,7 +250,7 @@ fn decode_record(bytes: &[u8]) -> Result<(RecordRef<'_>, &[u8]), DecodeError> {
 }
 
 /// The records section of a data batch, decompressed within its limits.
-fn plain<'a>(header: &Header, stored: &'a [u8]) -> Result<Cow<'a, [u8]>, DecodeError> {
+pub(crate) fn plain<'a>(header: &Header, stored: &'a [u8]) -> Result<Cow<'a, [u8]>, DecodeError> {
     let size = header.records_size_plain as usize;
     at_most("records", size, limits::BATCH_RECORDS_SIZE_MAX)?;
     let broken = DecodeError::Compression { plain: size };
@@ -510,20 +510,11 @@ impl BatchBuilder {
         fits
     }
 
-    /// The finished batch; compression is kept only where it saves space.
+    /// The finished batch; compression is kept only where it saves more than 1/16.
     #[must_use]
     pub fn build(self, compression: Compression, producer: Option<ProducerStamp>) -> Batch {
         let plain = self.plain.freeze();
-        let packed = match compression {
-            Compression::None => None,
-            Compression::Lz4 => Some(lz4_flex::block::compress(&plain)),
-            // If compression fails, the batch is sent uncompressed.
-            Compression::Zstd => zstandard::compress(&plain),
-        };
-        let saves_space = |packed: &Vec<u8>| {
-            packed.len() < plain.len() && plain.len() <= packed.len() * limits::COMPRESSION_RATIO_MAX
-        };
-        let (compression, records) = match packed.filter(saves_space) {
+        let (compression, records) = match crate::compression::pack(&plain, compression) {
             Some(packed) => (compression, Bytes::from(packed)),
             None => (Compression::None, plain.clone()),
         };

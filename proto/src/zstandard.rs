@@ -10,15 +10,31 @@ pub(crate) use in_rust::{compress, decompress};
 
 #[cfg(feature = "zstd")]
 mod in_c {
+    use std::cell::Cell;
+
+    use zstd::bulk::{Compressor, Decompressor};
+
     const LEVEL: i32 = 1;
+
+    // Setting up a context can take longer than a small batch does.
+    thread_local! {
+        static COMPRESSOR: Cell<Option<Compressor<'static>>> = const { Cell::new(None) };
+        static DECOMPRESSOR: Cell<Option<Decompressor<'static>>> = const { Cell::new(None) };
+    }
 
     // In-memory compression fails only if allocation does.
     pub(crate) fn compress(plain: &[u8]) -> Option<Vec<u8>> {
-        zstd::bulk::compress(plain, LEVEL).ok()
+        let mut context = COMPRESSOR.take().or_else(|| Compressor::new(LEVEL).ok())?;
+        let packed = context.compress(plain).ok()?;
+        COMPRESSOR.set(Some(context));
+        Some(packed)
     }
 
     pub(crate) fn decompress(packed: &[u8], size: usize) -> Option<Vec<u8>> {
-        zstd::bulk::decompress(packed, size).ok()
+        let mut context = DECOMPRESSOR.take().or_else(|| Decompressor::new().ok())?;
+        let plain = context.decompress(packed, size).ok()?;
+        DECOMPRESSOR.set(Some(context));
+        Some(plain)
     }
 }
 

@@ -105,6 +105,14 @@ impl Client {
         Self { session: Session::new(router, |router, event| Box::pin(large_payload::resolve(router, event))) }
     }
 
+    /// A client on the same connections whose events, jobs and results use `compression` instead of their topic's
+    /// default. A codec in [`ProducerOptions::compression`] takes precedence.
+    #[must_use]
+    pub fn with_compression(mut self, compression: arqon_proto::Compression) -> Self {
+        self.session.compression = Some(compression);
+        self
+    }
+
     /// Switches to a new token, including on open connections. In-flight requests are not interrupted.
     ///
     /// # Errors

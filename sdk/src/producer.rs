@@ -62,9 +62,11 @@ pub struct ProducerOptions {
     /// the sending task yields. While 32 or more batches are in flight and queue at the brokers, events wait longer, so
     /// that batches grow.
     pub linger: Duration,
-    /// Maximum batch size in bytes. A batch is sent earlier, at 256 KiB, unless the in-flight limit is reached.
+    /// Maximum batch size in bytes, before compression. A batch is sent earlier, at 256 KiB, unless the in-flight limit
+    /// is reached.
     pub batch_size: usize,
-    /// How batches are compressed.
+    /// How batches are compressed. [`Compression::None`] leaves the choice to
+    /// [`Client::with_compression`](crate::Client::with_compression), or else to the topic's default.
     pub compression: Compression,
     /// When a write is acknowledged.
     pub durability: Durability,
@@ -84,7 +86,7 @@ pub struct ProducerOptions {
 }
 
 impl Default for ProducerOptions {
-    /// Linger 1 ms, batches of up to 1 MiB, no compression, majority-fsync, 5 in flight, a buffer
+    /// Linger 1 ms, batches of up to 1 MiB, the topic's compression, majority-fsync, 5 in flight, a buffer
     /// of 32 MiB, any partition, a random id.
     fn default() -> Self {
         Self {
@@ -208,6 +210,7 @@ impl Producer {
         results: Arc<Results>,
         description: &wire::TopicDescription,
         options: ProducerOptions,
+        client_compression: Option<Compression>,
         stops_on_failure: bool,
     ) -> Result<Self, Error> {
         let topic = description.topic.as_str();
@@ -219,6 +222,8 @@ impl Producer {
         let has_keys = options.partition.is_none();
         let mut shared = Shared::new(topic, router.options.request_timeout, options, stops_on_failure);
         shared.batch_limit = router.batch_limit.clone();
+        shared.client_compression = client_compression.filter(|_| description.artifacts_of.is_empty());
+        shared.topic_compression = AtomicU32::new(description.compression);
         shared.spreads_jobs =
             description.queue.as_ref().is_some_and(|queue| queue.concurrency > 0 || queue.rate.is_some());
         let layouts = Arc::new(Layouts::new(router.clone(), Arc::new(shared), partition_count));

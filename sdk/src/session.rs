@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arqon_proto::{JoinedJobs, wire};
+use arqon_proto::{Compression, JoinedJobs, wire};
 use bytes::Bytes;
 
 use crate::{
@@ -24,6 +24,8 @@ pub(crate) struct Session {
     pub(crate) router: Arc<Router>,
     pub(crate) interlocks: Arc<Interlocks>,
     pub(crate) silencers: Arc<Silencers>,
+    /// Overrides the topics' default compression.
+    pub(crate) compression: Option<Compression>,
     lanes: Arc<Lanes>,
     results: Arc<Results>,
 }
@@ -31,7 +33,14 @@ pub(crate) struct Session {
 impl Session {
     pub(crate) fn new(router: Arc<Router>, resolve_payload: ResolvePayload) -> Self {
         let results = Arc::new(Results::new(resolve_payload));
-        Self { router, interlocks: Arc::default(), silencers: Arc::default(), lanes: Arc::default(), results }
+        Self {
+            router,
+            interlocks: Arc::default(),
+            silencers: Arc::default(),
+            compression: None,
+            lanes: Arc::default(),
+            results,
+        }
     }
 
     pub(crate) fn payload_loader(&self) -> Arc<PayloadLoader> {
@@ -47,7 +56,14 @@ impl Session {
     ) -> Result<Producer, Error> {
         arqon_proto::check_topic(topic).map_err(invalid_name)?;
         let description = self.router.describe_with_retries(topic).await?;
-        Producer::open(self.router.clone(), self.results.clone(), &description, options, stops_on_failure)
+        Producer::open(
+            self.router.clone(),
+            self.results.clone(),
+            &description,
+            options,
+            self.compression,
+            stops_on_failure,
+        )
     }
 
     /// Queues one encoded batch behind the earlier ones for its partition.

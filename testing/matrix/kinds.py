@@ -149,6 +149,11 @@ KINDS = {
         first_run_only=True,
     ),
     "batched": Kind(jobs({}, {}, {}), queue="batched"),
+    "compressed": Kind(
+        jobs({"payload": b'{"text":"%s"}' % (b"again " * 200)}),
+        lambda run, job: run.bus.describe_topic(run.jobs).compression == "zstd",
+        queue="compressed",
+    ),
     "exclusive": Kind(
         jobs({}, {}),
         lambda run, *both: in_sequence(*both) and run.bus.describe_topic(run.jobs).exclusive,

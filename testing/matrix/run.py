@@ -58,6 +58,7 @@ class Run:
             time.sleep(0.1)
 
     def create_queue(self, jobs=None, **options):
+        options["compression"] = "zstd" if self.queue_kind == "compressed" else None
         self.admin.create_topic(jobs or self.jobs, partitions=1, exclusive=self.queue_kind == "exclusive", **options)
         self.admin.configure_queue(jobs or self.jobs, **SETTINGS)
 

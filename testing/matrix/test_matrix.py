@@ -36,25 +36,26 @@ MATRIX = """
                      | | | | | | | | | | | | | | | due time
                      | | | | | | | | | | | | | | | | batched
                      | | | | | | | | | | | | | | | | | exclusive
-policy               + P P + + + + + + + + + + + + + + +
-Shield               + + + + + + + + + + + + + + + + + +
-console API          + + + + + + + + + + + + + + + + + +
-Python operator      + + + + + + + + + + + + + + + + + +
-arqon work           + + + + + + + + + + + + + + + + + +
-HTTP shim            + + + + + + + + + + + + + + + + B +
-gRPC shim            + + + + + + + + + + + + + + + + B +
-edge that copies     + + + + + + + + + + + + + + + + + +
-edge that maps       + + + + + + + + + + + + + + + + + +
-retry                + + + + + + + + + + + + + + + + + +
-dead-letter retry    + + + + + + + + + + + + + + + + + +
-second group         + + + + + + + + + + + + + + + + + +
-replay               + + + + + + + + + + + + + + + + + +
-canary               + + + + + + + + + + + + + + + + + C
-quota                + + + + + + + + + + + + + + + + + +
-only in the archive  + + + + + + + + + + + + + + + + + +
-cluster restore      + + + + + + + + + + + + + + + + + +
-topic backup         + + + + + + + + + + + + + + + + + +
-export and apply     + + + + + + + + + + + + + + + + + +
+                     | | | | | | | | | | | | | | | | | | compressed
+policy               + P P + + + + + + + + + + + + + + + +
+Shield               + + + + + + + + + + + + + + + + + + +
+console API          + + + + + + + + + + + + + + + + + + +
+Python operator      + + + + + + + + + + + + + + + + + + +
+arqon work           + + + + + + + + + + + + + + + + + + +
+HTTP shim            + + + + + + + + + + + + + + + + B + +
+gRPC shim            + + + + + + + + + + + + + + + + B + +
+edge that copies     + + + + + + + + + + + + + + + + + + +
+edge that maps       + + + + + + + + + + + + + + + + + + +
+retry                + + + + + + + + + + + + + + + + + + +
+dead-letter retry    + + + + + + + + + + + + + + + + + + +
+second group         + + + + + + + + + + + + + + + + + + +
+replay               + + + + + + + + + + + + + + + + + + +
+canary               + + + + + + + + + + + + + + + + + C +
+quota                + + + + + + + + + + + + + + + + + + +
+only in the archive  + + + + + + + + + + + + + + + + + + +
+cluster restore      + + + + + + + + + + + + + + + + + + +
+topic backup         + + + + + + + + + + + + + + + + + + +
+export and apply     + + + + + + + + + + + + + + + + + + +
 """
 
 # A part of the error, and the explanation for the manual.

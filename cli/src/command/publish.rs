@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::pin::pin;
 
 use arqon_proto::wire::ErrorCode;
-use arqon_proto::{JOB_ID_HEADER, TopicClass, check_schema};
+use arqon_proto::{Compression, JOB_ID_HEADER, TopicClass, check_schema};
 use arqon_sdk::{Artifact, Client, Delivery, Durability, Error, NewEvent, Producer, ProducerOptions, Receipt};
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -67,6 +67,9 @@ pub struct PublishArgs {
     /// Artifact that the jobs need, by the name that `arqon artifact put` printed; repeatable
     #[arg(long = "artifact", value_name = "NAME", value_parser = parse_name)]
     artifacts: Vec<Artifact>,
+    /// Compression of the batches: none, lz4 or zstd [default: the topic's]
+    #[arg(long, value_name = "CODEC")]
+    compression: Option<Compression>,
     #[command(flatten)]
     connect: Connect,
     /// Print one JSON document per event
@@ -94,7 +97,10 @@ pub async fn publish(args: PublishArgs) -> Result<(), Failure> {
     let connected = connected.await;
     let limit = connected.as_ref().map(|(topic, _)| SizeLimit::of(topic)).unwrap_or_default();
     let mut input = Input::open(args.file.as_deref(), format, limit).await?;
-    let (topic, client) = connected?;
+    let (topic, mut client) = connected?;
+    if let Some(compression) = args.compression {
+        client = client.with_compression(compression);
+    }
     let mut signals = StopSignals::listen()?;
     if let Some(flag) = args.job_options.first()
         && topic.class != TopicClass::Jobs.name()

@@ -13,7 +13,7 @@ mod trim;
 
 use std::time::Duration;
 
-use arqon_proto::{TopicClass, wire};
+use arqon_proto::{Compression, TopicClass, wire};
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
@@ -83,6 +83,21 @@ pub async fn topic(command: TopicCommand) -> Result<(), Failure> {
         TopicCommand::Restore(args) => restore::restore(args).await,
         TopicCommand::Delete(args) => delete::delete(args).await,
     }
+}
+
+fn print_compression(topic: &wire::TopicDescription) -> Result<(), Failure> {
+    match Compression::of_setting(topic.compression) {
+        Compression::None => Ok(()),
+        codec => crate::output::line(format_args!("default compression: {}", codec.name())),
+    }
+}
+
+/// Fails if an older node has ignored `--compression`.
+fn check_compression(wanted: Option<Compression>, topic: &wire::TopicDescription) -> Result<(), Failure> {
+    if wanted.is_some_and(|wanted| wanted.number() != topic.compression) {
+        return Err(Failure::failed("UPGRADE_UNFINISHED: the node's version has ignored --compression"));
+    }
+    Ok(())
 }
 
 /// Says so if the topic keeps key order.
@@ -168,6 +183,7 @@ fn description(topic: &wire::TopicDescription) -> Value {
         "keeps_unworked": topic.keeps_unworked,
         "exclusive": topic.exclusive,
         "keep_key_order": topic.keep_key_order,
+        "compression": Compression::of_setting(topic.compression).name(),
         "queue": (topic.class == TopicClass::Jobs.name()).then(|| super::queue::settings::document(&topic.queue.as_deref().copied().unwrap_or_default())),
         "results_topic": topic.results_topic,
         "artifacts_topic": topic.artifacts_topic,

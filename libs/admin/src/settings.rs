@@ -75,6 +75,7 @@ impl From<wire::TopicDescription> for TopicSettings {
             local_retention_ms,
             local_retention_bytes,
             keep_key_order,
+            compression,
             topic_id: _,
             first_partition_count: _,
             format,
@@ -97,6 +98,7 @@ impl From<wire::TopicDescription> for TopicSettings {
             local_retention_ms,
             local_retention_bytes,
             keep_key_order,
+            compression,
         };
         let wire::QueueSettings { concurrency, rate, key_concurrency, key_rate, fair, large_payloads, require_silence } =
             queue.as_deref().copied().unwrap_or_default();
@@ -249,6 +251,12 @@ struct Config {
     local_retention_bytes: u64,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     keep_key_order: bool,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    compression: u32,
+}
+
+fn is_zero(number: &u32) -> bool {
+    *number == 0
 }
 
 #[derive(Serialize, Deserialize)]

@@ -839,6 +839,8 @@ pub struct TopicConfig {
     pub local_retention_bytes: u64,
     #[prost(bool, tag = "30")]
     pub keep_key_order: bool,
+    #[prost(uint32, tag = "31")]
+    pub compression: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseClaims {
@@ -1352,6 +1354,8 @@ pub struct TopicDescription {
     pub local_retention_bytes: u64,
     #[prost(bool, tag = "30")]
     pub keep_key_order: bool,
+    #[prost(uint32, tag = "31")]
+    pub compression: u32,
     #[prost(bool, tag = "24")]
     pub strict_retention: bool,
 }

@@ -1968,6 +1968,8 @@ pub struct AlterTopicCommand {
     pub local_retention_bytes: ::core::option::Option<u64>,
     #[prost(bool, optional, tag = "30")]
     pub keep_key_order: ::core::option::Option<bool>,
+    #[prost(uint32, optional, tag = "31")]
+    pub compression: ::core::option::Option<u32>,
     #[prost(bool, optional, tag = "15")]
     pub strict_retention: ::core::option::Option<bool>,
 }
@@ -2844,6 +2846,8 @@ pub struct AlterTopicRequest {
     pub local_retention_bytes: ::core::option::Option<u64>,
     #[prost(bool, optional, tag = "30")]
     pub keep_key_order: ::core::option::Option<bool>,
+    #[prost(uint32, optional, tag = "31")]
+    pub compression: ::core::option::Option<u32>,
     #[prost(bool, optional, tag = "12")]
     pub strict_retention: ::core::option::Option<bool>,
 }

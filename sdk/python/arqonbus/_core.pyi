@@ -115,6 +115,7 @@ def connect(
     client_name: str | None = None,
     request_timeout: float | None = None,
     wait: float = 0.0,
+    compression: str | None = None,
 ) -> Pending[Client]: ...
 
 @final
@@ -133,6 +134,7 @@ class Client:
         local_retention: float | None,
         local_retention_size: int | None,
         keep_key_order: bool,
+        compression: str | None,
     ) -> Pending[Topic]: ...
     def offset_at(self, topic: str, partition: int, start: Start) -> Pending[int]: ...
     def renew_token(self, token: str) -> Pending[None]: ...
@@ -440,7 +442,8 @@ class Worker:
 
     @property
     def not_approved(self) -> str | None: ...
-    def take(self) -> Job | None: ...
+    def take(self) -> Job | None:
+        """Takes a job if that needs no request. Otherwise call `ready`."""
     def take_batch(self) -> list[Job]:
         """Takes the batch that `ready` has gathered, given a `linger` time."""
     def ready(
@@ -537,6 +540,8 @@ class ResultPublisher:
         shutdown: Shutdown,
         provenance: tuple[str | None, str | None, str | None],
     ) -> ResultPublisher: ...
+    def flush(self) -> None:
+        """Sends the results of `JobResult.conclude` without waiting for more."""
     def begin(self, job: Job, job_id: str, is_batched: bool) -> JobResult:
         """Marks the start of the job's handler. `job_id` is JSON. A timeout requeues a job that `is_batched`."""
 
@@ -686,6 +691,8 @@ class Topic:
     def name(self) -> str: ...
     @property
     def topic_class(self) -> str: ...
+    @property
+    def compression(self) -> str: ...
     @property
     def partition_count(self) -> int: ...
     @property

@@ -17,7 +17,7 @@ from ._core import Client, Event, NewEvent, Pending, Producer, Receipt, Topic
 from ._effects import loop_replay, require_effects
 from .artifacts import Content, read_in_thread
 from .client import WEEK
-from .connection import CLOSE_SECONDS, Connection, Token, connecting, logger
+from .connection import CLOSE_SECONDS, Compression, Connection, Token, connecting, logger
 from .consumer import Item, OnChange, apply_change
 from .dispatcher import Yielder, outcome
 from .errors import BusError
@@ -267,8 +267,9 @@ class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, Asyn
         wait: float = 0.0,
         timeout: float = 30.0,
         name: str | None = None,
+        compression: Compression | None = None,
     ) -> Self:
-        return cls(await outcome(connecting(url, token, ca, wait, timeout, name)))
+        return cls(await outcome(connecting(url, token, ca, wait, timeout, name, compression)))
 
     @property
     def _core(self) -> Client:
@@ -288,10 +289,12 @@ class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, Asyn
         local_retention: Seconds | None = None,
         local_retention_size: int | None = None,
         keep_key_order: bool = False,
+        compression: Compression | None = None,
     ) -> Topic:
         require_effects("create a topic", self)
         retention_seconds = None if retention is None else seconds(retention)
-        rest = None if local_retention is None else seconds(local_retention), local_retention_size, keep_key_order
+        local_seconds = None if local_retention is None else seconds(local_retention)
+        rest = local_seconds, local_retention_size, keep_key_order, compression
         pending = self._core.create_topic(
             topic, partitions, replication, retention_seconds, retention_size, attempts_max, exclusive, results, *rest
         )

@@ -12,7 +12,7 @@ from . import _core, arrays, artifacts
 from ._core import Client, Event, NewEvent, Producer, Receipt, Topic
 from ._effects import require_effects
 from .artifacts import Content, read_blocking
-from .connection import CLOSE_SECONDS, Connection, Token, connecting, logger, target_of
+from .connection import CLOSE_SECONDS, Compression, Connection, Token, connecting, logger, target_of
 from .consumer import Consumer, GroupConsumer, OnChange
 from .errors import BusError
 from .event import JobOptions, Payload, Seconds, new_event, seconds, start_of
@@ -68,6 +68,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         wait: float = 0.0,
         timeout: float = 30.0,
         name: str | None = None,
+        compression: Compression | None = None,
     ) -> Self:
         """Connects to the first server that responds.
 
@@ -79,9 +80,10 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
 
         `wait` is how many seconds to keep trying if no server responds, before raising `Unavailable`. `timeout`
         limits each operation, including retries, in seconds. `name` identifies this client in server logs.
+        `compression` overrides the topics' default for the events, jobs and results that this client writes.
         """
         target = target_of(url, token)
-        client = cls(connecting(*target, ca, wait, timeout, name).wait())
+        client = cls(connecting(*target, ca, wait, timeout, name, compression).wait())
         client._connection.target = target
         client._connection.ca = (os.environ.get("ARQON_CA") or None) if ca is None else ca
         return client
@@ -120,6 +122,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         local_retention: Seconds | None = None,
         local_retention_size: int | None = None,
         keep_key_order: bool = False,
+        compression: Compression | None = None,
     ) -> Topic:
         """Creates a topic. An existing topic is left unchanged. A topic whose name ends in `.jobs` is a queue.
 
@@ -128,10 +131,12 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         `X.results` for `X.jobs`). An `exclusive` queue runs one job at a time, and its jobs can `fire` hardware.
         `local_retention` and `local_retention_size` limit the archived events that also stay on the nodes' disks.
         With `keep_key_order`, consumer groups keep each key's order when partitions are added later.
+        `compression` is the default of the topic's producers.
         """
         require_effects("create a topic", self)
         retention_seconds = None if retention is None else seconds(retention)
-        rest = None if local_retention is None else seconds(local_retention), local_retention_size, keep_key_order
+        local_seconds = None if local_retention is None else seconds(local_retention)
+        rest = local_seconds, local_retention_size, keep_key_order, compression
         return self._core.create_topic(
             topic, partitions, replication, retention_seconds, retention_size, attempts_max, exclusive, results, *rest
         ).wait()

@@ -13,13 +13,15 @@ from collections.abc import Callable, Generator, Iterable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, NoReturn, Protocol
+from typing import Any, Literal, NoReturn, Protocol
 
 from . import _core
 from .errors import BusError, Closed, Invalid, UnknownOutcome
 from .process import EXIT_SECONDS, guard_exit, is_child
 
 logger = logging.getLogger("arqonbus")
+
+Compression = Literal["none", "lz4", "zstd"]
 
 Token = str | os.PathLike[str] | Callable[[], str]
 """A token string, a file that is reread when it changes, or a function called whenever a new token is needed."""
@@ -50,6 +52,7 @@ def connecting(
     wait: float,
     timeout: float,
     name: str | None,
+    compression: Compression | None,
 ) -> _core.Pending[_core.Client]:
     """Returns the operation that connects to the bus."""
     servers, token = target_of(url, token)
@@ -67,7 +70,7 @@ def connecting(
     elif ca is not None:
         options["ca_file"] = os.fspath(ca)
     _start_log_thread()
-    return _core.connect(servers, **options)
+    return _core.connect(servers, compression=compression, **options)
 
 
 def _variable(*names: str) -> str | None:

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use arqon_sdk::{
-    ConsumerOptions, Credentials, GroupOptions, Options, Position, ProducerOptions, QueueOptions, Replays, Start,
-    TopicOptions, WorkerOptions,
+    Compression, ConsumerOptions, Credentials, GroupOptions, Options, Position, ProducerOptions, QueueOptions, Replays,
+    Start, TopicOptions, WorkerOptions,
 };
 use pyo3::prelude::*;
 use tokio::time::{Instant, sleep};
@@ -35,7 +35,7 @@ pub struct Client(ProcessLocal<arqon_sdk::Client>);
 #[pyfunction]
 #[pyo3(signature = (
     servers, *, token = None, token_file = None, token_calls = None, ca = None, ca_file = None, client_name = None,
-    request_timeout = None, wait = 0.0
+    request_timeout = None, wait = 0.0, compression = None
 ))]
 #[expect(clippy::too_many_arguments, reason = "Python passes them as keyword arguments")]
 pub fn connect(
@@ -48,7 +48,9 @@ pub fn connect(
     client_name: Option<String>,
     request_timeout: Option<f64>,
     wait: f64,
+    compression: Option<String>,
 ) -> PyResult<Pending> {
+    let compression = compression_of(compression)?;
     log::listen();
     #[cfg(unix)]
     arqon_sdk::Client::observe_sockets(crate::sockets::record);
@@ -72,7 +74,12 @@ pub fn connect(
         let end = Instant::now() + wait;
         loop {
             match arqon_sdk::Client::connect_with(options.clone(), credentials.clone()).await {
-                Ok(client) => return Ok(Client(ProcessLocal::new(client))),
+                Ok(mut client) => {
+                    if let Some(compression) = compression {
+                        client = client.with_compression(compression);
+                    }
+                    return Ok(Client(ProcessLocal::new(client)));
+                }
                 Err(error) if error.is_transient() && Instant::now() + CONNECT_RETRY_DELAY < end => {
                     sleep(CONNECT_RETRY_DELAY).await
                 }
@@ -80,6 +87,10 @@ pub fn connect(
             }
         }
     }))
+}
+
+fn compression_of(name: Option<String>) -> PyResult<Option<Compression>> {
+    name.map(|name| name.parse::<Compression>().map_err(|reason| error::invalid("compression", &reason))).transpose()
 }
 
 /// Where to read from.
@@ -159,6 +170,7 @@ impl Client {
         local_retention: Option<f64>,
         local_retention_size: Option<u64>,
         keep_key_order: bool,
+        compression: Option<String>,
     ) -> PyResult<Pending> {
         let client = self.0.get()?.clone();
         let retention = retention.map(|seconds| seconds_of("retention", seconds)).transpose()?;
@@ -166,7 +178,15 @@ impl Client {
         let queue = QueueOptions { exclusive, results_topic };
         let local_retention = local_retention.map(|seconds| seconds_of("local_retention", seconds)).transpose()?;
         let local = crate::topic::LocalRetention { time: local_retention, size: local_retention_size };
-        Ok(Pending::new(Topic::create(client, topic, options, queue, local, keep_key_order)))
+        Ok(Pending::new(Topic::create(
+            client,
+            topic,
+            options,
+            queue,
+            local,
+            keep_key_order,
+            compression_of(compression)?,
+        )))
     }
 
     fn offset_at(&self, topic: String, partition: u32, start: &Bound<'_, PyAny>) -> PyResult<Pending> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use arqon_sdk::{
-    Client, Error, QueueOptions, TopicOptions,
+    Client, Compression, Error, QueueOptions, TopicOptions,
     wire::{CreateTopic, TopicConfig, TopicDescription, frame::Body},
 };
 use pyo3::prelude::*;
@@ -17,6 +17,7 @@ pub struct Topic {
     results_topic: String,
     attempts_max: u32,
     exclusive: bool,
+    compression: String,
     format: u32,
 }
 
@@ -34,10 +35,11 @@ impl Topic {
         queue: QueueOptions,
         local: LocalRetention,
         keep_key_order: bool,
+        compression: Option<Compression>,
     ) -> Result<Self, Error> {
         // `create_queue` cannot set these options. It still refuses a 0, and checks the topic that exists by then.
         let has_zero = [Some(options.partitions), options.replication, options.attempts_max].contains(&Some(0));
-        if (local.time.is_some() || local.size.is_some() || keep_key_order) && !has_zero {
+        if (local.time.is_some() || local.size.is_some() || keep_key_order || compression.is_some()) && !has_zero {
             let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
             let config = TopicConfig {
                 name: name.clone(),
@@ -51,6 +53,7 @@ impl Topic {
                 local_retention_ms: local.time.map_or(0, millis),
                 local_retention_bytes: local.size.unwrap_or(0),
                 keep_key_order,
+                compression: compression.map_or(0, Compression::number),
                 ..Default::default()
             };
             client.request(Body::CreateTopic(CreateTopic { config: Some(config) }), Vec::new()).await?;
@@ -74,6 +77,7 @@ impl From<TopicDescription> for Topic {
             results_topic: description.results_topic,
             attempts_max: description.attempts_max,
             exclusive: description.exclusive,
+            compression: Compression::of_setting(description.compression).name().to_owned(),
             format: description.format,
         }
     }

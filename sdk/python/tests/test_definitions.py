@@ -108,6 +108,7 @@ def test_every_topic_setting_can_be_set(local_bus: LocalBus, jobs: str, call: An
         "attempts_max": ("attempts_max", 2, 2),
         "results_topic": ("results", results, results),
         "exclusive": ("exclusive", True, True),
+        "compression": ("compression", "zstd", "zstd"),
     }
     assert fields_of("TopicConfig") - DERIVED_SETTINGS == settings.keys() | {"keep_key_order"}
     events = call("create_topic", name.replace(".jobs", ".events"), keep_key_order=True).name

@@ -76,14 +76,29 @@ pub(crate) enum ReaderMessage {
 /// The events of one batch, from offset `from` on.
 #[derive(Debug)]
 pub(crate) struct Chunk {
-    events: Events,
+    origin: Origin,
+    batch: arqon_proto::Batch,
+    /// Decoded on first use, so that prefetched batches stay compressed.
+    events: Option<Events>,
     from: u64,
+    end: Option<u64>,
 }
 
 impl Chunk {
     pub(crate) fn next(&mut self) -> Result<Option<Event>, Error> {
         let from = self.from;
-        self.events.next(|offset| offset >= from).map_err(|source| bad_data(self.events.origin(), source))
+        let events = match &mut self.events {
+            Some(events) => events,
+            slot => {
+                let events = Events::new(self.origin.clone(), &self.batch);
+                let mut events = events.map_err(|source| bad_data(&self.origin, source))?;
+                if let Some(end) = self.end {
+                    events.end_at(end);
+                }
+                slot.insert(events)
+            }
+        };
+        events.next(|offset| offset >= from).map_err(|source| bad_data(events.origin(), source))
     }
 }
 
@@ -175,11 +190,7 @@ impl Reader {
             if after <= next {
                 continue;
             }
-            let mut events = Events::new(origin.clone(), &batch).map_err(|source| bad_data(&origin, source))?;
-            if let Some(end) = self.end {
-                events.end_at(end);
-            }
-            chunks.push(Chunk { events, from: next });
+            chunks.push(Chunk { origin: origin.clone(), batch, events: None, from: next, end: self.end });
             next = after;
         }
         Ok(Answer { chunks, next })

@@ -4,7 +4,7 @@ use std::{
     collections::VecDeque,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -39,6 +39,9 @@ pub(super) struct Shared {
     /// Whether each job without a key goes to the next partition. A queue's limits are divided among its partitions, so
     /// jobs that share a batch would get only one partition's share.
     pub(super) spreads_jobs: bool,
+    pub(super) client_compression: Option<Compression>,
+    /// The topic's setting at the last lookup.
+    pub(super) topic_compression: AtomicU32,
     /// Free buffer space in bytes.
     pub(super) buffer_space: Semaphore,
     pub(super) dedup: Arc<DedupCache>,
@@ -60,6 +63,8 @@ impl Shared {
         Self {
             stops_on_failure,
             spreads_jobs: false,
+            client_compression: None,
+            topic_compression: AtomicU32::new(0),
             topic: topic.into(),
             producer_id: options.producer_id.unwrap_or_else(|| Uuid::new_v4().into_bytes()),
             request_timeout,
@@ -70,6 +75,13 @@ impl Shared {
             buffer_pool: Arc::default(),
             lost_count: AtomicU64::new(0),
             options,
+        }
+    }
+
+    fn compression(&self) -> Compression {
+        match (self.options.compression, self.client_compression) {
+            (Compression::None, None) => Compression::of_setting(self.topic_compression.load(Ordering::Relaxed)),
+            (Compression::None, Some(chosen)) | (chosen, _) => chosen,
         }
     }
 }
@@ -307,7 +319,7 @@ impl BatchSource for Accumulator {
         let OpenBatch { layout, partition, builder, resolver, .. } = open;
         let shared = resolver.shared.clone();
         let size = builder.size();
-        let batch = builder.build(shared.options.compression, None);
+        let batch = builder.build(shared.compression(), None);
         let sent_at = Instant::now();
         let is_chosen = shared.options.partition.is_some();
         Item {

@@ -290,7 +290,9 @@ impl Layouts {
     }
 
     async fn partition_count(&self) -> Result<u32, Error> {
-        Ok(self.router.refresh_topic(&self.shared.topic).await?.partitions.len() as u32)
+        let topic = self.router.refresh_topic(&self.shared.topic).await?;
+        self.shared.topic_compression.store(topic.compression, Ordering::Relaxed);
+        Ok(topic.partitions.len() as u32)
     }
 
     /// The cluster's current format version, as reported by a server.

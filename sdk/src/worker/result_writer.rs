@@ -134,6 +134,17 @@ async fn write_batch(session: &Session, batch_key: BatchKey, results: Vec<Pendin
     batch_key
 }
 
+/// The topic's default, if it is known. Results do not wait for a lookup.
+fn topic_compression(session: &Session, topic: &str) -> Option<Compression> {
+    let known = session.router.cached_topic(topic);
+    // Without a Shield, the write itself looks the topic up.
+    if known.is_none() && session.router.is_websocket() {
+        let (router, topic) = (session.router.clone(), topic.to_owned());
+        tokio::spawn(async move { router.describe(&topic).await.is_ok() });
+    }
+    known.map(|topic| Compression::of_setting(topic.compression))
+}
+
 /// Writes results as one batch and returns the offset of the first.
 async fn produce(session: &Session, batch_key: &BatchKey, results: &[PendingResult]) -> Result<u64, Error> {
     let mut builder = BatchBuilder::new();
@@ -142,7 +153,8 @@ async fn produce(session: &Session, batch_key: &BatchKey, results: &[PendingResu
         debug_assert!(is_added, "the merged results are far below the batch size limit");
     }
     let mut batch = BytesMut::new();
-    builder.build(Compression::None, None).encode_into(&mut batch);
+    let compression = session.compression.or_else(|| topic_compression(session, &batch_key.results_topic));
+    builder.build(compression.unwrap_or_default(), None).encode_into(&mut batch);
     let is_stated = results.iter().any(|result| result.outcome != wire::Outcome::Unspecified);
     let produce = wire::Produce {
         topic: batch_key.results_topic.clone(),

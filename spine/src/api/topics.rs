@@ -144,7 +144,7 @@ impl TopicApi {
             // An older node would ignore the setting, and so apply the command differently.
             self.router.metadata.published().state.require_format(FORMAT_ARCHIVE)?;
         }
-        if request.keep_key_order == Some(true) {
+        if request.keep_key_order == Some(true) || request.compression.is_some_and(|codec| codec > 0) {
             self.router.metadata.published().state.require_format(arqon_proto::FORMAT_ZONES)?;
         }
         if request.strict_retention.is_some() {
@@ -172,6 +172,7 @@ impl TopicApi {
             local_retention_ms: request.local_retention_ms,
             local_retention_bytes: request.local_retention_bytes,
             keep_key_order: request.keep_key_order,
+            compression: request.compression,
         };
         self.router.metadata.submit(Command::AlterTopic(command)).await?;
         // The response must show the current settings, whichever node serves it.
@@ -289,6 +290,7 @@ impl TopicApi {
             local_retention_ms: config.local_retention_ms,
             local_retention_bytes: config.local_retention_bytes,
             keep_key_order: config.keep_key_order,
+            compression: config.compression,
             queue: topic.queue_settings().map(Box::new),
         }
     }
@@ -300,7 +302,7 @@ impl TopicApi {
     /// A slow leader election is not an error.
     async fn create_topic(&self, config: wire::TopicConfig) -> Result<Arc<Topic>, Error> {
         let (tenant, name) = (config.tenant.clone(), config.name.clone());
-        if config.keep_key_order {
+        if config.keep_key_order || config.compression > 0 {
             self.router.metadata.refresh().await;
             self.router.metadata.published().state.require_format(arqon_proto::FORMAT_ZONES)?;
         }

@@ -116,6 +116,7 @@ fn format_1_matches_its_fixture() {
         local_retention_ms: 0,
         local_retention_bytes: 0,
         keep_key_order: false,
+        compression: 0,
     };
     assert_eq!(*jobs.config, expected);
     let on = |list: &[wire::ReplicaNode]| list.iter().map(|at| at.node).collect::<Vec<_>>();
@@ -673,6 +674,8 @@ fn format_15_matches_its_fixture() {
         keep_key_order: Some(true),
         ..Default::default()
     };
+    let compressed = wire::TopicConfig { compression: 2, keep_key_order: false, ..ordered.clone() };
+    assert!(run(topic(compressed, b"")).unwrap_err().message.contains("finish-upgrade"));
     let raise = Command::RaiseFormat(wire::RaiseFormatCommand { format: 15 });
     for command in [raise, add(5), add(6), record, topic(ordered, b""), Command::AlterTopic(alter)] {
         run(command).unwrap();

@@ -333,6 +333,7 @@ impl MetadataState {
         if config.local_retention_ms > 0 || config.local_retention_bytes > 0 {
             self.require_format(FORMAT_ARCHIVE)?;
         }
+        self.check_compression(&config)?;
         if config.keep_key_order {
             self.check_key_order(class.name())?;
         }

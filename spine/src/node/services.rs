@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{Batch, BatchVerdict, LeaseKey, NodeId, PartitionId, wire};
+use arqon_proto::{Batch, BatchVerdict, Compression, LeaseKey, NodeId, PartitionId, wire};
 use futures_util::future::BoxFuture;
 use wire::metadata_command::Command;
 
@@ -124,11 +124,14 @@ impl Services for NodeServices {
         target: wire::EdgeTarget,
         partition: u32,
         before: Predecessor,
-        batch: Batch,
+        mut batch: Batch,
     ) -> BoxFuture<'static, Result<Derived, Error>> {
-        let (router, quotas, header) = (self.router.clone(), self.quotas.tenant(&tenant), batch.header.clone());
+        let (router, quotas) = (self.router.clone(), self.quotas.tenant(&tenant));
         Box::pin(async move {
             let router = running(&router)?;
+            let codec = router.metadata.published().state.topic(&tenant, &target.topic).map(|it| it.config.compression);
+            batch.compress(codec.map(Compression::of_setting).unwrap_or_default());
+            let header = batch.header.clone();
             let write = derive(&router, &tenant, &target, partition, before, batch);
             quotas.write_outputs(header, write, |derived| matches!(derived, Derived::Written(_))).await
         })

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use arqon_admin::key_order::{GroupsAtRisk, is_switch_pending};
-use arqon_proto::{quantity::parse_size, wire};
+use arqon_proto::{Compression, quantity::parse_size, wire};
 
 use super::{UnprocessedJobs, check_key_order, companions, description, print_key_order, retention, unprocessed_jobs};
 use crate::connect::ConnectControl;
@@ -41,6 +41,9 @@ pub struct AlterArgs {
     /// partition count can then only be multiplied
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     keep_key_order: Option<bool>,
+    /// Default compression of new events, which a producer may override: none, lz4 or zstd
+    #[arg(long, value_name = "CODEC")]
+    compression: Option<Compression>,
     /// What to do with unprocessed jobs at a retention limit: `drop` deletes them, `keep` rejects new jobs if full
     #[arg(long, value_name = "WHAT")]
     unworked_jobs: Option<UnprocessedJobs>,
@@ -78,12 +81,13 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
         strict_retention: args.strict_retention,
         partitions: args.partitions,
         keep_key_order: args.keep_key_order,
+        compression: args.compression.map(Compression::number),
         keeps_unworked: args.unworked_jobs.map(|unprocessed_jobs| unprocessed_jobs == UnprocessedJobs::Keep),
     };
     if change == (wire::AlterTopicRequest { topic: change.topic.clone(), ..Default::default() }) {
         return Err(Failure::usage(
             "nothing to change: specify --retention, --retention-bytes, --strict-retention, --local-retention, \
-             --local-retention-bytes, --attempts-max, \
+             --local-retention-bytes, --attempts-max, --compression, \
              --keep-key-order, --partitions or --unworked-jobs",
         ));
     }
@@ -98,6 +102,7 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
     // If the old settings are unknown, this only warns.
     let raised = companions::raise_retention(&mut control, before.as_ref().unwrap_or(&topic), &change).await;
     check_key_order(wants_order, &topic)?;
+    super::check_compression(args.compression, &topic)?;
     let has_grown = args.partitions.is_some()
         && before.as_ref().is_none_or(|before| before.partitions.len() < topic.partitions.len());
     let mut at_risk = GroupsAtRisk(Some(Vec::new()));
@@ -125,6 +130,7 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
             retention,
             topic.strict_retention,
             topic.keep_key_order,
+            topic.compression,
             topic.attempts_max,
             topic.partitions.len(),
             topic.keeps_unworked,
@@ -151,6 +157,7 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
         output::line(format_args!("{}: retention also raised to {}", companion.topic, retention(companion)))?;
     }
     print_key_order(&topic)?;
+    super::print_compression(&topic)?;
     if let Some(policy) = unprocessed_jobs(&topic) {
         output::line(policy)?;
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use arqon_proto::{quantity::parse_size, wire};
+use arqon_proto::{Compression, quantity::parse_size, wire};
 
 use super::{UnprocessedJobs, description, unprocessed_jobs};
 use crate::connect::ConnectControl;
@@ -35,6 +35,9 @@ pub struct CreateArgs {
     /// Make consumer groups keep each key's order when partitions are added later
     #[arg(long)]
     keep_key_order: bool,
+    /// Default compression of new events, which a producer may override: none, lz4 or zstd
+    #[arg(long, value_name = "CODEC")]
+    compression: Option<Compression>,
     /// Maximum attempts before a job is dead-lettered
     #[arg(long, value_name = "N", value_parser = parse_count)]
     attempts_max: Option<u32>,
@@ -92,6 +95,7 @@ pub async fn create(args: CreateArgs) -> Result<(), Failure> {
         artifacts_of: args.artifacts_of,
         exclusive: args.exclusive,
         keep_key_order: args.keep_key_order,
+        compression: args.compression.map_or(0, Compression::number),
         results_topic: args.results,
         ..Default::default()
     };
@@ -102,6 +106,7 @@ pub async fn create(args: CreateArgs) -> Result<(), Failure> {
     let request = control.request(wire::CreateTopicRequest { config: Some(config) });
     let mut topic = control.client().create_topic(request).await?.into_inner();
     super::check_key_order(args.keep_key_order, &topic)?;
+    super::check_compression(args.compression, &topic)?;
     if args.exclusive && !topic.exclusive {
         return Err(Failure::failed(format!(
             "{name} was created, but is not exclusive, because the node runs an older version; delete the topic and upgrade the cluster"

@@ -60,6 +60,7 @@ pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
         output::line(format_args!("queue settings: {settings}"))?;
     }
     super::print_key_order(&topic)?;
+    super::print_compression(&topic)?;
     if let Some(policy) = unprocessed_jobs(&topic) {
         output::line(policy)?;
     }

@@ -133,12 +133,14 @@ fn is_as_created(objects: &Objects, topic: &Topic, users: &[&Topic]) -> bool {
             objects.implies(&config.name)
                 && retention(config) == BUS_RETENTION
                 && local_retention(config) == (0, 0)
+                && config.compression == 0
                 && config.partitions == 1
         }
         [Topic { config: jobs, strict_retention, .. }] => {
             let is_of_replays = config.name.trim_end_matches(".results").ends_with(".replays");
             retention(config) == retention(jobs)
                 && topic.strict_retention == *strict_retention
+                && config.compression == jobs.compression
                 && local_retention(config) == local_retention(jobs)
                 && (is_of_replays || (config.partitions, config.replication) == (jobs.partitions, jobs.replication))
         }

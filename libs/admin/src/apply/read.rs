@@ -9,7 +9,8 @@ use std::time::UNIX_EPOCH;
 
 use arqon_proto::quantity::{parse_size, parse_span as parse_duration};
 use arqon_proto::{
-    JobOptionSpec, QuotaKind, TopicClass, check_tenant, check_topic, limits, pack_module, results_topic_of, wire,
+    Compression, JobOptionSpec, QuotaKind, TopicClass, check_tenant, check_topic, limits, pack_module,
+    results_topic_of, wire,
 };
 use ring::digest::{SHA256, digest};
 
@@ -149,6 +150,7 @@ fn topic(document: &Document) -> Result<Topic, Error> {
         results_topic: document.optional("results", topic_name)?.unwrap_or(results),
         artifacts_of: artifacts_of.unwrap_or_default(),
         keep_key_order: document.optional("keep_key_order", boolean)?.unwrap_or(false),
+        compression: document.optional("compression", str::parse::<Compression>)?.map_or(0, Compression::number),
         exclusive,
         name,
         tenant: String::new(),

@@ -238,6 +238,7 @@ impl Action {
                 local_retention_ms: request.local_retention_ms,
                 local_retention_bytes: request.local_retention_bytes,
                 keep_key_order: request.keep_key_order,
+                compression: request.compression,
             }),
             Self::DeleteTopic(request) => {
                 Command::DeleteTopic(wire::DeleteTopicCommand { tenant, name: request.topic, topic_id: 0 })

@@ -37,6 +37,7 @@ pub fn topic(topic: &Topic) -> Fields {
     let per_period = |rate: wire::Rate| (rate.count > 0).then(|| format_rate(rate));
     let switch = |is_on: bool| is_on.then(|| true.to_string());
     let is_jobs = is(config, TopicClass::Jobs);
+    let codec = arqon_proto::Compression::of_setting(config.compression);
     let limit = |limit: Option<u64>| limit.filter(|limit| *limit != UNLIMITED);
     let micros = |amount: u64| (amount as f64 / MICRO).to_string();
     present([
@@ -49,6 +50,7 @@ pub fn topic(topic: &Topic) -> Fields {
         ("local_retention", (config.local_retention_ms > 0).then(|| duration(config.local_retention_ms))),
         ("local_retention_bytes", (config.local_retention_bytes > 0).then(|| size(config.local_retention_bytes))),
         ("keep_key_order", switch(config.keep_key_order)),
+        ("compression", (config.compression > 0).then(|| codec.name().to_owned())),
         ("attempts_max", is_jobs.then(|| config.attempts_max.to_string())),
         ("unworked_jobs", is_jobs.then(|| if *keeps_unworked { "keep" } else { "drop" }.to_owned())),
         ("results", non_empty(&config.results_topic).filter(|name| *name != results_topic_of(&config.name))),

@@ -63,7 +63,8 @@ impl Router {
         let slot = self.topic_slot(topic);
         // Partitions are never removed, so a response with fewer is stale.
         let is_known = |known: &Arc<wire::TopicDescription>| {
-            known.topic_id == now.topic_id && known.partitions.len() >= now.partitions.len()
+            let is_same = known.partitions.len() == now.partitions.len() && known.compression == now.compression;
+            known.topic_id == now.topic_id && (is_same || known.partitions.len() > now.partitions.len())
         };
         if !slot.description.get().is_some_and(is_known) {
             let slot = TopicSlot { description: OnceCell::new_with(Some(now.clone())), ..Default::default() };

@@ -53,6 +53,7 @@ impl MetadataState {
                 ));
             }
         }
+        self.check_compression(&config)?;
         if config.keep_key_order {
             self.check_key_order(&config.class)?;
             let (old, new) = (topic.config.partitions, config.partitions);
@@ -101,6 +102,21 @@ impl MetadataState {
             let problem = "keep_key_order only applies to events and streams topics; a queue gets partitions only \
                            while it is empty";
             return Err(invalid("keep_key_order", problem));
+        }
+        self.require_format(arqon_proto::FORMAT_ZONES)
+    }
+
+    /// Checks that a topic may have its default compression.
+    pub(super) fn check_compression(&self, config: &wire::TopicConfig) -> Result<(), Error> {
+        if config.compression == 0 {
+            return Ok(());
+        }
+        if config.compression > arqon_proto::Compression::Zstd.number() {
+            let problem = format!("compression must be 0 (none), 1 (lz4) or 2 (zstd), not {}", config.compression);
+            return Err(invalid("compression", problem));
+        }
+        if !config.artifacts_of.is_empty() {
+            return Err(invalid("compression", "artifacts are stored as they are; compress them before the upload"));
         }
         self.require_format(arqon_proto::FORMAT_ZONES)
     }
@@ -171,6 +187,7 @@ impl MetadataState {
 fn altered(known: &wire::TopicConfig, command: &wire::AlterTopicCommand) -> Result<wire::TopicConfig, Error> {
     let mut config = known.clone();
     config.keep_key_order = command.keep_key_order.unwrap_or(config.keep_key_order);
+    config.compression = command.compression.unwrap_or(config.compression);
     config.retention_ms = command.retention_ms.unwrap_or(config.retention_ms);
     config.retention_bytes = command.retention_bytes.unwrap_or(config.retention_bytes);
     config.local_retention_ms = command.local_retention_ms.unwrap_or(config.local_retention_ms);

@@ -66,13 +66,18 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Gives a companion the new retention of its jobs topic, unless it has one of its own.
+    /// Gives a companion the new retention and compression of its jobs topic, unless it has its own.
     async fn follow(&mut self, companion: &str, jobs: &Topic) -> Result<(), Error> {
         let (Some(mut companion), Some(current)) = (self.topic(companion), self.topic(&jobs.config.name)) else {
             return Ok(());
         };
+        if companion.config.compression == current.config.compression
+            && !self.files.omits(&Id::new(Kind::Topic, &jobs.config.name), "compression")
+        {
+            companion.config.compression = jobs.config.compression;
+        }
         if retention(&companion.config) != retention(&current.config) {
-            return Ok(());
+            return self.alter(&companion).await;
         }
         (companion.config.retention_ms, companion.config.retention_bytes) = retention(&jobs.config);
         if local_retention(&companion.config) == local_retention(&current.config) {
@@ -96,6 +101,9 @@ impl Planner<'_> {
             (&mut new.local_retention_bytes, old.local_retention_bytes),
         ] {
             *limit = if *limit == 0 { unchanged } else { *limit };
+        }
+        if self.files.omits(&id, "compression") {
+            new.compression = old.compression;
         }
         if self.files.omits(&id, "keep_key_order") {
             new.keep_key_order = old.keep_key_order;
@@ -147,6 +155,7 @@ impl Planner<'_> {
             attempts_max: changed(old.attempts_max, new.attempts_max),
             partitions: changed(old.partitions, new.partitions),
             keep_key_order: changed(old.keep_key_order, new.keep_key_order),
+            compression: changed(old.compression, new.compression),
             strict_retention: None,
             keeps_unworked: changed(current.keeps_unworked, wanted.keeps_unworked),
             local_retention_ms: changed(old.local_retention_ms, new.local_retention_ms),
