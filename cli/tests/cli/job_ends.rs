@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::composing::{connect, json_of, queues, worker};
 use crate::outcomes::text;
-use crate::running::{Cluster, documents, eventually, fail, succeed};
+use crate::running::{Cluster, documents, eventually, fail, run, succeed};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const FAIL: &str = r#"echo '{"error":"no"}'"#;
@@ -77,7 +77,9 @@ fn the_latest_run_decides_for_retries_joins_and_job_ids() {
     assert_eq!(text(&cluster, "publish a.jobs --job-id run/0 --wait", "again\n").trim(), "job");
     assert_eq!(json_of(&cluster, "job show a.jobs --id run/0", "")["outcome"], "succeeded");
     text(&cluster, "topic trim a.results --before-time 0s", "");
-    let error = fail(&mut cluster.arqon(&["publish", "a.jobs", "--job-id", "run/0", "--wait"]), b"again\n", 1);
+    let output = run(&mut cluster.arqon(&["publish", "a.jobs", "--job-id", "run/0", "--wait"]), b"again\n");
+    assert_eq!(output.status.code(), Some(1));
+    let error = String::from_utf8_lossy(&output.stderr);
     assert!(error.contains("its result, if it had one, is no longer retained"), "{error}");
     text(&cluster, "topic delete a.jobs --all --yes", "");
     let error = fail(&mut cluster.arqon(&["job", "results", "b.jobs/0/0"]), b"", 1);
