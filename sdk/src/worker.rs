@@ -12,6 +12,7 @@ mod leases;
 mod log;
 pub(crate) mod not_ready;
 pub(crate) mod options;
+mod pace;
 mod poller;
 pub(crate) mod pulse;
 pub(crate) mod reporter;
@@ -43,6 +44,7 @@ use self::{
     job::Job,
     leases::{Leases, QueueName, renew},
     options::{Replays, WorkerOptions},
+    pace::Pace,
     poller::Poller,
     reporter::Destination,
     second_group::{DEFAULT_GROUP, SecondGroup},
@@ -52,8 +54,6 @@ use self::{
 };
 use crate::{error::Error, session::Session};
 
-/// If the application asks for its next job within this time, it is assumed to do no work in between.
-const BACK_TO_BACK_TIME: Duration = Duration::from_millis(2);
 /// Timeout for returning the remaining jobs on shutdown.
 const RETURN_TIMEOUT: Duration = Duration::from_millis(1_500);
 
@@ -79,8 +79,7 @@ pub struct Worker {
     shared: Arc<Shared>,
     /// Whether the topic allows more than one attempt.
     may_retry: bool,
-    /// When jobs were last delivered to the application.
-    delivered_at: Option<Instant>,
+    pace: Pace,
     /// How long a job is withheld to isolate a suspect; `None`: for as long as it takes.
     isolation_timeout: Option<Duration>,
     /// Since when the next job is withheld.
@@ -163,7 +162,7 @@ impl Worker {
             failed: None,
             shared,
             may_retry,
-            delivered_at: None,
+            pace: Pace::default(),
             isolation_timeout,
             withheld_since: None,
             lingering_since: None,
@@ -233,9 +232,22 @@ impl Worker {
         self.take_first()
     }
 
+    /// Returns the next job if that needs no request. Polling [`Worker::next`] once would send one and drop the response.
+    #[doc(hidden)]
+    pub fn try_next(&mut self) -> Result<Option<Job>, Error> {
+        self.stop_if_denied()?;
+        self.pace.asked(Instant::now());
+        if self.is_next_started() { self.take_first() } else { Ok(None) }
+    }
+
+    fn is_next_started(&self) -> bool {
+        self.ready.front().is_some_and(|job| job.is_started() && !is_expired(job))
+    }
+
     fn take_first(&mut self) -> Result<Option<Job>, Error> {
         let now = Instant::now();
-        (self.delivered_at, self.withheld_since) = (Some(now), None);
+        self.pace.delivered(1, now);
+        self.withheld_since = None;
         Ok(self.ready.pop_front().map(|job| job.delivered(now)))
     }
 
@@ -304,7 +316,8 @@ impl Worker {
 
     fn take(&mut self, count: usize) -> Option<Vec<Job>> {
         let now = Instant::now();
-        (self.delivered_at, self.withheld_since) = (Some(now), None);
+        self.pace.delivered(count, now);
+        self.withheld_since = None;
         let jobs: Vec<_> = self.ready.drain(..count).map(|job| job.delivered(now)).collect();
         (!jobs.is_empty()).then_some(jobs)
     }
@@ -364,7 +377,8 @@ impl Worker {
     /// only its own attempt.
     async fn prepare(&mut self, count_max: usize) -> Result<usize, Error> {
         self.stop_if_denied()?;
-        if count_max == 1 && self.ready.front().is_some_and(|job| job.is_started() && !is_expired(job)) {
+        self.pace.asked(Instant::now());
+        if count_max == 1 && self.is_next_started() {
             return Ok(1);
         }
         loop {
@@ -390,8 +404,7 @@ impl Worker {
             let count = self.compatible_count(count_max);
             // An application that takes jobs back to back will soon have them all, so report them as started in one
             // request. Exclude jobs that failed before, because one of them may crash the process.
-            let is_back_to_back =
-                self.may_retry && self.delivered_at.is_some_and(|at| at.elapsed() < BACK_TO_BACK_TIME);
+            let is_back_to_back = self.may_retry && self.pace.is_back_to_back(Instant::now());
             let fresh_count = self.ready.iter().take_while(|job| is_back_to_back && job.attempt == 1).count();
             self.shared.report_starts(&self.ready, count.max(fresh_count)).await?;
             if self.ready.front().is_some_and(|job| !job.is_lost()) {

@@ -55,6 +55,8 @@ class WorkerLoop:
     async def _gather(self) -> list[_core.Job]:
         """Waits for a job, then up to the linger time for more. Empty once the worker has stopped."""
         size, linger = self._subscription.batch_size or 1, self._subscription.linger
+        # Finished jobs keep their slots until their results are stored.
+        self._subscription.result_publisher.flush()
         # One thread gathers at a time, so that batches fill up.
         async with self._take_lock:
             while not (jobs := self._take()):
@@ -67,8 +69,11 @@ class WorkerLoop:
         run = self._run
         singles: list[_core.Job] = []
         while jobs:
-            async with run.slots:
+            if run.slots is None:
                 ends = await self._attempt(jobs, singles)
+            else:
+                async with run.slots:
+                    ends = await self._attempt(jobs, singles)
             while singles and (run.is_stopping or run.shutdown.has_begun):
                 ends.append((Task(run, self._subscription, singles.pop()), Unstarted(LAST_REQUEST_SECONDS)))
             if self._is_blocking or len(ends) == 1:

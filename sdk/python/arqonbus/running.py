@@ -90,7 +90,7 @@ class Run:
                 subscription.provenance,
             )
         self.semaphore = BlockingSemaphore if wait is blocking else asyncio.Semaphore
-        self.slots = self.semaphore(job_count_max) if len(workers) > 1 else nullcontext()
+        self.slots = self.semaphore(job_count_max) if len(workers) > 1 else None
         """Limits concurrent handlers across topics. A single worker enforces the limit itself."""
         self.supervisor: threading.Thread | None = None
         """The thread that waits for shutdown when the operator runs in the background."""
@@ -101,28 +101,31 @@ class Run:
         self._wakeup = wakeup
         self._tasks: set[Task] = set()
         self._is_closed = False
-        self._lock = threading.Lock()
         self._failure: BaseException | None = None
 
     def enter(self, task: Task) -> None:
         """Adds a task and updates the running job count reported to the bus."""
-        with self._lock:
-            self._tasks.add(task)
-            self._presence.set_running(len(self._tasks))
+        self._tasks.add(task)
+        self._report_running()
 
     def leave(self, task: Task) -> None:
-        with self._lock:
-            self._tasks.discard(task)
-            if not self._is_closed:
-                self._presence.set_running(len(self._tasks))
+        self._tasks.discard(task)
+        if not self._is_closed:
+            self._report_running()
         if task.has_timed_out:
             self._wakeup.set()
+
+    def _report_running(self) -> None:
+        # Repeats if another thread has changed the count. A contended lock would force a thread switch for every job.
+        reported = -1
+        while (count := len(self._tasks)) != reported:
+            self._presence.set_running(count)
+            reported = count
 
     @property
     def timed_out_count(self) -> int:
         """The number of handlers still running past their timeout. A batch counts once."""
-        with self._lock:
-            return len({task.batch_id or task for task in self._tasks if task.has_timed_out})
+        return len({task.batch_id or task for task in self._tasks.copy() if task.has_timed_out})
 
     @property
     def is_stuck(self) -> bool:

@@ -40,6 +40,8 @@ T = TypeVar("T")
 
 CANCEL_BATCH_SIZE = 100
 """Batch size for inspecting and cancelling jobs."""
+LINGER_COUNT_MIN = 500
+"""With this many jobs in flight, the next ones wait a few milliseconds, so that they share a log entry."""
 NAME_SIZE_MAX = 900
 """Limit on a sweep's name in bytes. The name is part of its job ids."""
 QUIET_SECONDS = 0.1
@@ -107,6 +109,8 @@ class SweepPoint:
                 # It is a value here, such as the error of a fit. The column `error` says whether the job failed.
                 members["result_error"] = members.pop("error")
             fields = members | fields
+        if len(row := {**self.parameters, **fields}) == len(self.parameters) + len(fields):
+            return row
         names = {name: f"result_{name}" if name in self.parameters else name for name in fields}
         return {**self.parameters, **{names[name]: value for name, value in fields.items()}}
 
@@ -146,7 +150,7 @@ class ProgressLine:
             self._shows, self._is_drawn, self._drawn = False, False, 0.0
 
 
-@dataclass
+@dataclass(slots=True)
 class SweepJob:
     """A job of a sweep."""
 
@@ -243,10 +247,12 @@ class SweepBase(ABC):
     # One job
 
     def _submit_more(self) -> None:
+        may_linger = len(self._waiting) >= LINGER_COUNT_MIN
         try:
             self._take_parameters()
         finally:
-            self._submitter.flush()
+            if not may_linger or len(self._waiting) < self._in_flight_max:
+                self._submitter.flush()
 
     def _take_parameters(self) -> None:
         while self._parameters is not None and len(self._waiting) < self._in_flight_max:
@@ -255,7 +261,7 @@ class SweepBase(ABC):
             except StopIteration:
                 self._parameters = None
                 return
-            if typed.is_instance(parameters):
+            if type(parameters) is not dict and typed.is_instance(parameters):
                 parameters = typed.fields_of(parameters)
             if not isinstance(parameters, dict) and not isinstance(parameters, Mapping):
                 given = f"parameters must be dicts or dataclasses, not {type(parameters).__name__}"

@@ -12,7 +12,7 @@ use std::{
 };
 
 use arqon_sdk::Slots;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::{process::Process, worker::Shared};
 
@@ -21,6 +21,8 @@ const PREFETCH_TIME: Duration = Duration::from_millis(20);
 const PREFETCH_COUNT_MAX: usize = 256;
 /// Prefetched jobs are returned if no handler takes a job for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(25);
+/// The same while a handler waits for a job: a slow commit is no reason to lease fewer jobs per commit.
+const AWAITED_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Adjusts a worker's slot count to the run time of its handlers.
 pub struct Prefetch {
@@ -73,14 +75,20 @@ impl Prefetch {
     }
 }
 
-/// Returns prefetched jobs when the handlers stall. Runs until the extra slots are gone or the worker is closed.
+/// Returns prefetched jobs when the handlers stall or slow down. Runs until the extra slots are gone or the worker is
+/// closed.
 async fn watch(worker: Arc<Shared>) {
     let prefetch = &worker.prefetch;
     let mut taken_count = prefetch.taken_count.load(Ordering::Relaxed);
+    let mut taken_at = Instant::now();
     loop {
         sleep(IDLE_TIMEOUT).await;
         let before = std::mem::replace(&mut taken_count, prefetch.taken_count.load(Ordering::Relaxed));
         if before != taken_count {
+            taken_at = Instant::now();
+        }
+        let is_active = before != taken_count || (taken_at.elapsed() < AWAITED_TIMEOUT && worker.is_awaited());
+        if is_active && prefetch.handler_us.load(Ordering::Relaxed) <= PREFETCH_TIME.as_micros() as u64 {
             continue;
         }
         prefetch.handler_us.store(PREFETCH_TIME.as_micros() as u64, Ordering::Relaxed);

@@ -21,9 +21,9 @@ use arqon_sdk::{COMMIT_HEADER, Completed, Error, EventType, NewEvent, Outcome, w
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use pyo3::prelude::*;
 use tokio::{
-    sync::{Mutex, mpsc, watch},
+    sync::{Mutex, Notify, mpsc, watch},
     task::AbortHandle,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep, sleep_until, timeout_at},
 };
 
 use crate::{
@@ -40,10 +40,8 @@ use crate::{
 const TIMEOUT_GRACE: Duration = Duration::from_secs(5);
 /// Time for Python to cancel a timed-out batch and run its jobs singly, before they are requeued.
 const BATCH_GRACE: Duration = Duration::from_secs(1);
-/// Results that arrive within this time are published together.
+/// Results that arrive within this time are published together, unless a handler runs out of jobs first.
 const LINGER: Duration = Duration::from_millis(4);
-/// Maximum results to take from the queue at once.
-const RESULT_COUNT_MAX: usize = 1_024;
 
 /// Publishes the results of one subscription and enforces its job timeout.
 #[pyclass(frozen, module = "arqonbus._core")]
@@ -66,6 +64,15 @@ struct Subscription {
     /// Notified when `open` stops being empty.
     has_open: watch::Sender<()>,
     results: mpsc::UnboundedSender<(Arc<Shared>, NewEvent)>,
+    flush: Arc<Flush>,
+}
+
+/// Ends the linger of queued results.
+#[derive(Default)]
+struct Flush {
+    /// Without results, a request would stay pending and have the next result sent alone.
+    has_results: AtomicBool,
+    requested: Notify,
 }
 
 /// Publishes the result of one job.
@@ -291,20 +298,23 @@ async fn fail_timed_out(job_result: Arc<Shared>) {
     job_result.end();
 }
 
-/// Publishes the results that handlers return, until the subscription is dropped. The first one is sent immediately.
-async fn write_results(mut queued: mpsc::UnboundedReceiver<(Arc<Shared>, NewEvent)>) {
-    let (mut received, mut in_flight) = (Vec::new(), FuturesUnordered::new());
-    let (mut is_open, mut next_read) = (true, Instant::now());
+/// Publishes the results that handlers return, until the subscription is dropped.
+async fn write_results(mut queued: mpsc::UnboundedReceiver<(Arc<Shared>, NewEvent)>, flush: Arc<Flush>) {
+    let (mut received, mut in_flight) = (Vec::<(Arc<Shared>, NewEvent)>::new(), FuturesUnordered::new());
+    let (mut is_open, mut due) = (true, Instant::now());
     while is_open || !in_flight.is_empty() {
-        let may_read = next_read <= Instant::now();
         tokio::select! {
-            count = queued.recv_many(&mut received, RESULT_COUNT_MAX), if is_open && may_read => {
-                is_open = count > 0;
-                next_read = Instant::now() + LINGER;
-                in_flight.extend(received.drain(..).map(|(job_result, result)| job_result.conclude(result)));
+            first = queued.recv(), if is_open && received.is_empty() => {
+                (is_open, due) = (first.is_some(), Instant::now() + LINGER);
+                received.extend(first);
             }
             Some(()) = in_flight.next() => {}
-            () = sleep_until(next_read), if !may_read => {}
+            _ = timeout_at(due, flush.requested.notified()), if !received.is_empty() => {
+                flush.has_results.store(false, Ordering::SeqCst);
+                // There is at most one result per slot.
+                received.extend(std::iter::from_fn(|| queued.try_recv().ok()));
+                in_flight.extend(received.drain(..).map(|(job_result, result)| job_result.conclude(result)));
+            }
         }
     }
 }
@@ -339,11 +349,20 @@ impl ResultPublisher {
             open: StdMutex::default(),
             has_open,
             results,
+            flush: Arc::default(),
         });
         let runtime = &Process::current().runtime;
         runtime.spawn(enforce_timeouts(Arc::downgrade(&subscription), opened));
-        runtime.spawn(write_results(queued));
+        runtime.spawn(write_results(queued, subscription.flush.clone()));
         Ok(Self(ProcessLocal::new(subscription)))
+    }
+
+    fn flush(&self) -> PyResult<()> {
+        let flush = &self.0.get()?.flush;
+        if flush.has_results.swap(false, Ordering::SeqCst) {
+            flush.requested.notify_one();
+        }
+        Ok(())
     }
 
     fn begin(&self, job: &Job, job_id: String, is_batched: bool) -> PyResult<JobResult> {
@@ -381,6 +400,7 @@ impl JobResult {
             // The runtime is shutting down, so nothing can be published.
             unsent.0.0.end();
         }
+        shared.subscription.flush.has_results.store(true, Ordering::SeqCst);
         Ok(())
     }
 

@@ -78,6 +78,11 @@ impl Shared {
         self.taking.is_closed()
     }
 
+    /// Whether a handler is waiting for a job.
+    pub fn is_awaited(&self) -> bool {
+        self.taking.try_lock().is_none()
+    }
+
     /// Returns prefetched jobs for immediate redelivery.
     pub async fn put_back_unseen(&self) {
         self.taking.enter().await.worker.put_back_unseen();
@@ -156,8 +161,7 @@ impl Worker {
             Some(next) => Some(next),
             None => {
                 let _runtime = Process::current().runtime.enter();
-                let next = taking.worker.next().now_or_never().transpose();
-                next.map_err(|failed| error::exception_for(py, &failed))?.flatten()
+                taking.worker.try_next().map_err(|failed| error::exception_for(py, &failed))?
             }
         };
         if next.is_some() {

@@ -103,6 +103,19 @@ async fn prefetched_job_is_delivered_only_after_its_start_is_reported() {
 }
 
 #[tokio::test]
+async fn try_next_leaves_an_unstarted_job_to_next() {
+    let (bus, client) = bus_with(4).await;
+    let mut worker = worker(&client).await;
+    let running = worker.next().await.unwrap().unwrap();
+    until_prefetched_are_unstarted(&bus).await;
+    assert!(worker.try_next().unwrap().is_none());
+    // A start report would reach the leader before this ack.
+    running.ack().await.unwrap();
+    assert_eq!(bus.state().partition("x.jobs", 0).queues["g"].waiting.len(), 3);
+    assert!(worker.next().await.unwrap().is_some());
+}
+
+#[tokio::test]
 async fn failed_job_backs_off_exponentially_and_records_its_reason() {
     let (bus, client) = bus_with(1).await;
     let mut worker = worker(&client).await;
