@@ -149,6 +149,7 @@ impl Bench<'_> {
     /// Publishes `count` events.
     async fn fill(&self, topic: &str, count: u64) -> Result<(), String> {
         let work = Publish {
+            flow: None,
             payloads: &self.payloads,
             options: ProducerOptions::default(),
             window: WINDOW,
@@ -227,7 +228,7 @@ impl Bench<'_> {
         self.apply(&name, vec![edge("all", "source", &target, "event.offset >= 0")]).await?;
         self.until_derived(&target, count).await?;
         let seconds = begin.elapsed().as_secs_f64();
-        load::fetch(&self.client, &target, &self.payloads, count, 0).await?;
+        load::fetch(&self.client, &target, &self.payloads, count).await?;
         self.cluster.delete_circuit(&name).await.map_err(text)?;
         self.cluster.delete_topic(&target).await.map_err(text)?;
         Ok(Measured { messages: count, seconds, ..Measured::default() })

@@ -191,7 +191,7 @@ fn nats_round(binary: &NatsBinary, dir: &Path, signal: Signal) -> Result<Duratio
 
 fn kafka_round(jars: &Jars, dir: &Path, signal: Signal) -> Result<Duration, String> {
     let kafka = Kafka::start(jars, dir, 3)?;
-    kafka.request("create failover 1 false")?;
-    let leader = kafka.request("leader failover")?.messages as usize;
-    longest_wait(kafka.pids().get(leader).copied(), signal, || kafka.request("send failover").map(drop))
+    kafka.request::<u64>("create failover 1 false -1")?;
+    let leader: usize = kafka.request("leader failover")?;
+    longest_wait(kafka.pids().get(leader).copied(), signal, || kafka.request::<u64>("send failover").map(drop))
 }

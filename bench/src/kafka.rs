@@ -16,14 +16,12 @@ use std::{
 };
 
 pub use jars::Jars;
+use serde::de::DeserializeOwned;
 
 use self::brokers::Brokers;
-use crate::{
-    load::Measured,
-    process::{Process, last_line},
-};
+use crate::process::{Process, last_line};
 
-/// The client. It stays up for the whole run, so that it keeps its compiled code.
+/// The client. It stays up as long as the brokers, so that it keeps its compiled code.
 const CLIENT: &str = include_str!("kafka/Client.java");
 
 /// A running cluster with its client.
@@ -52,7 +50,7 @@ impl Kafka {
         let mut client = Process::start(&mut command)?;
         let pipes = client.0.stdin.take().zip(client.0.stdout.take().map(BufReader::new));
         let kafka = Self { pipes: Mutex::new(pipes.ok_or("the Kafka client has no pipes")?), client, log, brokers };
-        kafka.request("ready").map(|_| kafka)
+        kafka.request::<u64>("ready").map(|_| kafka)
     }
 
     /// Process ids of the brokers.
@@ -65,40 +63,16 @@ impl Kafka {
         self.client.0.id()
     }
 
-    /// Each broker's directory of partitions.
-    pub fn logs(&self) -> Vec<PathBuf> {
-        self.brokers.logs()
-    }
-
     /// Runs one command of `Client.java`. Blocks the thread.
     ///
     /// # Errors
     /// The command fails, which includes failed verification.
-    pub fn request(&self, command: &str) -> Result<Measured, String> {
+    pub fn request<T: DeserializeOwned>(&self, command: &str) -> Result<T, String> {
         let (input, output) = &mut *self.pipes.lock().unwrap_or_else(PoisonError::into_inner);
         let mut line = String::new();
         match writeln!(input, "{command}").and_then(|()| output.read_line(&mut line)) {
-            Ok(1..) => parse(line.trim_end()).ok_or_else(|| format!("Kafka: {command}: {}", line.trim_end())),
+            Ok(1..) => serde_json::from_str(&line).map_err(|_| format!("Kafka: {command}: {}", line.trim_end())),
             _ => Err(format!("the Kafka client exited; it needs a JDK 17 or later: {}", last_line(&self.log))),
         }
-    }
-}
-
-/// Parses `ok MESSAGES NANOSECONDS P50_US P99_US`.
-fn parse(line: &str) -> Option<Measured> {
-    let numbers: Option<Vec<u64>> = line.strip_prefix("ok ")?.split(' ').map(|word| word.parse().ok()).collect();
-    let [messages, nanoseconds, p50_us, p99_us] = numbers?.try_into().ok()?;
-    Some(Measured { messages, seconds: nanoseconds as f64 / 1e9, p50_us: p50_us as f64, p99_us: p99_us as f64 })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_complete_result_line_is_a_measurement() {
-        let measured = parse("ok 500 2500000000 70 900").unwrap();
-        assert_eq!((measured.messages, measured.seconds, measured.p50_us, measured.p99_us), (500, 2.5, 70.0, 900.0));
-        assert!(parse("ok 500 25").is_none() && parse("java.lang.Exception: 1 2 3 4").is_none());
     }
 }

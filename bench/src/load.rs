@@ -1,5 +1,6 @@
 //! Load generators. Each function runs one round of one case and returns its measurements.
 
+mod flow;
 mod jobs;
 
 use std::{
@@ -21,13 +22,18 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval, timeout},
 };
 
-pub use self::jobs::submit_and_await;
+pub use self::{
+    flow::{Flow, Schedule, Timeline},
+    jobs::{Jobs, submit_and_await},
+};
 use crate::payload::Payloads;
 
 /// Maximum payload bytes per round, so that the disk does not fill up.
 const ROUND_SIZE_MAX: u64 = 1 << 30;
 /// A round fails if no message arrives for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// More messages than a sustained load reaches.
+pub const COUNT_MAX: u64 = 1 << 34;
 /// A publisher polls for acknowledgements after this many messages.
 const POLL_COUNT: u64 = 64;
 /// A sender that is further behind schedule than this has stalled, and the stall counts as latency.
@@ -57,23 +63,31 @@ pub struct Pace {
     pub time: Duration,
 }
 
-/// Latencies from 1 us to 60 s, to three digits.
-pub struct Latencies(Histogram<u64>);
+/// For latencies from 1 us to 60 s, to three digits.
+fn histogram() -> Histogram<u64> {
+    Histogram::new_with_bounds(1, 60_000_000, 3).expect("the bounds are valid")
+}
+
+/// The latencies of a round.
+pub struct Latencies(Histogram<u64>, Option<Arc<Flow>>);
 
 impl Latencies {
     /// Creates an empty histogram.
     pub fn new() -> Self {
-        Self(Histogram::new_with_bounds(1, 60_000_000, 3).expect("the bounds are valid"))
+        Self::of(None)
+    }
+
+    /// Passes the samples to `flow` instead, if there is one.
+    pub fn of(flow: Option<&Arc<Flow>>) -> Self {
+        Self(histogram(), flow.cloned())
     }
 
     /// Records one sample.
     pub fn record(&mut self, latency: Duration) {
-        self.record_many(latency, 1);
-    }
-
-    /// Records `count` equal samples.
-    pub fn record_many(&mut self, latency: Duration, count: u64) {
-        self.0.saturating_record_n((latency.as_micros() as u64).max(1), count);
+        match &self.1 {
+            Some(flow) => flow.acknowledged(latency),
+            None => self.0.saturating_record((latency.as_micros() as u64).max(1)),
+        }
     }
 
     /// Summarises a round of `messages` messages that took `seconds`.
@@ -118,13 +132,22 @@ pub struct Publish<'a> {
     pub time: Duration,
     /// Maximum number of messages.
     pub count_max: u64,
+    /// The sustained load that this round is part of.
+    pub flow: Option<&'a Arc<Flow>>,
 }
 
 impl<'a> Publish<'a> {
     /// Publishes at `pace`, up to the size limit of a round.
     pub fn at(pace: Pace, payloads: &'a Payloads, size: usize) -> Self {
         let options = ProducerOptions { linger: pace.linger, ..ProducerOptions::default() };
-        Self { payloads, options, window: pace.window, time: pace.time, count_max: ROUND_SIZE_MAX / size as u64 }
+        Self {
+            payloads,
+            options,
+            window: pace.window,
+            time: pace.time,
+            count_max: ROUND_SIZE_MAX / size as u64,
+            flow: None,
+        }
     }
 }
 
@@ -134,11 +157,14 @@ impl<'a> Publish<'a> {
 /// A message was not acknowledged as fsynced on a quorum.
 pub async fn publish(client: &Client, topic: &str, work: &Publish<'_>) -> Result<Measured, String> {
     let producer = client.producer(topic, work.options.clone()).await.map_err(|error| error.to_string())?;
-    let mut latencies = Latencies::new();
+    let mut latencies = Latencies::of(work.flow);
     let mut waiting: VecDeque<(Instant, Delivery)> = VecDeque::with_capacity(work.window);
     let begin = Instant::now();
     let mut index = 0;
     while index < work.count_max {
+        if let Some(flow) = work.flow {
+            flow.admit(index).await?;
+        }
         let now = Instant::now();
         if now - begin >= work.time {
             break;
@@ -186,6 +212,7 @@ pub async fn publish_one_at_a_time(
     partitions: u32,
     payloads: &Payloads,
     time: Duration,
+    flow: Option<&Arc<Flow>>,
 ) -> Result<Measured, String> {
     let mut producers = Vec::new();
     for partition in 0..partitions {
@@ -197,7 +224,7 @@ pub async fn publish_one_at_a_time(
         let delivery = producer.send(NewEvent::new(payloads.make(index))).await.map_err(|error| error.to_string())?;
         acknowledged(delivery).await.map(|()| (producer, sent.elapsed()))
     };
-    let (mut latencies, mut count, begin) = (Latencies::new(), u64::from(partitions), Instant::now());
+    let (mut latencies, mut count, begin) = (Latencies::of(flow), u64::from(partitions), Instant::now());
     let mut waiting: FuturesUnordered<_> = producers.into_iter().zip(0..).map(|(one, at)| publish(one, at)).collect();
     while let Some((producer, latency)) = waiting.try_next().await? {
         latencies.record(latency);
@@ -209,7 +236,8 @@ pub async fn publish_one_at_a_time(
     Ok(latencies.measured(count, begin.elapsed().as_secs_f64()))
 }
 
-async fn consumer(client: &Client, topic: &str, from: From, stop_at_end: bool) -> Result<Consumer, String> {
+/// A consumer of all partitions.
+pub async fn consumer(client: &Client, topic: &str, from: From, stop_at_end: bool) -> Result<Consumer, String> {
     let options = ConsumerOptions { from, stop_at_end, ..ConsumerOptions::default() };
     client.consumer(topic, options).await.map_err(|error| error.to_string())
 }
@@ -217,6 +245,8 @@ async fn consumer(client: &Client, topic: &str, from: From, stop_at_end: bool) -
 /// Verifies that each message arrives once, intact and in partition order.
 pub struct Verifier {
     seen: Vec<bool>,
+    /// The first index that is not expected.
+    end: u64,
     /// The last index read from each partition.
     last: Vec<Option<u64>>,
     count: u64,
@@ -226,7 +256,7 @@ pub struct Verifier {
 impl Verifier {
     /// Expects messages `0..count` in partition order.
     pub fn new(count: u64) -> Self {
-        Self { seen: vec![false; count as usize], last: Vec::new(), count: 0, is_ordered: true }
+        Self { seen: Vec::new(), end: count, last: Vec::new(), count: 0, is_ordered: true }
     }
 
     /// Expects messages `0..count` in any order. A queue does not guarantee order to a worker with several requests in
@@ -263,6 +293,9 @@ impl Verifier {
         let Some(index) = payloads.check(payload) else {
             return Err(format!("{}: the payload is corrupt", position()));
         };
+        if (self.seen.len() as u64..self.end).contains(&index) {
+            self.seen.resize(index as usize + 1, false);
+        }
         match self.seen.get_mut(index as usize) {
             None => return Err(format!("{}: message {index} was never published", position())),
             Some(true) => return Err(format!("{}: message {index} was received twice", position())),
@@ -283,24 +316,14 @@ impl Verifier {
     }
 }
 
-/// Reads the `count` messages of a topic from the start and verifies every byte. `bytes_max` is the fetch size; 0
-/// selects the client's default.
+/// Reads the `count` messages of a topic from the start and verifies every byte.
 ///
 /// # Errors
 /// A message is missing, corrupt, duplicated or out of order.
-pub async fn fetch(
-    client: &Client,
-    topic: &str,
-    payloads: &Payloads,
-    count: u64,
-    bytes_max: u32,
-) -> Result<Measured, String> {
+pub async fn fetch(client: &Client, topic: &str, payloads: &Payloads, count: u64) -> Result<Measured, String> {
     let mut received = Verifier::new(count);
     let begin = Instant::now();
-    let default = ConsumerOptions::default();
-    let bytes_max = if bytes_max == 0 { default.bytes_max } else { bytes_max };
-    let options = ConsumerOptions { from: From::Earliest, stop_at_end: true, bytes_max, ..default };
-    let mut consumer = client.consumer(topic, options).await.map_err(|error| error.to_string())?;
+    let mut consumer = consumer(client, topic, From::Earliest, true).await?;
     while let Some(event) = consumer.next().await.map_err(|error| format!("fetch: {error}"))? {
         received.take(payloads, &event)?;
     }
@@ -309,6 +332,32 @@ pub async fn fetch(
         return Err(format!("fetch: {} of {count} acknowledged messages were read", received.count));
     }
     Ok(Measured { messages: count, seconds, ..Measured::default() })
+}
+
+/// Reads and verifies the messages of `flow` until it has ended.
+///
+/// # Errors
+/// A message is missing, corrupt, duplicated or out of order.
+pub async fn follow(mut consumer: Consumer, payloads: &Payloads, flow: &Flow) -> Result<(), String> {
+    let (mut received, mut progress) = (Verifier::new(COUNT_MAX), (0, Instant::now()));
+    loop {
+        let reading = async {
+            while !flow.has_ended() {
+                let event = consumer.next().await.map_err(|error| format!("consume: {error}"))?;
+                flow.consumed(received.take(payloads, &event.ok_or("the consumer stopped")?)?);
+            }
+            Ok::<_, String>(())
+        };
+        // The load may end while the consumer waits.
+        if let Ok(outcome) = timeout(Duration::from_millis(100), reading).await {
+            return outcome;
+        }
+        if received.count > progress.0 {
+            progress = (received.count, Instant::now());
+        } else if progress.1.elapsed() > IDLE_TIMEOUT {
+            return Err(format!("received {} messages, then none for 30 s", received.count));
+        }
+    }
 }
 
 /// Publishes `rate` messages per second while a consumer reads the same topic or one derived from it. Measures the

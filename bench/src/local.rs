@@ -243,11 +243,12 @@ impl<'a> Bench<'a> {
         for _ in 0..self.args.rounds {
             let write_and_read = async |topic: &str| {
                 let written = self.measured(load::publish(client, topic, &work)).await?;
-                Ok((written, self.measured(load::fetch(client, topic, payloads, written.measured.messages, 0)).await?))
+                Ok((written, self.measured(load::fetch(client, topic, payloads, written.measured.messages)).await?))
             };
             let (written, read) = self.with_topic("events", write_and_read).await?;
             add("publish", written);
-            let one = async |topic: &str| load::publish_one_at_a_time(client, topic, 1, payloads, pace.time).await;
+            let one =
+                async |topic: &str| load::publish_one_at_a_time(client, topic, 1, payloads, pace.time, None).await;
             add("publish-one-at-a-time", self.round("events", one).await?);
             add("fetch", read);
             let rate = self.args.rate;

@@ -1,7 +1,8 @@
 //! The command line and hardware that every report states.
 
 /// Options that name local paths. They are omitted from the reported command.
-const PATH_OPTIONS: [&str; 5] = ["--arqon", "--nats-server", "--kafka-libs", "--dir", "--python"];
+const PATH_OPTIONS: [&str; 7] =
+    ["--arqon", "--before", "--after", "--nats-server", "--kafka-libs", "--dir", "--python"];
 
 /// The last two lines of a text report.
 pub fn footer() -> String {
@@ -36,7 +37,8 @@ pub fn hardware() -> String {
     format!("{cpus} CPUs{model}{memory}, Linux {}", rustix::system::uname().release().to_string_lossy())
 }
 
-fn proc_field(path: &str, name: &str) -> Option<String> {
+/// The value of the line `name: value` in a file of /proc.
+pub fn proc_field(path: &str, name: &str) -> Option<String> {
     let text = std::fs::read_to_string(path).ok()?;
     let (_, value) = text.lines().filter_map(|line| line.split_once(':')).find(|(key, _)| key.trim() == name)?;
     Some(value.trim().to_owned())

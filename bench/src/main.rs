@@ -3,15 +3,14 @@
 //! | command | measures |
 //! |---|---|
 //! | `self` | a local cluster of 1 or 3 nodes compared with the raw disk, or the user's cluster (module `local`) |
-//! | `nats`, `kafka` | the same workloads on ArqonBus and on NATS JetStream or Kafka (module `compare`) |
-//! | `builds`, `backends` | the same workloads on two ArqonBus binaries, or with and without io_uring |
+//! | `compare`, `nats`, `kafka` | sustained workloads on ArqonBus, NATS JetStream and Kafka (module `compare`) |
+//! | `builds`, `backends`, `control`, `run` | the same on two binaries, two I/O backends, or one binary twice or once |
 //! | `failover` | how long a producer waits when its leader fails, compared with NATS and Kafka |
 //! | `circuits` | circuits, compared with a NATS client that copies one stream to another |
 //! | `queue` | job options, scheduled jobs and replays |
 //! | `shield` | the cost of policy evaluation |
 //! | `quotas` | one tenant's latency while another floods the cluster |
 //! | `python` | the Python SDK, compared with the Rust SDK and nats-py |
-//! | `rounds` | ways to fsync many files |
 //! | `scale` | many partitions, restarts, catch-up readers and misbehaving clients |
 //! | `archive` | the cost of archiving to MinIO, and of reading from it |
 //!
@@ -36,7 +35,6 @@ mod queue;
 mod quotas;
 mod release;
 mod report;
-mod rounds;
 mod scale;
 mod shield;
 mod sync;
@@ -60,16 +58,12 @@ enum Command {
     /// Measure throughput, latency and CPU of a local cluster, or of your own with --servers
     #[command(name = "self")]
     Local(local::LocalArgs),
-    /// Compare ways to fsync writes to many files
-    Rounds(rounds::RoundsArgs),
+    #[command(flatten)]
+    Comparison(compare::Comparison),
     /// Measure scaling with partition count, log size and misbehaving clients
     Scale(scale::ScaleArgs),
     /// Measure the cost of archiving to a local MinIO, and of reading from it
     Archive(archive::ArchiveArgs),
-    /// Compare ArqonBus with NATS JetStream
-    Nats(compare::NatsArgs),
-    /// Compare ArqonBus with Apache Kafka
-    Kafka(compare::KafkaArgs),
     /// Measure how long a producer waits when its leader freezes, dies or shuts down, beside NATS and Kafka
     Failover(failover::FailoverArgs),
     /// Measure throughput, latency and idle cost of circuits
@@ -82,10 +76,6 @@ enum Command {
     Quotas(quotas::QuotasArgs),
     /// Compare the Python SDK with the Rust SDK and nats-py
     Python(python::PythonArgs),
-    /// Compare two ArqonBus binaries
-    Builds(compare::BuildsArgs),
-    /// Compare the io_uring backend with the plain one, which most containers get
-    Backends(compare::BackendsArgs),
 }
 
 impl Command {
@@ -104,8 +94,7 @@ impl Command {
                 let as_json = args.json;
                 archive::run(args).await.map(|table| if as_json { table.json() } else { table.table() })
             }
-            Self::Nats(args) => compare::nats(args).await,
-            Self::Kafka(args) => compare::kafka(args).await,
+            Self::Comparison(comparison) => compare::run(comparison).await,
             Self::Failover(args) => {
                 let as_json = args.json;
                 failover::run(args).await.map(|table| if as_json { table.json() } else { table.table() })
@@ -129,12 +118,6 @@ impl Command {
             Self::Python(args) => {
                 let as_json = args.json;
                 python::run(args).await.map(|table| if as_json { table.json() } else { table.table() })
-            }
-            Self::Builds(args) => compare::builds(args).await,
-            Self::Backends(args) => compare::backends(args).await,
-            Self::Rounds(args) => {
-                let as_json = args.json;
-                rounds::run(args).await.map(|rounds| if as_json { rounds.json() } else { rounds.table() })
             }
             Self::Scale(args) => {
                 let as_json = args.json;

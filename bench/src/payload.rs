@@ -1,4 +1,4 @@
-//! Incompressible, distinct payloads that a reader can verify.
+//! Distinct payloads that a reader can verify: incompressible bytes, or JSON.
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
@@ -18,8 +18,44 @@ const POOL_SIZE: usize = 1 << 20;
 pub struct Payloads {
     size: usize,
     pool: Vec<u8>,
-    /// Whether payloads are JSON documents.
-    is_json: bool,
+    kind: Kind,
+}
+
+enum Kind {
+    Random,
+    Pulse,
+    Event,
+}
+
+/// Events repeat after this many, apart from their ids. That is far more than a compressor sees at once.
+pub const EVENT_COUNT: u64 = 16_384;
+/// Where an event has its index, in hexadecimal.
+const EVENT_ID: std::ops::Range<usize> = 7..23;
+
+/// A shop's order of `size` bytes, with the mix of fixed names, small vocabularies and random ids of real events.
+fn event(rng: &mut StdRng, size: usize) -> String {
+    let mut text = format!(
+        r#"{{"id":"0000000000000000","type":"order.{}","time_ms":{},"trace":"{:032x}","customer":{},"items":["#,
+        ["created", "paid", "packed", "shipped"][rng.random_range(0..4usize)],
+        1_790_000_000_000 + rng.random_range(0..60_000u64),
+        rng.random::<u128>(),
+        rng.random_range(0..1_000_000u32),
+    );
+    loop {
+        let product = rng.random_range(0..5_000usize);
+        let item = format!(
+            r#"{{"sku":"SKU-{product:05}","category":"{}","quantity":{},"price":{}.99,"warehouse":"{}"}},"#,
+            ["books", "garden", "electronics", "clothing", "toys", "groceries", "sports"][product % 7],
+            rng.random_range(1..6u32),
+            product % 199,
+            ["Leipzig", "Lyon", "Reno", "Osaka"][rng.random_range(0..4usize)],
+        );
+        if text.len() + item.len() >= size {
+            let text = text.trim_end_matches(',').to_owned() + "]}";
+            return format!("{text:size$}");
+        }
+        text += &item;
+    }
 }
 
 /// Prefix and suffix of a JSON payload: a pulse that every policy allows.
@@ -31,14 +67,27 @@ impl Payloads {
         assert!(size >= SIZE_MIN, "payload size {size} is below {SIZE_MIN}");
         let mut pool = vec![0; POOL_SIZE + size];
         StdRng::seed_from_u64(seed).fill(&mut pool[..]);
-        Self { size, pool, is_json: false }
+        Self { size, pool, kind: Kind::Random }
     }
 
     /// JSON documents of `size` bytes, mostly random digits. They have no index and cannot be verified.
     pub fn json(seed: u64, size: usize) -> Self {
-        let mut payloads = Self { is_json: true, ..Self::new(seed, size) };
+        let mut payloads = Self { kind: Kind::Pulse, ..Self::new(seed, size) };
         payloads.pool.iter_mut().for_each(|byte| *byte = b'0' + *byte % 10);
         payloads
+    }
+
+    /// Realistic JSON events of `size` bytes, at least 256.
+    pub fn events(seed: u64, size: usize) -> Self {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let pool: String = (0..EVENT_COUNT).map(|_| event(&mut rng, size)).collect();
+        Self { size, pool: pool.into_bytes(), kind: Kind::Event }
+    }
+
+    /// The parts of an event before and after its id.
+    fn around_id(&self, index: u64) -> (&[u8], &[u8]) {
+        let event = &self.pool[(index % EVENT_COUNT) as usize * self.size..][..self.size];
+        (&event[..EVENT_ID.start], &event[EVENT_ID.end..])
     }
 
     fn random(&self, index: u64) -> &[u8] {
@@ -61,18 +110,31 @@ impl Payloads {
 
     /// Appends the payload of message `index`.
     pub fn append(&self, index: u64, out: &mut Vec<u8>) {
-        if self.is_json {
-            out.extend_from_slice(JSON[0]);
-            out.extend_from_slice(&self.random(index)[..self.size - JSON[0].len() - JSON[1].len()]);
-            out.extend_from_slice(JSON[1]);
-            return;
+        match self.kind {
+            Kind::Random => {
+                out.extend_from_slice(&index.to_le_bytes());
+                out.extend_from_slice(self.random(index));
+            }
+            Kind::Pulse => {
+                out.extend_from_slice(JSON[0]);
+                out.extend_from_slice(&self.random(index)[..self.size - JSON[0].len() - JSON[1].len()]);
+                out.extend_from_slice(JSON[1]);
+            }
+            Kind::Event => {
+                let (before, after) = self.around_id(index);
+                out.extend_from_slice(before);
+                out.extend((0..16u32).rev().map(|digit| b"0123456789abcdef"[(index >> (4 * digit)) as usize % 16]));
+                out.extend_from_slice(after);
+            }
         }
-        out.extend_from_slice(&index.to_le_bytes());
-        out.extend_from_slice(self.random(index));
     }
 
     /// Returns the payload's index, or `None` if it is corrupt.
     pub fn check(&self, payload: &[u8]) -> Option<u64> {
+        if matches!(self.kind, Kind::Event) {
+            let index = u64::from_str_radix(std::str::from_utf8(payload.get(EVENT_ID)?).ok()?, 16).ok()?;
+            return (self.around_id(index) == (&payload[..EVENT_ID.start], &payload[EVENT_ID.end..])).then_some(index);
+        }
         let (index, random) = payload.split_first_chunk::<INDEX_SIZE>()?;
         let index = u64::from_le_bytes(*index);
         (random == self.random(index)).then_some(index)
@@ -82,6 +144,16 @@ impl Payloads {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn events_are_json_and_can_be_verified() {
+        let payloads = Payloads::events(1, 512);
+        let mut payload = payloads.make(0xabcde);
+        assert_eq!(serde_json::from_slice::<serde_json::Value>(&payload).unwrap()["id"], "00000000000abcde");
+        assert_eq!((payload.len(), payloads.check(&payload)), (512, Some(0xabcde)));
+        payload[300] ^= 1;
+        assert_eq!(payloads.check(&payload), None);
+    }
 
     #[test]
     fn verification_returns_the_index_and_detects_corruption() {

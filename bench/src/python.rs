@@ -6,7 +6,7 @@
 //! | `send` | single sends without waiting, compared with nats-py's `publish_async` |
 //! | `work` | leasing and acknowledging jobs, compared with a nats-py pull consumer |
 //! | `handler` | an operator's CPU time per job with a trivial handler |
-//! | `map` | `bus.map` of trivial jobs, with a Python operator in another process |
+//! | `map` | `bus.map` of trivial jobs, with a Python operator in another process, compared with `batches` |
 
 use std::{
     path::{Path, PathBuf},
@@ -48,6 +48,9 @@ pub struct PythonArgs {
     /// Number of rounds; the order alternates and medians are reported
     #[arg(long, value_name = "N", default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..=99))]
     rounds: u32,
+    /// Number of ArqonBus nodes; NATS always has one
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=5))]
+    nodes: u32,
     /// Python interpreter with arqonbus and nats-py installed
     #[arg(long, value_name = "FILE", default_value = "python3")]
     python: PathBuf,
@@ -69,7 +72,7 @@ fn text(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
-/// State shared by the cases. Each side has one node, because the clients are under test.
+/// State shared by the cases. By default each side has one node, because the clients are under test.
 struct Bench<'a> {
     args: &'a PythonArgs,
     count: u64,
@@ -94,7 +97,7 @@ pub async fn run(args: PythonArgs) -> Result<Table, String> {
         true => Some(servers(&args, temporary.path()).await?),
         false => None,
     };
-    let cluster = Cluster::start(arqon, &temporary.path().join("arqon"), 1).await.map_err(text)?;
+    let cluster = Cluster::start(arqon, &temporary.path().join("arqon"), args.nodes).await.map_err(text)?;
     let client = connect(&cluster).await?;
     let count = args.thousands * BATCH;
     let mut bench = Bench { args: &args, count, program, cluster, client, servers, lines: Lines::default() };
@@ -168,17 +171,26 @@ impl Bench<'_> {
             let before = cpu::seconds(&pids)?;
             let [seconds, client_seconds, size] = self.python_figures("map", round).await?;
             let node_seconds = cpu::seconds(&pids)? - before;
-            rounds.push([count / seconds, node_seconds / count * 1e6, client_seconds / count * 1e6, size / count]);
+            // The case `batches` has used the lower numbers in its topics' names.
+            let ratio = self.python("batches", self.args.rounds + round).await? / seconds;
+            rounds.push([
+                count / seconds,
+                ratio * 100.0,
+                node_seconds / count * 1e6,
+                client_seconds / count * 1e6,
+                size / count,
+            ]);
         }
         let figures = [
             ("jobs", "1/s"),
+            ("jobs / publish_many", "%"),
             ("node CPU per job", "us"),
             ("client CPU per job", "us"),
             ("client memory per point", "B"),
         ];
         for (index, (figure, unit)) in figures.into_iter().enumerate() {
             let values: Vec<f64> = rounds.iter().map(|round| round[index]).collect();
-            self.lines.push(Line::new("map", figure, median(&values), unit));
+            self.lines.push(Line::new("map", figure, median(&values), unit).remark(format!("rounds: {values:.1?}")));
         }
         Ok(())
     }

@@ -153,11 +153,11 @@ impl Report {
     }
 }
 
-/// Returns the median; for an even count, the upper of the two middle values.
+/// Returns the median; for an even count, the mean of the two middle values.
 pub fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
-    percentile(&sorted, 0.5)
+    sorted.get(sorted.len() / 2).map_or(0.0, |upper| upper.midpoint(sorted[(sorted.len() - 1) / 2]))
 }
 
 /// Returns the quantile `part` (0 to 1) of a sorted list, or 0 if it is empty.

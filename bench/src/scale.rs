@@ -8,7 +8,7 @@
 //! | `greedy` | node memory at full load with misbehaving clients |
 //! | `cgroup` | the same under a cgroup memory limit |
 
-mod cgroup;
+pub mod cgroup;
 mod greedy;
 mod growth;
 pub mod process;

@@ -8,13 +8,3 @@ pub enum Sync {
     /// Before every acknowledgement.
     Always,
 }
-
-impl Sync {
-    /// The mode's name in reports.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Default => "default",
-            Self::Always => "always",
-        }
-    }
-}

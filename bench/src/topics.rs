@@ -71,7 +71,8 @@ impl Topics {
         output.map(|_| ()).map_err(|error| format!("cannot {verb} topic {topic}: {error}"))
     }
 
-    fn output(&self, arguments: &[&str]) -> Result<Vec<u8>, String> {
+    /// Runs `arqon` and returns its output. Blocks the thread.
+    pub fn output(&self, arguments: &[&str]) -> Result<Vec<u8>, String> {
         let mut command = Command::new(&self.arqon);
         command.args(arguments).args(["--server", &self.servers]).stdin(Stdio::null());
         // Ctrl-C must not interrupt it, or the benchmark would not know which topics exist.

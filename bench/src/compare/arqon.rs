@@ -3,29 +3,36 @@
 use std::{
     path::{Path, PathBuf},
     process::Stdio,
+    sync::Arc,
     time::Duration,
 };
 
 use arqon_jepsen::Cluster;
-use arqon_sdk::{Client, Job, Options, WorkerOptions};
-use futures_util::{StreamExt, stream::FuturesUnordered};
+use arqon_sdk::{Client, NewEvent, Options, ProducerOptions, Start, WorkerOptions};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     process::{Child, Command},
-    time::{Instant, timeout},
+    time::timeout,
 };
 
-use super::cases::Setting;
+use super::{
+    cases::{Case, Work},
+    text,
+};
 use crate::{
-    load::{self, Latencies, Measured, Verifier},
+    load::{self, COUNT_MAX, Flow, Jobs, Pace},
     payload::Payloads,
+    scale::publish::{Load, Partitioning, windowed_in},
     topics::Topics,
 };
 
 /// Timeout for the Shield to report that it is ready.
 const SHIELD_START_TIMEOUT: Duration = Duration::from_secs(20);
-/// A round fails if no job arrives for this long.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+const EVENTS: &str = "bench.events";
+const JOBS: &str = "bench.jobs";
+/// Limits that are checked for every job but never reached, so that only their cost is measured.
+const LIMITS: &str = "--fair --concurrency 10000 --key-concurrency 100 --rate 1000000/s";
+const LABELS: [&str; 4] = ["gpu", "cpu", "eu", "us"];
 
 /// What an ArqonBus side runs.
 #[derive(Clone)]
@@ -47,11 +54,11 @@ impl Build {
 
 /// A running cluster with a connected client.
 pub struct ArqonBus {
-    name: &'static str,
     cluster: Cluster,
     topics: Topics,
-    data: PathBuf,
     client: Client,
+    /// One connection for each worker.
+    workers: Vec<Client>,
     shield: Option<Shield>,
 }
 
@@ -61,17 +68,13 @@ struct Shield {
     client: Client,
 }
 
-fn text(error: impl std::fmt::Display) -> String {
-    error.to_string()
-}
-
 impl ArqonBus {
     /// Starts `nodes` nodes with their data under `dir`, and optionally a Shield.
     ///
     /// # Errors
     /// A server fails to start.
     pub async fn start(build: Build, dir: &Path, nodes: usize, with_shield: bool) -> Result<Self, String> {
-        let Build { name, arqon, plain_io } = build;
+        let Build { arqon, plain_io, .. } = build;
         let cluster = Cluster::start_with_backend(arqon.clone(), dir, nodes as u32, plain_io).await.map_err(text)?;
         let data = newest_cluster(dir)?;
         let client = connect(cluster.server(), cluster.token()).await?;
@@ -80,12 +83,7 @@ impl ArqonBus {
             false => None,
         };
         let topics = Topics { arqon, servers: cluster.server().to_owned(), token: Some(cluster.token().to_owned()) };
-        Ok(Self { name, cluster, topics, data, client, shield })
-    }
-
-    /// Label in reports.
-    pub fn name(&self) -> &'static str {
-        self.name
+        Ok(Self { cluster, topics, client, workers: Vec::new(), shield })
     }
 
     /// The nodes.
@@ -105,11 +103,6 @@ impl ArqonBus {
         pids
     }
 
-    /// Each node's log root.
-    pub fn logs(&self) -> Vec<PathBuf> {
-        self.cluster.nodes().iter().map(|number| self.data.join(format!("node-{number}/logs"))).collect()
-    }
-
     /// Returns the Shield's client if requested and available, otherwise the direct client.
     pub fn client(&self, through_shield: bool) -> &Client {
         match &self.shield {
@@ -118,10 +111,77 @@ impl ArqonBus {
         }
     }
 
-    /// Creates and deletes topics.
-    pub fn topics(&self) -> &Topics {
-        &self.topics
+    /// Creates the topic of `case` with `retention_size` bytes per partition, and connects its workers.
+    pub(super) async fn prepare(&mut self, case: Case, retention_size: u64) -> Result<(), String> {
+        let arqon = |command: String| self.topics.output(&command.split(' ').collect::<Vec<_>>());
+        let topic = if case.is_queue() { JOBS } else { EVENTS };
+        arqon(format!("topic create {topic} --partitions {} --retention-bytes {retention_size}", case.partitions))?;
+        let worker_count = match case.work {
+            Work::Jobs(count) => count,
+            Work::LimitedJobs => arqon(format!("queue set {JOBS} {LIMITS}")).map(|_| 1)?,
+            _ => return Ok(()),
+        };
+        arqon(format!("topic alter bench.results --retention-bytes {retention_size}"))?;
+        for _ in 0..worker_count {
+            self.workers.push(connect(self.cluster.server(), self.cluster.token()).await?);
+        }
+        Ok(())
     }
+
+    /// Runs one load with the SDK's default linger and batch size.
+    pub(super) async fn run(&self, case: Case, payloads: &Arc<Payloads>, flow: &Arc<Flow>) -> Result<(), String> {
+        let pace = Pace { window: case.window, linger: ProducerOptions::default().linger, time: flow.schedule.time() };
+        match case.work {
+            Work::Publish | Work::Load(_) => self.publish(case, pace, payloads, flow).await,
+            Work::OneAtATime => {
+                load::publish_one_at_a_time(&self.client, EVENTS, case.partitions, payloads, pace.time, Some(flow))
+                    .await
+                    .map(drop)
+            }
+            Work::Jobs(_) | Work::LimitedJobs => {
+                let mut jobs = Jobs { workers: Vec::new(), with_options: |event, _| event, flow: Some(flow) };
+                // A spare slot keeps a lease request waiting for the next job.
+                let parallelism = case.window.max(2) / self.workers.len();
+                for client in &self.workers {
+                    let options = WorkerOptions { parallelism, ..WorkerOptions::default() };
+                    jobs.workers.push(client.worker(JOBS, options).await.map_err(text)?);
+                }
+                if case.work == Work::LimitedJobs {
+                    jobs.workers[0].set_labels(LABELS.map(str::to_owned).to_vec()).map_err(text)?;
+                    jobs.with_options = with_key_fairness_and_label;
+                }
+                jobs.run(&self.client, JOBS, payloads, pace, COUNT_MAX).await.map(drop)
+            }
+        }
+    }
+
+    async fn publish(&self, case: Case, pace: Pace, payloads: &Arc<Payloads>, flow: &Arc<Flow>) -> Result<(), String> {
+        let reader = connect(self.client_address(), self.cluster.token()).await?;
+        let consumer = load::consumer(&reader, EVENTS, Start::Latest, false).await?;
+        let reading = tokio::spawn({
+            let (payloads, flow) = (payloads.clone(), flow.clone());
+            async move { load::follow(consumer, &payloads, &flow).await.inspect_err(|_| flow.end_at(0)) }
+        });
+        let (client, Pace { window, linger, time }) = (self.client(case.is_websocket), pace);
+        let published = if case.partitions > 1 {
+            let load = Load { spread: Partitioning::Keyed, window, linger, time, count_max: COUNT_MAX };
+            windowed_in(Some(flow), client, EVENTS, payloads, load).await.and_then(|all| all.require_all_acked())
+        } else {
+            // The buffer is so large that the window is the limit.
+            let options =
+                ProducerOptions { compression: case.compression(), buffer_size: 256 << 20, ..Default::default() };
+            let work = load::Publish { payloads, options, window, time, count_max: COUNT_MAX, flow: Some(flow) };
+            load::publish(client, EVENTS, &work).await
+        };
+        flow.end_at(published.as_ref().map_or(0, |measured| measured.messages));
+        reading.await.map_err(text)?.and(published).map(drop)
+    }
+}
+
+/// The counts are coprime, so that all combinations occur.
+fn with_key_fairness_and_label(event: NewEvent, index: u64) -> NewEvent {
+    let event = event.key((index % 997).to_le_bytes().to_vec()).fairness_key(format!("team-{}", index % 11));
+    event.needs([LABELS[index as usize % LABELS.len()]])
 }
 
 async fn connect(server: &str, token: &str) -> Result<Client, String> {
@@ -163,80 +223,4 @@ fn newest_cluster(dir: &Path) -> Result<PathBuf, String> {
     let clusters = entries.filter_map(|entry| entry.ok().map(|entry| entry.path()));
     let newest = clusters.filter(|path| path.join("node-1.toml").is_file()).max();
     newest.ok_or_else(|| format!("no cluster directory in {}", dir.display()))
-}
-
-/// Reads and verifies the `count` messages of a topic from the start, repeating until `time` is up.
-///
-/// # Errors
-/// A message is missing, corrupt, duplicated or out of order.
-pub async fn fetch(
-    client: &Client,
-    topic: &str,
-    payloads: &Payloads,
-    count: u64,
-    setting: Setting,
-    time: Duration,
-) -> Result<Measured, String> {
-    let begin = Instant::now();
-    let mut all = Measured::default();
-    while all.messages == 0 || begin.elapsed() < time {
-        let pass = load::fetch(client, topic, payloads, count, setting.batch_size as u32).await?;
-        all.messages += pass.messages;
-        all.seconds += pass.seconds;
-    }
-    Ok(all)
-}
-
-/// Leases jobs for at most `time` and acknowledges each without a result. Only confirmed acknowledgements count, and
-/// each job's latency is that of its batch's confirmation.
-///
-/// # Errors
-/// A payload is corrupt, or an acknowledgement is not confirmed.
-pub async fn queue(
-    client: &Client,
-    topic: &str,
-    payloads: &Payloads,
-    count: u64,
-    setting: Setting,
-    time: Duration,
-) -> Result<Measured, String> {
-    let group = format!("g{:08x}", rand::random::<u32>());
-    let options = WorkerOptions { group, parallelism: setting.window, ..WorkerOptions::default() };
-    let mut worker = client.worker(topic, options).await.map_err(text)?;
-    let mut latencies = Latencies::new();
-    let mut received = Verifier::in_any_order(count);
-    let mut acks = FuturesUnordered::new();
-    let mut confirmed = 0;
-    let begin = Instant::now();
-    let mut taking = true;
-    while taking || !acks.is_empty() {
-        tokio::select! {
-            jobs = timeout(IDLE_TIMEOUT, worker.next_many(setting.window)), if taking => {
-                let jobs = jobs.map_err(|_| format!("timed out after {} jobs", received.count()))?.map_err(text)?;
-                let jobs = jobs.ok_or("the worker stopped before it received all jobs")?;
-                for job in &jobs {
-                    received.take(payloads, &job.event)?;
-                }
-                acks.push(acknowledge(jobs, Instant::now()));
-            }
-            Some(acknowledged) = acks.next() => {
-                let (count, latency) = acknowledged?;
-                latencies.record_many(latency, count);
-                confirmed += count;
-            }
-        }
-        taking = taking && received.count() < count && begin.elapsed() < time;
-    }
-    let seconds = begin.elapsed().as_secs_f64();
-    worker.stop(IDLE_TIMEOUT).await;
-    Ok(latencies.measured(confirmed, seconds))
-}
-
-/// Acknowledges `jobs` and returns their number and the time from `begin` to the confirmation.
-async fn acknowledge(jobs: Vec<Job>, begin: Instant) -> Result<(u64, Duration), String> {
-    let count = jobs.len() as u64;
-    match Job::ack_all(jobs).await.first() {
-        Some((job, error)) => Err(format!("cannot acknowledge {job:?}: {error}")),
-        None => Ok((count, begin.elapsed())),
-    }
 }

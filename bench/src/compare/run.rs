@@ -1,91 +1,126 @@
-//! `arqon-bench nats` and `arqon-bench kafka`: run each case on ArqonBus and on the other system.
+//! Chooses the sides of a comparison, and gives each its turns.
 
-use std::time::Duration;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::{
-    Build, KafkaArgs, NatsArgs, Report, RunArgs,
-    cases::{self, Case, Peer},
-    page,
-    report::Row,
-    testbed::{PeerProgram, Testbed},
+    Build, Comparison, RunArgs, cases, delay, page,
+    report::{CONTROL, Report},
+    side::System,
+    text,
+    turn::{self, Turn},
 };
-use crate::{disk, kafka::Jars, local::temporary_directory, nats::NatsBinary, process::blocking, release};
+use crate::{
+    disk::DiskProbe, kafka::Jars, local::temporary_directory, nats::NatsBinary, process::blocking, release, sync::Sync,
+};
 
-/// Bytes that each of three writers appends to measure the disk.
-const DISK_PROBE_SIZE: usize = 256 << 20;
-
-/// Compares with NATS and returns the report.
+/// Runs a comparison and returns the report.
 ///
 /// # Errors
-/// A case failed. A run that fails verification reports no figures.
-pub async fn nats(args: NatsArgs) -> Result<String, String> {
-    let chosen = cases::chosen(&args.run.cases, Some(Peer::Nats))?;
-    let program = blocking(move || NatsBinary::find(args.nats_server.as_deref())).await?;
-    run(&args.run, &chosen, PeerProgram::Nats(program), !args.nats_only, Duration::ZERO).await
+/// A turn or the control failed. The other results are still printed.
+pub async fn run(comparison: Comparison) -> Result<String, String> {
+    let (args, has_peers) = match &comparison {
+        Comparison::Compare(peers) | Comparison::Nats(peers) | Comparison::Kafka(peers) => (&peers.run, true),
+        Comparison::Builds { run, .. }
+        | Comparison::Backends(run)
+        | Comparison::Control(run)
+        | Comparison::Run(run) => (run, false),
+    };
+    let mut chosen = cases::chosen(&args.cases)?;
+    match &comparison {
+        _ if !args.cases.is_empty() => {}
+        Comparison::Control(_) => chosen = vec![cases::PUBLISH],
+        Comparison::Nats(_) => chosen.retain(|case| case.on_nats),
+        Comparison::Kafka(_) => chosen.retain(|case| case.on_kafka),
+        _ => {}
+    }
+    let systems = systems(&comparison, args).await?;
+    // A thousand workers have a connection each.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).map_err(text)?;
+
+    let temporary = temporary_directory(args.dir.as_deref())?;
+    let (mut disk, mut report) = (DiskProbe::new(temporary.path())?, Report::new(args, &systems));
+    if disk.is_tmpfs() {
+        report.warn("the data directory is on tmpfs, so no disk is measured; choose another with --dir".to_owned());
+    }
+    if args.quick {
+        report.warn("--quick does not reach a steady state".to_owned());
+    }
+    match turn::cgroup(args, 0) {
+        Ok(_) => report.memory_limit_mib = Some(args.memory_mib),
+        Err(error) => report.warn(format!("no memory limit could be set: {error}")),
+    }
+    if chosen.iter().any(|case| case.round_trip.is_some())
+        && let Err(error) = delay::check()
+    {
+        report.warn(format!("the rtt cases are not measured: {error}"));
+        chosen.retain(|case| case.round_trip.is_none());
+    }
+
+    let mut order: Vec<&System> = systems.iter().collect();
+    for group in chosen.chunk_by(|_, next| next.is_load()) {
+        for _ in 0..args.rounds {
+            for &system in order.iter().filter(|system| system.runs(&group[0], has_peers)) {
+                disk.measure()?;
+                let cases = group.iter().copied().filter(|case| system.runs(case, has_peers)).collect();
+                let limits_memory = report.memory_limit_mib.is_some();
+                let turn = Turn { args: args.clone(), system: system.clone(), cases, limits_memory };
+                match turn.run().await {
+                    Ok(rounds) => {
+                        group.iter().zip(rounds).for_each(|(case, round)| report.add(*case, system.name(), round))
+                    }
+                    Err(error) => report.fail(format!("{} on {}: {error}", group[0].name, system.name())),
+                }
+            }
+            order.reverse();
+        }
+    }
+    report.finish(systems[0].name(), disk.disk().mb_per_s);
+    conclude(args, &report)
 }
 
-/// Compares with Kafka and returns the report.
-///
-/// # Errors
-/// As [`nats`].
-pub async fn kafka(args: KafkaArgs) -> Result<String, String> {
-    let chosen = cases::chosen(&args.run.cases, Some(Peer::Kafka))?;
-    let jars = blocking(move || Jars::find(args.kafka_libs.as_deref())).await?;
-    run(&args.run, &chosen, PeerProgram::Kafka(jars), true, args.warm_up).await
+fn conclude(args: &RunArgs, report: &Report) -> Result<String, String> {
+    let output = if args.json { serde_json::to_string(report).map_err(text)? } else { page::markdown(report) };
+    let mut failures = report.failures.clone();
+    failures.extend(args.page.as_ref().and_then(|dir| page::write(dir, report).err()));
+    if failures.is_empty() {
+        return Ok(output);
+    }
+    println!("{output}");
+    Err(failures.join("; "))
 }
 
-async fn run(
-    args: &RunArgs,
-    chosen: &[Case],
-    program: PeerProgram,
-    with_arqon: bool,
-    warm_up: Duration,
-) -> Result<String, String> {
+/// The sides. Ratios divide the first by each of the others.
+async fn systems(comparison: &Comparison, args: &RunArgs) -> Result<Vec<System>, String> {
     let arqon = release::find_arqon(args.arqon.clone()).await?;
-    let builds = Vec::from_iter(with_arqon.then(|| Build::new("arqon", arqon)));
-    let temporary = temporary_directory(args.load.dir.as_deref())?;
-    if disk::DiskProbe::new(temporary.path())?.is_tmpfs() {
-        eprintln!("warning: the data directory is on tmpfs, so no disk is measured; choose another with --dir");
-    }
-    let (peer, version) = match &program {
-        PeerProgram::Nats(binary) => (Peer::Nats, binary.version.clone()),
-        PeerProgram::Kafka(jars) => (Peer::Kafka, jars.version.clone()),
-    };
-    let load = args.load.of(args.plan());
-    let mut report = Report { peer: Some((peer, version)), ..Report::new(&load) };
-    for nodes in [3, 1] {
-        let cases_for_size: Vec<&Case> = chosen.iter().filter(|case| case.nodes == nodes).collect();
-        if cases_for_size.is_empty() {
-            continue;
+    let ours = |name| System::ArqonBus(Build::new(name, arqon.clone()));
+    let (peers, has_nats, has_kafka) = match comparison {
+        Comparison::Run(_) => return Ok(vec![ours("arqon")]),
+        Comparison::Control(_) => return Ok(vec![ours("arqon"), ours(CONTROL)]),
+        Comparison::Backends(_) => {
+            let plain = Build { name: "plain", arqon: arqon.clone(), plain_io: true };
+            return Ok(vec![System::ArqonBus(plain), ours("default")]);
         }
-        let dir = temporary.path().join(format!("nodes-{nodes}"));
-        let testbed = Testbed::start(load, &builds, Some(&program), &dir, &cases_for_size).await?;
-        testbed.warm_up(&cases_for_size, warm_up).await.map_err(|error| format!("warm-up: {error}"))?;
-        for case in cases_for_size {
-            let rows = rows(&testbed, case, peer, &mut report).await;
-            report.cases.extend(rows.map_err(|error| format!("{}: {error}", case.name))?);
+        Comparison::Builds { before, .. } => {
+            release::check(before).await.map_err(|error| format!("--before: {error}"))?;
+            return Ok(vec![ours("after"), System::ArqonBus(Build::new("before", before.clone()))]);
         }
-        drop(testbed);
-        // Free the disk space for the next servers. Leftovers are removed with the temporary directory.
-        let _ = std::fs::remove_dir_all(&dir);
-    }
-    let dir = temporary.path().to_owned();
-    let seconds = blocking(move || disk::copies_seconds(&dir, 3, DISK_PROBE_SIZE)).await?;
-    report.disk_mb_per_s = 3.0 * DISK_PROBE_SIZE as f64 / 1e6 / seconds;
-    if let Some(dir) = &args.page {
-        eprintln!("wrote {}", page::write(dir, &report)?.display());
-    }
-    Ok(if args.json { report.json() } else { report.table() })
-}
-
-/// Runs a case and returns one row per sync mode of the other system.
-async fn rows(testbed: &Testbed, case: &Case, peer: Peer, report: &mut Report) -> Result<Vec<Row>, String> {
-    let sides = testbed.sides(case);
-    let outcomes = testbed.case(case, &sides, false, report).await?;
-    let figures = |sync| {
-        let mut all = sides.iter().zip(&outcomes);
-        all.find(|(side, _)| side.sync() == sync).map(|(_, outcome)| outcome.figures.clone())
+        Comparison::Compare(peers) => (peers, true, true),
+        Comparison::Nats(peers) => (peers, true, false),
+        Comparison::Kafka(peers) => (peers, false, true),
     };
-    let row = |&(sync, target)| Some(Row::new(case, (peer, sync), target, figures(None), figures(Some(sync))?));
-    Ok(case.against(peer).iter().filter_map(row).collect())
+    let syncs: &[Sync] = if peers.fsync { &[Sync::Default, Sync::Always] } else { &[Sync::Default] };
+    let (mut systems, server, libs) = (vec![ours("arqon")], peers.nats_server.clone(), peers.kafka_libs.clone());
+    if has_nats {
+        let binary = blocking(move || NatsBinary::find(server.as_deref())).await?;
+        systems.extend(syncs.iter().map(|sync| System::Nats(binary.clone(), *sync)));
+    }
+    if has_kafka {
+        let jars = blocking(move || Jars::find(libs.as_deref())).await?;
+        systems.extend(syncs.iter().map(|sync| System::Kafka(jars.clone(), *sync)));
+    }
+    if has_nats && has_kafka {
+        systems.push(ours(CONTROL));
+    }
+    Ok(systems)
 }

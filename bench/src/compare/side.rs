@@ -1,267 +1,261 @@
 //! A system under test, and how it runs each workload.
 
-use std::{sync::Arc, time::Duration};
+use std::{fmt, path::Path, sync::Arc};
 
-use arqon_sdk::ProducerOptions;
+use arqon_sdk::Compression;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::json;
 
 use super::{
-    arqon::{self, ArqonBus},
-    cases::{Case, Setting, Work},
-    measure::LogRoot,
-    testbed::Load,
+    arqon::{ArqonBus, Build},
+    cases::{Case, PUBLISH, Work},
+    report::CONTROL,
+    text,
 };
 use crate::{
-    kafka::Kafka,
-    load::{self, Measured, Pace},
-    nats::{self, Servers, Transport, publish, read},
-    payload::Payloads,
+    kafka::{Jars, Kafka},
+    load::{Flow, Schedule, Timeline},
+    nats::{self, NatsBinary, Transport, publish, read},
+    payload::{EVENT_COUNT, Payloads},
     process::blocking,
-    scale::publish::{self as keyed, Partitioning},
     sync::Sync,
 };
 
-/// Buffer size of the ArqonBus producer, large enough that the window is the limit.
-const BUFFER_SIZE: usize = 256 << 20;
-/// Unacknowledged messages in publish-to-consume.
-const CONSUME_WINDOW: usize = 4_096;
+/// The topic on NATS and Kafka, and the stream of results on NATS.
+const TOPIC: &str = "bench";
+const RESULTS: &str = "results";
+/// The linger in ms and batch size in KiB that the Kafka producer tries, starting with its defaults.
+const KAFKA_BATCHING: [(u32, usize); 4] = [(5, 16), (1, 64), (5, 256), (20, 256)];
 
-/// A system under test.
+/// What a side runs.
 #[derive(Clone)]
-pub enum Side<'a> {
-    /// ArqonBus.
-    ArqonBus(&'a ArqonBus),
-    /// NATS in one sync mode.
-    Nats(Arc<Servers>),
-    /// Kafka, with topics in one sync mode.
-    Kafka(Arc<Kafka>, Sync),
+pub enum System {
+    ArqonBus(Build),
+    Nats(NatsBinary, Sync),
+    Kafka(Jars, Sync),
 }
 
-/// Parameters of one round on one side.
-pub struct RoundSpec<'a> {
-    pub case: &'a Case,
-    pub setting: Setting,
-    pub payloads: Arc<Payloads>,
-    pub time: Duration,
-    pub load: Load,
-}
-
-/// A topic or stream.
-#[derive(Clone)]
-pub struct Topic {
-    name: String,
-    /// For NATS: the stream's leader.
-    leader: String,
-    /// For NATS: the stream of results, if any.
-    results: Option<String>,
-}
-
-impl Side<'_> {
-    pub fn name(&self) -> String {
+impl System {
+    /// Its name in reports.
+    pub fn name(&self) -> &'static str {
         match self {
-            Self::ArqonBus(ours) => ours.name().to_owned(),
-            Self::Nats(servers) => format!("nats {}", servers.sync.name()),
-            Self::Kafka(_, sync) => format!("kafka {}", sync.name()),
+            Self::ArqonBus(build) => build.name,
+            Self::Nats(_, Sync::Default) => "nats",
+            Self::Nats(_, Sync::Always) => "nats_fsync",
+            Self::Kafka(_, Sync::Default) => "kafka",
+            Self::Kafka(_, Sync::Always) => "kafka_fsync",
         }
     }
 
-    /// The sync mode of another system.
-    pub fn sync(&self) -> Option<Sync> {
+    /// The product, and what its acknowledgement guarantees.
+    pub fn description(&self) -> String {
+        let source = |sync: &Sync| if *sync == Sync::Always { "after an fsync" } else { "from the page cache" };
         match self {
-            Self::ArqonBus(_) => None,
-            Self::Nats(servers) => Some(servers.sync),
-            Self::Kafka(_, sync) => Some(*sync),
+            Self::ArqonBus(build) if build.name == CONTROL => "the same ArqonBus binary, measured again".to_owned(),
+            Self::ArqonBus(_) => "ArqonBus, which acknowledges after an fsync on a quorum".to_owned(),
+            Self::Nats(binary, sync) => format!("NATS {}, which acknowledges {}", binary.version, source(sync)),
+            Self::Kafka(jars, sync) => format!("Kafka {}, which acknowledges {}", jars.version, source(sync)),
         }
     }
 
-    /// Process ids of the servers.
-    pub fn pids(&self) -> Vec<u32> {
+    /// Whether it takes part in `case`. Beside other systems, the control runs only one case.
+    pub fn runs(&self, case: &Case, has_peers: bool) -> bool {
         match self {
-            Self::ArqonBus(ours) => ours.pids(),
-            Self::Nats(servers) => servers.pids(),
-            Self::Kafka(kafka, _) => kafka.pids(),
+            Self::ArqonBus(build) => build.name != CONTROL || !has_peers || case.name == PUBLISH.name,
+            Self::Nats(..) => case.on_nats,
+            Self::Kafka(..) => case.on_kafka,
         }
-    }
-
-    /// Process ids of the clients.
-    pub fn client_pids(&self) -> Vec<u32> {
-        match self {
-            Self::Kafka(kafka, _) => vec![kafka.client_pid()],
-            _ => vec![std::process::id()],
-        }
-    }
-
-    pub fn log_roots(&self) -> Vec<LogRoot> {
-        let roots = match self {
-            Self::ArqonBus(ours) => ours.logs(),
-            Self::Nats(servers) => servers.streams(),
-            Self::Kafka(kafka, _) => kafka.logs(),
-        };
-        roots.into_iter().map(LogRoot::new).collect()
     }
 
     /// The client settings to try; at least one.
     pub fn settings(&self, case: &Case) -> Vec<Setting> {
-        match self {
-            Self::ArqonBus(_) => case.arqon_settings(),
-            Self::Nats(_) => case.nats_settings(),
-            Self::Kafka(..) => case.kafka_settings(),
-        }
-    }
-
-    /// Durability guarantee of an acknowledgement. For ArqonBus, every receipt is checked.
-    pub fn durability(&self) -> &'static str {
-        match self {
-            Self::ArqonBus(ours) if ours.logs().len() == 1 => "fsync",
-            Self::ArqonBus(_) => "fsync on a majority",
-            Self::Nats(servers) => servers.durability(),
-            Self::Kafka(_, Sync::Default) => "page cache of all in-sync replicas",
-            Self::Kafka(_, Sync::Always) => "fsync on all in-sync replicas",
-        }
-    }
-
-    /// Describes the client for reports.
-    pub fn client(&self, case: &Case, setting: &Setting) -> String {
         match (self, case.work) {
-            (Self::Nats(_), Work::PublishWebSocket) => format!("raw client over WebSocket, {}", setting.text()),
-            (Self::Nats(_), _) => format!("raw client, {}", setting.text()),
-            _ => setting.text(),
+            (Self::ArqonBus(_), _) => vec![Setting::Sdk],
+            (Self::Nats(..), Work::Publish) => publish::METHODS.map(Setting::Nats).to_vec(),
+            (Self::Nats(..), _) => vec![Setting::Nats("windowed")],
+            (Self::Kafka(..), Work::Publish) => KAFKA_BATCHING.map(|(ms, kib)| Setting::Kafka(ms, kib)).to_vec(),
+            (Self::Kafka(..), _) => vec![Setting::Kafka(0, 16)],
         }
     }
+}
 
-    /// Creates the topic for a round, with a name that starts with `name`.
+/// A client configuration.
+#[derive(Clone, Copy, Debug)]
+pub enum Setting {
+    Sdk,
+    /// The publish method.
+    Nats(&'static str),
+    /// The linger in ms, and the batch size in KiB.
+    Kafka(u32, usize),
+}
+
+impl Setting {
+    /// The closest setting that does not hold messages back to fill a batch.
+    pub fn for_latency(self) -> Self {
+        match self {
+            Self::Nats("atomic") => Self::Nats("fast-ingest"),
+            Self::Kafka(_, batch_kib) => Self::Kafka(1, batch_kib),
+            other => other,
+        }
+    }
+}
+
+impl fmt::Display for Setting {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Sdk => out.write_str("defaults"),
+            Self::Nats(method) => out.write_str(method),
+            Self::Kafka(linger_ms, batch_kib) => write!(out, "linger {linger_ms} ms, {batch_kib} KiB"),
+        }
+    }
+}
+
+/// Running servers with one topic.
+pub struct Side {
+    servers: Servers,
+    payloads: Arc<Payloads>,
+}
+
+enum Servers {
+    ArqonBus(Box<ArqonBus>),
+    /// With the stream's leader.
+    Nats(Arc<nats::Servers>, String),
+    Kafka(Arc<Kafka>),
+}
+
+impl Side {
+    /// Starts the servers, and creates a topic that retains `retention_size` bytes over all its partitions.
     ///
     /// # Errors
-    /// The servers refuse.
-    pub async fn create(&self, name: String, spec: &RoundSpec<'_>) -> Result<Topic, String> {
-        let (case, method) = (spec.case, spec.setting.method);
-        let mut topic = Topic { name, leader: String::new(), results: None };
-        match self {
-            Self::ArqonBus(ours) => {
-                if matches!(case.work, Work::Queue | Work::SubmitAndAwait) {
-                    topic.name.push_str(".jobs");
+    /// A server fails to start, or refuses the topic.
+    pub async fn start(system: System, case: Case, dir: &Path, retention_size: u64) -> Result<Self, String> {
+        let payloads =
+            Arc::new(if case.json.is_some() { Payloads::events(1, case.size) } else { Payloads::new(1, case.size) });
+        let (dir, retention_size) = (dir.to_owned(), retention_size / u64::from(case.partitions));
+        // Nothing else runs on this thread, so the other systems may block it.
+        let servers = match system {
+            System::ArqonBus(build) => {
+                let mut ours = ArqonBus::start(build, &dir, case.nodes, case.is_websocket).await?;
+                ours.prepare(case, retention_size).await?;
+                Servers::ArqonBus(Box::new(ours))
+            }
+            System::Nats(binary, sync) => {
+                let servers = nats::Servers::start(&binary, &dir, case.nodes, sync)?;
+                let compression = if case.compression() == Compression::None { "none" } else { "s2" };
+                let settings = json!({
+                    "max_bytes": retention_size, "compression": compression,
+                    "allow_atomic": !case.is_queue(), "allow_batched": !case.is_queue(),
+                });
+                let mut connection = servers.connect("", Transport::Tcp)?;
+                if case.is_queue() {
+                    connection.create_stream_with(RESULTS, case.nodes, &settings)?;
                 }
-                ours.topics().create(&topic.name, case.partitions).await.map(|()| topic)
+                Servers::Nats(Arc::new(servers), connection.create_stream_with(TOPIC, case.nodes, &settings)?)
             }
-            Self::Nats(servers) => {
-                let servers = servers.clone();
-                topic.results = (case.work == Work::SubmitAndAwait).then(|| format!("{}results", topic.name));
-                blocking(move || {
-                    let mut connection = servers.connect("", Transport::Tcp)?;
-                    if let Some(results) = &topic.results {
-                        connection.create_stream(results, servers.count(), method)?;
-                    }
-                    Ok(Topic { leader: connection.create_stream(&topic.name, servers.count(), method)?, ..topic })
-                })
-                .await
+            System::Kafka(jars, sync) => {
+                let (kafka, mut samples) = (Kafka::start(&jars, &dir, case.nodes)?, Vec::new());
+                (0..EVENT_COUNT).for_each(|index| payloads.append(index, &mut samples));
+                let file = dir.join("payloads");
+                std::fs::write(&file, samples).map_err(text)?;
+                kafka.request::<u64>(&format!("payloads {} {}", case.size, file.display()))?;
+                let fsyncs = sync == Sync::Always;
+                kafka.request::<u64>(&format!("create {TOPIC} {} {fsyncs} {retention_size}", case.partitions))?;
+                Servers::Kafka(Arc::new(kafka))
             }
-            Self::Kafka(kafka, sync) => {
-                let command = format!("create {} {} {}", topic.name, case.partitions, *sync == Sync::Always);
-                request(kafka, command).await.map(|_| topic)
-            }
+        };
+        Ok(Self { servers, payloads })
+    }
+
+    /// Process ids of the servers.
+    pub fn pids(&self) -> Vec<u32> {
+        match &self.servers {
+            Servers::ArqonBus(ours) => ours.pids(),
+            Servers::Nats(servers, _) => servers.pids(),
+            Servers::Kafka(kafka) => kafka.pids(),
         }
     }
 
-    /// Deletes a topic and its data.
+    pub fn client_pid(&self) -> u32 {
+        match &self.servers {
+            Servers::Kafka(kafka) => kafka.client_pid(),
+            _ => std::process::id(),
+        }
+    }
+
+    /// Runs one load, from the end of the topic.
     ///
     /// # Errors
-    /// The servers refuse.
-    pub async fn delete(&self, topic: &Topic) -> Result<(), String> {
-        match self {
-            Self::ArqonBus(ours) => ours.topics().delete(&topic.name).await,
-            Self::Nats(servers) => {
-                let (servers, topic) = (servers.clone(), topic.clone());
-                blocking(move || {
-                    let mut connection = servers.connect("", Transport::Tcp)?;
-                    topic.results.iter().chain([&topic.name]).try_for_each(|stream| connection.delete_stream(stream))
-                })
-                .await
+    /// The load fails, which includes failed verification.
+    pub async fn run(&self, case: Case, setting: Setting, schedule: Schedule) -> Result<Timeline, String> {
+        let (flow, payloads) = (Arc::new(Flow::start(schedule, case.lag_max())), self.payloads.clone());
+        match (&self.servers, setting) {
+            (Servers::ArqonBus(ours), _) => ours.run(case, &payloads, &flow).await.map(|()| flow.timeline()),
+            (Servers::Nats(servers, leader), Setting::Nats(method)) => {
+                let (servers, leader) = (servers.clone(), leader.clone());
+                blocking(move || run_nats(&servers, &leader, case, method, &payloads, &flow).map(|()| flow.timeline()))
+                    .await
             }
-            Self::Kafka(kafka, _) => request(kafka, format!("delete {}", topic.name)).await.map(drop),
-        }
-    }
-
-    /// Runs one round. It writes at most `count` messages, or reads the `count` messages of the topic.
-    ///
-    /// # Errors
-    /// The round fails, which includes failed verification.
-    pub async fn run(&self, spec: &RoundSpec<'_>, topic: &Topic, count: u64) -> Result<Measured, String> {
-        match self {
-            Self::ArqonBus(ours) => run_arqon(ours, spec, &topic.name, count).await,
-            Self::Nats(servers) => {
-                let (servers, topic, payloads) = (servers.clone(), topic.clone(), spec.payloads.clone());
-                let (case, setting, time, load) = (*spec.case, spec.setting, spec.time, spec.load);
-                blocking(move || {
-                    run_nats(&servers, &RoundSpec { case: &case, setting, payloads, time, load }, &topic, count)
-                })
-                .await
+            (Servers::Kafka(kafka), Setting::Kafka(linger_ms, batch_kib)) => {
+                let command = format!(
+                    "publish {TOPIC} {linger_ms} {} {} {} {} {} {} {}",
+                    batch_kib << 10,
+                    format!("{:?}", case.compression()).to_lowercase(),
+                    case.window,
+                    schedule.warm_up.as_millis(),
+                    schedule.seconds,
+                    schedule.rate.unwrap_or(0),
+                    case.lag_max().unwrap_or(0),
+                );
+                let kafka = kafka.clone();
+                blocking(move || kafka.request(&command)).await
             }
-            Self::Kafka(kafka, _) => {
-                let (Setting { window, batch_size, linger_ms, .. }, case) = (spec.setting, spec.case);
-                let (linger_ms, time_ms) = (linger_ms.unwrap_or_default(), spec.time.as_millis());
-                let round = format!("{} {} {linger_ms} {batch_size} {time_ms}", topic.name, case.size);
-                let command = match case.work {
-                    Work::Consume => format!("consume {round} {}", spec.load.rate),
-                    work => format!("publish {round} {window} {count} {}", matches!(work, Work::Keyed(_))),
-                };
-                request(kafka, command).await
-            }
+            _ => unreachable!("a side runs only its own settings"),
         }
     }
 }
 
-async fn request(kafka: &Arc<Kafka>, command: String) -> Result<Measured, String> {
-    let kafka = kafka.clone();
-    blocking(move || kafka.request(&command)).await
-}
-
-async fn run_arqon(ours: &ArqonBus, spec: &RoundSpec<'_>, topic: &str, count: u64) -> Result<Measured, String> {
-    let RoundSpec { case, setting, ref payloads, time, load } = *spec;
-    let (client, window) = (ours.client(case.work == Work::PublishWebSocket), setting.window);
-    let linger = setting.linger_ms.map_or(load.linger, |linger| Duration::from_millis(linger.into()));
-    match case.work {
-        Work::Publish | Work::PublishWebSocket => {
-            let batch_size = setting.batch_size;
-            let options = ProducerOptions { linger, batch_size, buffer_size: BUFFER_SIZE, ..Default::default() };
-            load::publish(client, topic, &load::Publish { payloads, options, window, time, count_max: count }).await
-        }
-        Work::Keyed(_) => {
-            let load = keyed::Load { spread: Partitioning::Keyed, window, linger, time, count_max: count };
-            keyed::windowed(client, topic, payloads, load).await?.require_all_acked()
-        }
-        Work::OneAtATime => load::publish_one_at_a_time(client, topic, case.partitions, payloads, time).await,
-        Work::Consume => {
-            let pace = Pace { window: CONSUME_WINDOW, linger, time };
-            load::publish_to_consume(client, (topic, topic), payloads, load.rate, pace).await
-        }
-        Work::Fetch => arqon::fetch(client, topic, payloads, count, setting, time).await,
-        Work::Queue => arqon::queue(client, topic, payloads, count, setting, time).await,
-        Work::SubmitAndAwait => {
-            load::submit_and_await(client, topic, payloads, Pace { window, linger, time }, count).await
+impl Drop for Side {
+    /// Makes a cancelled load fail at once. Its thread would otherwise keep the servers until its time is up.
+    fn drop(&mut self) {
+        let children = match &self.servers {
+            Servers::ArqonBus(_) => Vec::new(),
+            Servers::Nats(servers, _) => servers.pids(),
+            Servers::Kafka(kafka) => vec![kafka.client_pid()],
+        };
+        for pid in children.into_iter().filter_map(|pid| Pid::from_raw(pid.try_into().ok()?)) {
+            // It may have exited, but has not been reaped, so the id is still its own.
+            let _ = kill_process(pid, Signal::KILL);
         }
     }
 }
 
-fn run_nats(servers: &Servers, spec: &RoundSpec<'_>, topic: &Topic, count: u64) -> Result<Measured, String> {
-    let RoundSpec { case, setting, ref payloads, time, load } = *spec;
-    let (stream, leader, window) = (topic.name.as_str(), topic.leader.as_str(), setting.window as u64);
-    match (case.work, &topic.results) {
-        (Work::Consume, _) => {
-            read::consume(servers, &read::Consume { stream, leader, payloads, rate: load.rate, time })
-        }
-        (Work::Fetch, _) => read::fetch(servers, stream, payloads, count, window, time),
-        (Work::Queue, _) => read::queue(servers, stream, None, payloads, count, window, time),
-        (_, Some(results)) => {
-            let streams = (stream, results.as_str());
-            nats::round_trip(servers, &nats::RoundTrip { streams, leader, payloads, window, time, count_max: count })
-        }
-        (work, None) => {
-            let transport = if work == Work::PublishWebSocket { Transport::WebSocket } else { Transport::Tcp };
-            let job = publish::Job { subject: stream, payloads, window, time, count_max: count };
-            let measured = publish::publish(&mut servers.connect(leader, transport)?, setting.method, &job)?;
-            match servers.connect(leader, Transport::Tcp)?.stream_messages(stream)? {
-                stored if stored == measured.messages => Ok(measured),
-                stored => Err(format!("NATS has {stored} of {} acknowledged messages", measured.messages)),
-            }
-        }
+fn run_nats(
+    servers: &nats::Servers,
+    leader: &str,
+    case: Case,
+    method: &str,
+    payloads: &Payloads,
+    flow: &Arc<Flow>,
+) -> Result<(), String> {
+    let (window, time) = (case.window as u64, flow.schedule.time());
+    if case.is_queue() {
+        return nats::round_trip(
+            servers,
+            &nats::RoundTrip { streams: (TOPIC, RESULTS), leader, payloads, window, flow },
+        );
     }
+    let transport = if case.is_websocket { Transport::WebSocket } else { Transport::Tcp };
+    let mut connection = servers.connect(leader, transport)?;
+    let job = publish::Job { subject: TOPIC, payloads, window, time, count_max: u64::MAX, flow: Some(flow) };
+    if case.lag_max().is_none() {
+        return publish::publish(&mut connection, method, &job).map(drop);
+    }
+    let after = connection.last_sequence(TOPIC)?;
+    std::thread::scope(|scope| {
+        let reading =
+            scope.spawn(|| read::follow(servers, transport, &job, after, flow).inspect_err(|_| flow.end_at(0)));
+        let published = publish::publish(&mut connection, method, &job);
+        flow.end_at(published.as_ref().map_or(0, |measured| measured.messages));
+        reading.join().unwrap_or_else(|_| Err("the consumer panicked".into())).and(published).map(drop)
+    })
 }

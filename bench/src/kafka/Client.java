@@ -1,17 +1,14 @@
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
-import java.nio.ByteBuffer;
-import java.nio.ByteOrder;
+import java.nio.file.Files;
+import java.nio.file.Path;
 import java.time.Duration;
 import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.Random;
-import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeoutException;
-import java.util.concurrent.atomic.AtomicLongArray;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.LockSupport;
 import org.HdrHistogram.Histogram;
@@ -29,48 +26,38 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
 /**
  * The Kafka side of `arqon-bench kafka`. Its arguments are the brokers' addresses and their number.
  *
- * <p>It reads one command per line, and answers `ok MESSAGES NANOSECONDS P50_US P99_US` or an error:
+ * <p>It reads one command per line, and answers with JSON or an error:
  *
  * <pre>
  * ready
- * create TOPIC PARTITIONS FSYNC
- * delete TOPIC
- * leader TOPIC (answers with the broker id of the first partition as MESSAGES)
+ * payloads SIZE FILE
+ * create TOPIC PARTITIONS FSYNC RETENTION_BYTES
+ * leader TOPIC (answers with the broker id of the first partition)
  * send TOPIC
- * publish TOPIC SIZE LINGER_MS BATCH_SIZE MILLISECONDS WINDOW COUNT_MAX KEYED
- * consume TOPIC SIZE LINGER_MS BATCH_SIZE MILLISECONDS RATE
+ * publish TOPIC LINGER_MS BATCH_SIZE COMPRESSION WINDOW WARM_UP_MS SECONDS RATE LAG_MAX (answers with a timeline)
  * </pre>
  */
 public final class Client {
-    private static final String DONE = "ok 0 0 0 0";
     private static final long MILLISECOND = 1_000_000;
     private static final long TIMEOUT = 60_000 * MILLISECOND;
-    /** A sender that is further behind schedule than this has stalled, and the stall counts as latency. */
-    private static final long STALL_THRESHOLD = 2 * MILLISECOND;
-    private static final int POOL_SIZE = 1 << 20;
+    private static final long SECOND = 1_000 * MILLISECOND;
+    /** Where a payload has its index, in hexadecimal. */
+    private static final int ID_START = 7, ID_END = 23;
 
     private final String servers;
     private final int brokerCount;
     private final Admin admin;
     private final Map<String, Integer> partitionCounts = new HashMap<>();
-    /** Random bytes that payloads are cut from. */
-    private final byte[] pool = new byte[2 * POOL_SIZE];
+    /** Payloads of `size` bytes, which are sent in rotation. */
+    private byte[] pool;
+    private int size;
     /** The producer of `send`, which has the default settings. */
     private KafkaProducer<byte[], byte[]> sender;
-
-    /** The parameters that `publish` and `consume` share. Times are in nanoseconds. */
-    private record Round(String topic, int size, String lingerMs, String batchSize, long time) {
-        static Round of(String[] words) {
-            long time = Long.parseLong(words[5]) * MILLISECOND;
-            return new Round(words[1], Integer.parseInt(words[2]), words[3], words[4], time);
-        }
-    }
 
     private Client(String servers, int brokerCount) {
         this.servers = servers;
         this.brokerCount = brokerCount;
         this.admin = Admin.create(config());
-        new Random(1).nextBytes(pool);
     }
 
     public static void main(String[] arguments) throws Exception {
@@ -89,11 +76,15 @@ public final class Client {
     private String run(String[] words) throws Exception {
         switch (words[0]) {
             case "ready" -> await("the brokers", () -> admin.describeCluster().nodes().get().size() == brokerCount);
-            case "create" -> create(words[1], Integer.parseInt(words[2]), Boolean.parseBoolean(words[3]));
-            case "delete" -> admin.deleteTopics(List.of(words[1])).all().get();
+            case "payloads" -> {
+                size = Integer.parseInt(words[1]);
+                pool = Files.readAllBytes(Path.of(String.join(" ", Arrays.copyOfRange(words, 2, words.length))));
+            }
+            case "create" ->
+                create(words[1], Integer.parseInt(words[2]), Boolean.parseBoolean(words[3]), Long.parseLong(words[4]));
             case "leader" -> {
                 var topic = admin.describeTopics(List.of(words[1])).allTopicNames().get().get(words[1]);
-                return "ok " + topic.partitions().get(0).leader().id() + " 0 0 0";
+                return topic.partitions().get(0).leader().idString();
             }
             case "send" -> {
                 if (sender == null) {
@@ -102,15 +93,13 @@ public final class Client {
                 sender.send(new ProducerRecord<>(words[1], new byte[1])).get();
             }
             case "publish" -> {
-                boolean isKeyed = Boolean.parseBoolean(words[8]);
-                return publish(Round.of(words), Integer.parseInt(words[6]), Long.parseLong(words[7]), isKeyed);
-            }
-            case "consume" -> {
-                return consume(Round.of(words), Integer.parseInt(words[6]));
+                try (var producer = producer(words[1], words[2], words[3], words[4])) {
+                    return new Flow(words).run(producer);
+                }
             }
             default -> throw new IllegalArgumentException("unknown command");
         }
-        return DONE;
+        return "0";
     }
 
     private Map<String, Object> config() {
@@ -133,8 +122,13 @@ public final class Client {
         throw new TimeoutException("waiting for " + what + "; last error: " + last);
     }
 
-    private void create(String topic, int partitions, boolean fsyncs) throws Exception {
-        Map<String, String> settings = fsyncs ? Map.of("flush.messages", "1") : Map.of();
+    private void create(String topic, int partitions, boolean fsyncs, long retentionSize) throws Exception {
+        Map<String, String> settings = new HashMap<>(fsyncs ? Map.of("flush.messages", "1") : Map.of());
+        if (retentionSize > 0) {
+            // Retention deletes only whole segments.
+            settings.put("segment.bytes", "" + Math.max(1 << 20, Math.min(retentionSize, 256 << 20)));
+            settings.put("retention.bytes", "" + retentionSize);
+        }
         admin.createTopics(List.of(new NewTopic(topic, partitions, (short) brokerCount).configs(settings))).all().get();
         partitionCounts.put(topic, partitions);
         await("the leaders of " + topic, () -> storedCount(topic) == 0);
@@ -149,107 +143,150 @@ public final class Client {
     }
 
     /** An idempotent producer that has its connections and its id. It has written one message to each partition. */
-    private KafkaProducer<byte[], byte[]> producer(Round round) {
+    private KafkaProducer<byte[], byte[]> producer(String topic, String lingerMs, String batchSize, String codec) {
         Map<String, Object> config = config();
-        config.putAll(Map.of("acks", "all", "linger.ms", round.lingerMs, "batch.size", round.batchSize,
+        config.putAll(Map.of("acks", "all", "linger.ms", lingerMs, "batch.size", batchSize, "compression.type", codec,
             "buffer.memory", 256 << 20, "max.request.size", 8 << 20));
         var producer = new KafkaProducer<>(config, new ByteArraySerializer(), new ByteArraySerializer());
-        for (int partition = 0; partition < partitionCounts.get(round.topic); partition++) {
-            producer.send(new ProducerRecord<>(round.topic, partition, null, new byte[1]));
+        for (int partition = 0; partition < partitionCounts.get(topic); partition++) {
+            producer.send(new ProducerRecord<>(topic, partition, null, new byte[1]));
         }
         producer.flush();
         return producer;
     }
 
-    /** The index, followed by random bytes from a position that depends on it. */
-    private byte[] payload(long index, int size) {
-        int from = (int) (index * 7_919 % POOL_SIZE);
-        return ByteBuffer.allocate(size).order(ByteOrder.LITTLE_ENDIAN).putLong(index).put(pool, from, size - 8).array();
+    private byte[] payload(long index) {
+        int from = (int) (index * size % pool.length);
+        byte[] payload = Arrays.copyOfRange(pool, from, from + size);
+        for (int at = ID_END - 1; at >= ID_START; at--, index >>= 4) {
+            payload[at] = (byte) Character.forDigit((int) (index & 15), 16);
+        }
+        return payload;
     }
 
-    private static String measured(long count, long time, Histogram latencies) {
-        long p50 = latencies.getValueAtPercentile(50);
-        return "ok " + count + " " + time + " " + p50 + " " + latencies.getValueAtPercentile(99);
+    /** Returns the index of an intact payload, or else -1. */
+    private long check(byte[] payload) {
+        long index = 0;
+        for (int at = ID_START; at < ID_END; at++) {
+            index = index * 16 + Character.digit(payload[at], 16);
+        }
+        int from = (int) (index * size % pool.length);
+        boolean isIntact = Arrays.equals(payload, 0, ID_START, pool, from, from + ID_START)
+            && Arrays.equals(payload, ID_END, payload.length, pool, from + ID_END, from + size);
+        return isIntact ? index : -1;
     }
 
-    private String publish(Round round, int window, long countMax, boolean isKeyed) throws Exception {
-        try (var producer = producer(round)) {
-            long before = storedCount(round.topic);
-            // Callbacks run on the producer's one sender thread.
-            Histogram latencies = new Histogram(3);
-            AtomicReference<Exception> failure = new AtomicReference<>();
+    /** A sustained load, as in load/flow.rs. A rate of 0 is a closed loop, and a lag of 0 means no consumer. */
+    private final class Flow {
+        private final String topic;
+        private final int window;
+        private final long warmUp, rate, lagMax;
+        /** Written by one thread: the producer's sender in a closed loop, and otherwise the consumer. */
+        private final Histogram[] seconds;
+        private final AtomicReference<Exception> failure = new AtomicReference<>();
+        private long begin;
+        private volatile long readCount, total = Long.MAX_VALUE;
+
+        Flow(String[] words) {
+            topic = words[1];
+            window = Integer.parseInt(words[5]);
+            warmUp = Long.parseLong(words[6]) * MILLISECOND;
+            seconds = new Histogram[Integer.parseInt(words[7])];
+            Arrays.setAll(seconds, second -> new Histogram(3));
+            rate = Long.parseLong(words[8]);
+            lagMax = Long.parseLong(words[9]);
+        }
+
+        String run(KafkaProducer<byte[], byte[]> producer) throws Exception {
+            Thread reader = new Thread(lagMax > 0 ? reader() : () -> {});
+            begin = System.nanoTime();
+            reader.start();
+            total = publish(producer);
+            reader.join();
+            if (failure.get() != null) {
+                throw failure.get();
+            }
+            Histogram all = new Histogram(3);
+            Arrays.stream(seconds).forEach(all::add);
+            return "{\"msgs_by_second\":%s,\"p50_us_by_second\":%s,\"p50_us\":%s,\"p99_us\":%s,\"p999_us\":%s}"
+                .formatted(Arrays.stream(seconds).map(Histogram::getTotalCount).toList(),
+                    Arrays.stream(seconds).map(second -> second.getValueAtPercentile(50)).toList(),
+                    all.getValueAtPercentile(50), all.getValueAtPercentile(99), all.getValueAtPercentile(99.9));
+        }
+
+        private long due(long index) {
+            return begin + index * SECOND / rate;
+        }
+
+        private void record(long at, long latency) {
+            long second = Math.floorDiv(at - begin - warmUp, SECOND);
+            if (second >= 0 && second < seconds.length) {
+                seconds[(int) second].recordValue(Math.max(1, latency / 1_000));
+            }
+        }
+
+        private long publish(KafkaProducer<byte[], byte[]> producer) throws Exception {
             Semaphore slots = new Semaphore(window);
-            long begin = System.nanoTime();
+            boolean isKeyed = partitionCounts.get(topic) > 1;
             long count = 0;
-            for (; count < countMax && System.nanoTime() - begin < round.time; count++) {
+            while (failure.get() == null && System.nanoTime() - begin < warmUp + seconds.length * SECOND) {
+                if (lagMax > 0 && count - readCount >= lagMax || rate > 0 && System.nanoTime() < due(count)) {
+                    LockSupport.parkNanos(MILLISECOND);
+                    continue;
+                }
                 slots.acquire();
-                byte[] payload = payload(count, round.size);
-                byte[] key = isKeyed ? Arrays.copyOf(payload, 8) : null;
+                byte[] payload = payload(count++);
+                byte[] key = isKeyed ? Arrays.copyOfRange(payload, ID_END - 8, ID_END) : null;
                 long sent = System.nanoTime();
-                producer.send(new ProducerRecord<>(round.topic, key, payload), (stored, error) -> {
+                producer.send(new ProducerRecord<>(topic, key, payload), (stored, error) -> {
                     failure.compareAndSet(null, error);
-                    latencies.recordValue((System.nanoTime() - sent) / 1_000);
+                    if (rate == 0) {
+                        long now = System.nanoTime();
+                        record(now, now - sent);
+                    }
                     slots.release();
                 });
             }
             slots.acquire(window);
-            long time = System.nanoTime() - begin;
-            if (failure.get() != null) {
-                throw failure.get();
-            }
-            long stored = storedCount(round.topic) - before;
-            if (stored != count) {
-                throw new IllegalStateException("Kafka has " + stored + " of " + count + " acknowledged messages");
-            }
-            return measured(count, time, latencies);
+            return count;
         }
-    }
 
-    private String consume(Round round, int rate) throws Exception {
-        int count = (int) (round.time / MILLISECOND * rate / 1_000);
-        try (var producer = producer(round);
-            var consumer = new KafkaConsumer<>(config(), new ByteArrayDeserializer(), new ByteArrayDeserializer())) {
-            TopicPartition partition = new TopicPartition(round.topic, 0);
-            consumer.assign(List.of(partition));
-            consumer.seek(partition, storedCount(round.topic));
-            // Connect, and leave a fetch waiting.
-            consumer.poll(Duration.ofMillis(200));
-            AtomicLongArray sentAt = new AtomicLongArray(count);
-            Histogram latencies = new Histogram(3);
-            long begin = System.nanoTime();
-            var sending = CompletableFuture.runAsync(() -> sendAtRate(producer, round, rate, sentAt, begin));
-            for (int index = 0; index < count; ) {
-                var records = consumer.poll(Duration.ofNanos(TIMEOUT));
-                if (records.isEmpty()) {
-                    throw new TimeoutException("received " + index + " of " + count + " messages");
+        /** Positions a consumer at the end of the topic, and returns its loop. */
+        private Runnable reader() {
+            var consumer = new KafkaConsumer<>(config(), new ByteArrayDeserializer(), new ByteArrayDeserializer());
+            var all = consumer.partitionsFor(topic).stream().map(it -> new TopicPartition(topic, it.partition()));
+            consumer.assign(all.toList());
+            consumer.endOffsets(consumer.assignment()).forEach(consumer::seek);
+            return () -> {
+                try (consumer) {
+                    follow(consumer);
+                } catch (Exception error) {
+                    failure.compareAndSet(null, error);
                 }
+            };
+        }
+
+        private void follow(KafkaConsumer<byte[], byte[]> consumer) throws Exception {
+            long[] next = new long[partitionCounts.get(topic)];
+            for (long progress = System.nanoTime(); readCount < total && failure.get() == null; ) {
+                var records = consumer.poll(Duration.ofMillis(100));
                 for (ConsumerRecord<byte[], byte[]> record : records) {
-                    if (!Arrays.equals(record.value(), payload(index, round.size))) {
-                        throw new IllegalStateException("offset " + record.offset() + " is not message " + index);
+                    long index = check(record.value());
+                    if (index < next[record.partition()]) {
+                        throw new IllegalStateException("offset " + record.offset() + " is corrupt or out of order");
                     }
-                    latencies.recordValue((System.nanoTime() - sentAt.get(index++)) / 1_000);
+                    next[record.partition()] = index + 1;
+                    if (rate > 0) {
+                        record(due(index), System.nanoTime() - due(index));
+                    }
+                }
+                readCount += records.count();
+                if (!records.isEmpty()) {
+                    progress = System.nanoTime();
+                } else if (System.nanoTime() - progress > TIMEOUT) {
+                    throw new TimeoutException("received " + readCount + " messages, then none for a minute");
                 }
             }
-            long time = System.nanoTime() - begin;
-            sending.get();
-            return measured(count, time, latencies);
-        }
-    }
-
-    /** Every millisecond, sends the messages that are due and records their send times. */
-    private void sendAtRate(
-        KafkaProducer<byte[], byte[]> producer, Round round, int rate, AtomicLongArray sentAt, long begin
-    ) {
-        for (int index = 0; index < sentAt.length(); ) {
-            long planned = begin + index * 1_000 * MILLISECOND / rate;
-            long now = System.nanoTime();
-            if (now < planned) {
-                LockSupport.parkNanos(MILLISECOND);
-                continue;
-            }
-            // Avoid coordinated omission: after a stall, latency counts from the scheduled time.
-            sentAt.set(index, now > planned + STALL_THRESHOLD ? planned : now);
-            producer.send(new ProducerRecord<>(round.topic, payload(index++, round.size)));
         }
     }
 }

@@ -20,7 +20,6 @@ pub(super) struct Brokers(Vec<Broker>);
 struct Broker {
     process: Process,
     address: String,
-    data: PathBuf,
     log: PathBuf,
 }
 
@@ -46,7 +45,7 @@ impl Brokers {
                 return Err(format!("cannot format the storage of Kafka broker {id}: {}", last_line(&log)));
             }
             let process = Process::start(java()?.arg("kafka.Kafka").arg(&config))?;
-            brokers.push(Broker { process, address: format!("127.0.0.1:{port}"), data, log });
+            brokers.push(Broker { process, address: format!("127.0.0.1:{port}"), log });
         }
         Ok(Self(brokers))
     }
@@ -78,14 +77,10 @@ impl Brokers {
     pub(super) fn pids(&self) -> Vec<u32> {
         self.0.iter().map(|broker| broker.process.0.id()).collect()
     }
-
-    pub(super) fn logs(&self) -> Vec<PathBuf> {
-        self.0.iter().map(|broker| broker.data.clone()).collect()
-    }
 }
 
 /// Kafka's defaults, except that the kernel sizes the socket buffers, a write needs a majority of the replicas, and
-/// deleted topics free their space at once.
+/// retention is checked as often as in ArqonBus and frees space at once.
 fn config_text(id: usize, data: &Path, port: u16, controllers: &[u16]) -> String {
     let voters: Vec<String> =
         controllers.iter().enumerate().map(|(id, port)| format!("{id}@127.0.0.1:{port}")).collect();
@@ -93,6 +88,7 @@ fn config_text(id: usize, data: &Path, port: u16, controllers: &[u16]) -> String
         "process.roles=broker,controller\nnode.id={id}\ncontroller.quorum.voters={}\n\
          listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{}\ncontroller.listener.names=CONTROLLER\n\
          log.dirs={}\nauto.create.topics.enable=false\nmin.insync.replicas={}\nlog.segment.delete.delay.ms=0\n\
+         log.retention.check.interval.ms=2000\nlog.initial.task.delay.ms=0\n\
          socket.send.buffer.bytes=-1\nsocket.receive.buffer.bytes=-1\nreplica.socket.receive.buffer.bytes=-1\n",
         voters.join(","),
         controllers[id],

@@ -1,15 +1,16 @@
 //! Submit and await: each job goes to a worker, and its result back to the submitter.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use arqon_sdk::{Client, JobOutcome, NewEvent, Producer, ProducerOptions, Worker, WorkerOptions};
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::{
-    sync::oneshot,
+    sync::watch,
+    task::JoinSet,
     time::{Instant, timeout},
 };
 
-use super::{IDLE_TIMEOUT, Latencies, Measured, Pace};
+use super::{Flow, IDLE_TIMEOUT, Latencies, Measured, Pace};
 use crate::payload::Payloads;
 
 /// The most jobs that the SDK lets one worker hold.
@@ -32,35 +33,67 @@ pub async fn submit_and_await(
     count_max: u64,
 ) -> Result<Measured, String> {
     let options = WorkerOptions { parallelism: pace.window.min(PARALLELISM_MAX), ..WorkerOptions::default() };
-    let (stop, stopped) = oneshot::channel();
-    let mut worker = tokio::spawn(echo(client.worker(topic, options).await.map_err(text)?, stopped));
-    let options = ProducerOptions { linger: pace.linger, ..ProducerOptions::default() };
-    let producer = client.producer(topic, options).await.map_err(text)?;
-    let (mut waiting, mut latencies, mut count) = (FuturesUnordered::new(), Latencies::new(), 0);
-    let begin = Instant::now();
-    loop {
-        while waiting.len() < pace.window && count < count_max && begin.elapsed() < pace.time {
-            waiting.push(round_trip(&producer, payloads, count));
-            count += 1;
-        }
-        let next = tokio::select! {
-            biased;
-            next = timeout(IDLE_TIMEOUT, waiting.next()) => next,
-            ended = &mut worker => return Err(ended.map_err(text)?.err().unwrap_or("the worker stopped".into())),
-        };
-        match next.map_err(|_| format!("no result for {} s", IDLE_TIMEOUT.as_secs()))? {
-            Some(latency) => latencies.record(latency?),
-            None => break,
-        }
-    }
-    let measured = latencies.measured(count, begin.elapsed().as_secs_f64());
-    drop(stop);
-    worker.await.map_err(text)?.map(|()| measured)
+    let workers = vec![client.worker(topic, options).await.map_err(text)?];
+    Jobs { workers, with_options: |event, _| event, flow: None }.run(client, topic, payloads, pace, count_max).await
 }
 
-async fn round_trip(producer: &Producer, payloads: &Payloads, index: u64) -> Result<Duration, String> {
+/// A variant of [`submit_and_await`].
+pub struct Jobs<'a> {
+    pub workers: Vec<Worker>,
+    /// Sets the options of the job with an index.
+    pub with_options: fn(NewEvent, u64) -> NewEvent,
+    /// The sustained load that this round is part of.
+    pub flow: Option<&'a Arc<Flow>>,
+}
+
+impl Jobs<'_> {
+    /// As [`submit_and_await`].
+    pub async fn run(
+        self,
+        client: &Client,
+        topic: &str,
+        payloads: &Payloads,
+        pace: Pace,
+        count_max: u64,
+    ) -> Result<Measured, String> {
+        let ((stop, stopped), mut workers) = (watch::channel(()), JoinSet::new());
+        for worker in self.workers {
+            workers.spawn(echo(worker, stopped.clone()));
+        }
+        let options = ProducerOptions { linger: pace.linger, ..ProducerOptions::default() };
+        let producer = client.producer(topic, options).await.map_err(text)?;
+        let (mut waiting, mut latencies, mut count) = (FuturesUnordered::new(), Latencies::of(self.flow), 0);
+        let begin = Instant::now();
+        loop {
+            while waiting.len() < pace.window && count < count_max && begin.elapsed() < pace.time {
+                let event = (self.with_options)(NewEvent::new(payloads.make(count)), count);
+                waiting.push(round_trip(&producer, payloads, event, count));
+                count += 1;
+            }
+            let next = tokio::select! {
+                biased;
+                next = timeout(IDLE_TIMEOUT, waiting.next()) => next,
+                Some(ended) = workers.join_next() => {
+                    return Err(ended.map_err(text)?.err().unwrap_or("a worker stopped".into()));
+                }
+            };
+            match next.map_err(|_| format!("no result for {} s", IDLE_TIMEOUT.as_secs()))? {
+                Some(latency) => latencies.record(latency?),
+                None => break,
+            }
+        }
+        let measured = latencies.measured(count, begin.elapsed().as_secs_f64());
+        drop(stop);
+        while let Some(ended) = workers.join_next().await {
+            ended.map_err(text)??;
+        }
+        Ok(measured)
+    }
+}
+
+async fn round_trip(producer: &Producer, payloads: &Payloads, event: NewEvent, index: u64) -> Result<Duration, String> {
     let begin = Instant::now();
-    let job = producer.submit(NewEvent::new(payloads.make(index))).await.map_err(|error| format!("submit: {error}"))?;
+    let job = producer.submit(event).await.map_err(|error| format!("submit: {error}"))?;
     match job.result().await.map_err(|error| format!("await {job:?}: {error}"))? {
         JobOutcome::Result(result) if payloads.check(&result.payload) == Some(index) => Ok(begin.elapsed()),
         _ => Err(format!("{job:?} did not get its own payload as the result")),
@@ -68,7 +101,7 @@ async fn round_trip(producer: &Producer, payloads: &Payloads, index: u64) -> Res
 }
 
 /// Completes each job with its own payload, until the sender of `stopped` is dropped.
-async fn echo(mut worker: Worker, mut stopped: oneshot::Receiver<()>) -> Result<(), String> {
+async fn echo(mut worker: Worker, mut stopped: watch::Receiver<()>) -> Result<(), String> {
     let mut running = FuturesUnordered::new();
     loop {
         tokio::select! {
@@ -81,7 +114,7 @@ async fn echo(mut worker: Worker, mut stopped: oneshot::Receiver<()>) -> Result<
                     finished.map(drop).map_err(|error| format!("finish {job:?}: {error}"))
                 }));
             }
-            _ = &mut stopped => break,
+            _ = stopped.changed() => break,
         }
     }
     while let Some(finished) = running.next().await {

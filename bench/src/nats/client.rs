@@ -343,12 +343,19 @@ impl Connection {
             "schedules" => vec![name.to_owned(), format!("{name}.wait.>")],
             _ => vec![name.to_owned()],
         };
-        let config = json!({
-            "name": name, "subjects": subjects, "retention": "limits", "storage": "file", "discard": "old",
+        let settings = json!({ "subjects": subjects, "allow_msg_schedules": method == "schedules" });
+        self.create_stream_with(name, replicas, &settings)
+    }
+
+    /// Like [`Connection::create_stream`], with the fields of `settings` in the stream's configuration.
+    pub fn create_stream_with(&mut self, name: &str, replicas: usize, settings: &Value) -> Result<String, String> {
+        let mut config = json!({
+            "name": name, "subjects": [name], "retention": "limits", "storage": "file", "discard": "old",
             "num_replicas": replicas, "compression": "none", "max_msgs": -1, "max_bytes": -1, "max_age": 0,
-            "allow_atomic": method == "atomic", "allow_batched": method == "fast-ingest",
-            "allow_msg_schedules": method == "schedules",
         });
+        for (field, value) in settings.as_object().into_iter().flatten() {
+            config[field] = value.clone();
+        }
         let begin = Instant::now();
         // A newly formed cluster may not be able to place a stream yet.
         let mut response = self.api(&format!("STREAM.CREATE.{name}"), &config);
@@ -375,13 +382,13 @@ impl Connection {
         self.api(&format!("STREAM.DELETE.{name}"), &Value::Null).map(|_| ())
     }
 
-    /// Returns the number of messages in a stream.
+    /// Returns the number of messages that a stream has ever stored.
     ///
     /// # Errors
     /// As [`Connection::api`].
-    pub fn stream_messages(&mut self, name: &str) -> Result<u64, String> {
+    pub fn last_sequence(&mut self, name: &str) -> Result<u64, String> {
         let response = self.api(&format!("STREAM.INFO.{name}"), &Value::Null)?;
-        Ok(response["state"]["messages"].as_u64().unwrap_or_default())
+        Ok(response["state"]["last_seq"].as_u64().unwrap_or_default())
     }
 }
 

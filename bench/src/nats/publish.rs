@@ -3,6 +3,7 @@
 
 use std::{
     collections::VecDeque,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -11,7 +12,7 @@ use super::{
     wire::{self, Message},
 };
 use crate::{
-    load::{Latencies, Measured},
+    load::{Flow, Latencies, Measured},
     payload::Payloads,
 };
 
@@ -40,6 +41,19 @@ pub struct Job<'a> {
     pub time: Duration,
     /// Maximum number of messages, so that the disk does not fill up.
     pub count_max: u64,
+    /// The sustained load that this round is part of.
+    pub flow: Option<&'a Arc<Flow>>,
+}
+
+impl Job<'_> {
+    /// Waits until the flow admits message `index`.
+    fn admit(&self, connection: &mut Connection, index: u64) -> Result<(), String> {
+        while !self.flow.map_or(Ok(true), |flow| flow.may_send(index))? {
+            connection.flush()?;
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        Ok(())
+    }
 }
 
 /// Send times and acknowledgement progress.
@@ -53,8 +67,8 @@ struct Progress {
 }
 
 impl Progress {
-    fn new() -> Self {
-        Self { begin: Instant::now(), latencies: Latencies::new(), sent_at: VecDeque::new(), sent: 0, acked: 0 }
+    fn new(job: &Job<'_>) -> Self {
+        Self { begin: Instant::now(), latencies: Latencies::of(job.flow), sent_at: VecDeque::new(), sent: 0, acked: 0 }
     }
 
     fn in_flight(&self) -> u64 {
@@ -122,13 +136,14 @@ pub fn publish(connection: &mut Connection, method: &str, job: &Job<'_>) -> Resu
 
 /// Each message gets its own acknowledgement. They normally arrive in order, because the stream has one leader.
 fn windowed(connection: &mut Connection, job: &Job<'_>) -> Result<Measured, String> {
-    let mut progress = Progress::new();
+    let mut progress = Progress::new(job);
     let mut reply = format!("{}.", connection.inbox()).into_bytes();
     let prefix_size = reply.len();
     // Acknowledgements that arrived out of order.
     let mut early = std::collections::BTreeSet::new();
     loop {
         while progress.in_flight() < job.window && !progress.is_over(job) {
+            job.admit(connection, progress.sent)?;
             reply.truncate(prefix_size);
             wire::push_decimal(&mut reply, progress.sent);
             wire::push_publish(connection.out(), job.subject.as_bytes(), &reply, job.payloads.size());
@@ -176,7 +191,7 @@ fn fast_ingest(connection: &mut Connection, job: &Job<'_>) -> Result<Measured, S
     const START: u64 = 0;
     const ADD: u64 = 1;
     const COMMIT: u64 = 2;
-    let mut progress = Progress::new();
+    let mut progress = Progress::new(job);
     let flow = (job.window / FLOW_PER_WINDOW).max(1);
     let mut reply = format!("{}.{:08x}.{flow}.fail.", connection.inbox(), rand::random::<u32>()).into_bytes();
     let prefix_size = reply.len();
@@ -192,6 +207,7 @@ fn fast_ingest(connection: &mut Connection, job: &Job<'_>) -> Result<Measured, S
                 _ => ADD,
             };
             committed = operation == COMMIT;
+            job.admit(connection, progress.sent)?;
             reply.truncate(prefix_size);
             wire::push_decimal(&mut reply, progress.sent + 1);
             reply.push(b'.');
@@ -236,7 +252,7 @@ fn fast_ingest(connection: &mut Connection, job: &Job<'_>) -> Result<Measured, S
 
 /// Sends atomic batches of up to 1,000 messages, several in flight.
 fn atomic(connection: &mut Connection, job: &Job<'_>) -> Result<Measured, String> {
-    let mut progress = Progress::new();
+    let mut progress = Progress::new(job);
     let batch_count = (job.window / BATCHES_IN_FLIGHT).clamp(1, ATOMIC_COUNT_MAX);
     let mut ends = VecDeque::new();
     let mut batch = 0u64;
@@ -244,6 +260,7 @@ fn atomic(connection: &mut Connection, job: &Job<'_>) -> Result<Measured, String
     let mut headers = Vec::new();
     loop {
         while progress.in_flight() + batch_count <= job.window && !progress.is_over(job) {
+            job.admit(connection, progress.sent)?;
             batch += 1;
             for number in 1..=batch_count {
                 let is_last = number == batch_count;

@@ -1,22 +1,17 @@
 //! Reading from a stream: pull consumers, with and without acknowledgements.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
 use super::{
     client::{Connection, Transport, status_of},
+    publish::Job,
     server::Servers,
     wire::{self, Message},
 };
 use crate::{
-    load::{Latencies, Measured, STALL_THRESHOLD, Verifier},
+    load::{COUNT_MAX, Flow, Latencies, Measured, Verifier},
     payload::Payloads,
 };
 
@@ -26,8 +21,6 @@ const PULL_PARTS: u64 = 2;
 const PULL_EXPIRY: Duration = Duration::from_secs(20);
 /// A round fails if no message arrives for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// How often the sender in `consume` checks for due messages.
-const SEND_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Creates a consumer and returns its name and leader.
 pub(super) fn create_consumer(
@@ -49,11 +42,12 @@ pub(super) fn create_consumer(
     Ok((name, response["cluster"]["leader"].as_str().unwrap_or_default().to_owned()))
 }
 
-pub(super) fn consumer_config(ack: &str, replicas: usize) -> Value {
+/// A consumer of the messages after the sequence number `after`.
+pub(super) fn consumer_config(ack: &str, replicas: usize, after: u64) -> Value {
     let name = format!("c{:08x}", rand::random::<u32>());
     json!({
-        "name": name, "ack_policy": ack, "deliver_policy": "all", "replay_policy": "instant",
-        "num_replicas": replicas, "inactive_threshold": 60_000_000_000u64,
+        "name": name, "ack_policy": ack, "deliver_policy": "by_start_sequence", "opt_start_seq": after + 1,
+        "replay_policy": "instant", "num_replicas": replicas, "inactive_threshold": 60_000_000_000u64,
     })
 }
 
@@ -64,8 +58,9 @@ pub(super) fn create_durable(
     subject: Option<&str>,
     replicas: usize,
     window: u64,
+    after: u64,
 ) -> Result<(String, String), String> {
-    let mut config = consumer_config("explicit", replicas);
+    let mut config = consumer_config("explicit", replicas, after);
     if let Some(subject) = subject {
         config["filter_subject"] = json!(subject);
     }
@@ -131,45 +126,38 @@ pub(super) fn position(reply: &[u8]) -> String {
     format!("stream sequence {}", stream_sequence(reply).unwrap_or_default())
 }
 
-/// Reads and verifies the `count` messages of a stream from the start, repeating until `time` is up. Each pass uses a
-/// new consumer without acknowledgements.
+/// Reads and verifies the messages that `job` publishes after the sequence number `after`, until `flow` has ended.
 ///
 /// # Errors
 /// A message is missing, corrupt, duplicated or out of order.
-pub fn fetch(
-    servers: &Servers,
-    stream: &str,
-    payloads: &Payloads,
-    count: u64,
-    batch: u64,
-    time: Duration,
-) -> Result<Measured, String> {
-    let begin = Instant::now();
-    let (mut messages, mut seconds) = (0, 0.0);
-    let mut control = servers.connect("", Transport::Tcp)?;
-    while messages == 0 || begin.elapsed() < time {
-        let mut received = Verifier::new(count);
-        let pass = Instant::now();
-        let (consumer, leader) = create_consumer(&mut control, stream, consumer_config("none", 1))?;
-        let mut connection = servers.connect(&leader, Transport::Tcp)?;
-        let mut pull = Pull::new(&connection, stream, &consumer, batch);
-        while received.count() < count {
-            pull.top_up(connection.out());
-            connection.flush()?;
-            connection.receive()?;
-            connection.take(|message, out| {
-                if pull.on_message(&message)? {
-                    received.verify_payload(payloads, message.payload, 0, || position(message.reply))?;
-                    pull.top_up(out);
-                }
-                Ok(())
-            })?;
+pub fn follow(servers: &Servers, transport: Transport, job: &Job<'_>, after: u64, flow: &Flow) -> Result<(), String> {
+    let config = consumer_config("none", 1, after);
+    let (consumer, leader) = create_consumer(&mut servers.connect("", Transport::Tcp)?, job.subject, config)?;
+    let mut connection = servers.connect(&leader, transport)?;
+    let mut pull = Pull::new(&connection, job.subject, &consumer, job.window);
+    let (mut received, mut progress) = (Verifier::new(COUNT_MAX), Instant::now());
+    while !flow.has_ended() {
+        pull.top_up(connection.out());
+        connection.flush()?;
+        // The load may end while the consumer waits.
+        connection.receive_within(Duration::from_millis(100))?;
+        let count = received.count();
+        connection.take(|message, _| {
+            if pull.on_message(&message)? {
+                flow.consumed(received.verify_payload(job.payloads, message.payload, 0, || position(message.reply))?);
+            }
+            Ok(())
+        })?;
+        if received.count() > count {
+            progress = Instant::now();
+        } else if progress.elapsed() > IDLE_TIMEOUT {
+            return Err(format!("NATS: received {count} messages, then none for {} s", IDLE_TIMEOUT.as_secs()));
         }
-        seconds += pass.elapsed().as_secs_f64();
-        messages += count;
-        control.api(&format!("CONSUMER.DELETE.{stream}.{consumer}"), &Value::Null)?;
     }
-    Ok(Measured { messages, seconds, ..Measured::default() })
+    servers
+        .connect("", Transport::Tcp)?
+        .api(&format!("CONSUMER.DELETE.{}.{consumer}", job.subject), &Value::Null)
+        .map(drop)
 }
 
 /// Consumes for at most `time` and acknowledges each message. Only confirmed acknowledgements count, and the latency is
@@ -187,7 +175,7 @@ pub fn queue(
     time: Duration,
 ) -> Result<Measured, String> {
     let mut control = servers.connect("", Transport::Tcp)?;
-    let (consumer, leader) = create_durable(&mut control, stream, subject, servers.count(), window)?;
+    let (consumer, leader) = create_durable(&mut control, stream, subject, servers.count(), window, 0)?;
     let mut connection = servers.connect(&leader, Transport::Tcp)?;
     let mut pull = Pull::new(&connection, stream, &consumer, window);
     let confirmation = format!("{}.a.", connection.inbox()).into_bytes();
@@ -230,105 +218,6 @@ pub fn queue(
     let seconds = begin.elapsed().as_secs_f64();
     control.api(&format!("CONSUMER.DELETE.{stream}.{consumer}"), &Value::Null)?;
     Ok(latencies.measured(confirmed, seconds))
-}
-
-/// Parameters of a publish-to-consume latency round.
-pub struct Consume<'a> {
-    /// Stream and subject.
-    pub stream: &'a str,
-    /// The stream's leader, where the sender connects.
-    pub leader: &'a str,
-    /// Payload generator.
-    pub payloads: &'a Payloads,
-    /// Messages per second.
-    pub rate: u32,
-    /// Duration of the round.
-    pub time: Duration,
-}
-
-/// Sends at a fixed rate to a waiting consumer.
-///
-/// # Errors
-/// A message is missing, corrupt or unacknowledged.
-pub fn consume(servers: &Servers, work: &Consume<'_>) -> Result<Measured, String> {
-    let count = (work.time.as_secs_f64() * f64::from(work.rate)) as u64;
-    let sent_at: Arc<Vec<AtomicU64>> = Arc::new((0..count).map(|_| AtomicU64::new(0)).collect());
-    let mut control = servers.connect("", Transport::Tcp)?;
-    let (consumer, leader) = create_consumer(&mut control, work.stream, consumer_config("none", 1))?;
-    let mut connection = servers.connect(&leader, Transport::Tcp)?;
-    let mut pull = Pull::new(&connection, work.stream, &consumer, 1_000);
-    pull.top_up(connection.out());
-    connection.flush()?;
-    // Make sure that the pull request arrives before the first message.
-    connection.ping()?;
-    let mut sender = servers.connect(work.leader, Transport::Tcp)?;
-    let mut received = Verifier::new(count);
-    let mut latencies = Latencies::new();
-    let begin = Instant::now();
-    std::thread::scope(|scope| {
-        let sending = scope.spawn(|| send_at_rate(&mut sender, work, &sent_at, begin));
-        while received.count() < count {
-            connection.receive()?;
-            let now = begin.elapsed();
-            connection.take(|message, out| {
-                if !pull.on_message(&message)? {
-                    return Ok(());
-                }
-                let index = received.verify_payload(work.payloads, message.payload, 0, || position(message.reply))?;
-                let sent_at = Duration::from_nanos(sent_at[index as usize].load(Ordering::Acquire));
-                latencies.record(now.saturating_sub(sent_at));
-                pull.top_up(out);
-                Ok(())
-            })?;
-            connection.flush()?;
-        }
-        sending.join().unwrap_or_else(|_| Err("the sender thread panicked".into()))
-    })?;
-    Ok(latencies.measured(count, begin.elapsed().as_secs_f64()))
-}
-
-/// Every millisecond, sends the messages that are due and records their send times. All must be acknowledged.
-fn send_at_rate(
-    connection: &mut Connection,
-    work: &Consume<'_>,
-    sent_at: &[AtomicU64],
-    begin: Instant,
-) -> Result<(), String> {
-    let reply = format!("{}.s", connection.inbox()).into_bytes();
-    let (mut index, mut acked) = (0, 0);
-    while acked < sent_at.len() {
-        let due = ((begin.elapsed().as_secs_f64() * f64::from(work.rate)) as usize).min(sent_at.len());
-        while index < due {
-            let planned = Duration::from_secs_f64(index as f64 / f64::from(work.rate));
-            let now = begin.elapsed();
-            // Avoid coordinated omission: after a stall, latency counts from the scheduled time.
-            let from = if now > planned + STALL_THRESHOLD { planned } else { now };
-            sent_at[index].store(from.as_nanos() as u64, Ordering::Release);
-            let out = connection.out();
-            wire::push_publish(out, work.stream.as_bytes(), &reply, work.payloads.size());
-            work.payloads.append(index as u64, out);
-            out.extend_from_slice(b"\r\n");
-            index += 1;
-        }
-        connection.flush()?;
-        let wait = if index == sent_at.len() { IDLE_TIMEOUT } else { SEND_INTERVAL };
-        let tick = Instant::now();
-        if connection.receive_within(wait)? {
-            connection.take(|message, _| {
-                if !message.payload.starts_with(b"{\"stream\"") {
-                    return Err(format!("NATS rejected a message: {}", String::from_utf8_lossy(message.payload)));
-                }
-                acked += 1;
-                Ok(())
-            })?;
-            if index < sent_at.len() {
-                std::thread::sleep(SEND_INTERVAL.saturating_sub(tick.elapsed()));
-            }
-        } else if index == sent_at.len() {
-            return Err(format!("NATS acknowledged {acked} of {index} messages"));
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

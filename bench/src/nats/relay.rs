@@ -31,7 +31,7 @@ const FILL_WINDOW: u64 = 4_096;
 /// A message was not acknowledged.
 pub fn fill(servers: &Servers, leader: &str, subject: &str, payloads: &Payloads, count: u64) -> Result<(), String> {
     let mut connection = servers.connect(leader, Transport::Tcp)?;
-    let job = publish::Job { subject, payloads, window: FILL_WINDOW, time: TIMEOUT, count_max: count };
+    let job = publish::Job { subject, payloads, window: FILL_WINDOW, time: TIMEOUT, count_max: count, flow: None };
     let written = publish::publish(&mut connection, "windowed", &job)?.messages;
     if written == count { Ok(()) } else { Err(format!("NATS accepted only {written} of {count} messages")) }
 }
@@ -47,19 +47,22 @@ pub fn relay(
     count: u64,
     window: u64,
 ) -> Result<Measured, String> {
-    copy(servers, streams, payloads, &AtomicU64::new(count), window)
+    copy(servers, streams, payloads, &AtomicU64::new(count), window, TIMEOUT)
 }
 
-/// Like [`relay`], for `total` messages. Another thread may lower that number until it sends the last message.
+/// Like [`relay`], for `total` messages after those that `to` has. Another thread may lower that number until it sends
+/// the last message.
 pub(super) fn copy(
     servers: &Servers,
     (from, to): (&str, &str),
     payloads: &Payloads,
     total: &AtomicU64,
     window: u64,
+    timeout: Duration,
 ) -> Result<Measured, String> {
     let mut control = servers.connect("", Transport::Tcp)?;
-    let (consumer, leader) = create_durable(&mut control, from, None, servers.count(), window)?;
+    let after = control.last_sequence(to)?;
+    let (consumer, leader) = create_durable(&mut control, from, None, servers.count(), window, after)?;
     let mut connection = servers.connect(&leader, Transport::Tcp)?;
     let mut pull = Pull::new(&connection, from, &consumer, window);
     let taken = format!("{}.t.", connection.inbox()).into_bytes();
@@ -71,8 +74,8 @@ pub(super) fn copy(
     let begin = Instant::now();
     while confirmed < total.load(SeqCst) {
         let count = total.load(SeqCst);
-        if begin.elapsed() > TIMEOUT {
-            return Err(format!("NATS: copied only {confirmed} of {count} messages in {} s", TIMEOUT.as_secs()));
+        if begin.elapsed() > timeout {
+            return Err(format!("NATS: copied only {confirmed} of {count} messages in {} s", timeout.as_secs()));
         }
         if received.count() < count {
             pull.top_up(connection.out());
@@ -101,7 +104,7 @@ pub(super) fn copy(
                 in_flight.insert(index, message.reply.to_vec());
                 let mut reply = taken.clone();
                 wire::push_decimal(&mut reply, index);
-                let headers = format!("NATS/1.0\r\nNats-Msg-Id: {index}\r\n\r\n");
+                let headers = format!("NATS/1.0\r\nNats-Msg-Id: {}\r\n\r\n", after + index);
                 wire::push_publish_headers(out, to.as_bytes(), &reply, headers.as_bytes(), message.payload.len());
                 out.extend_from_slice(message.payload);
                 out.extend_from_slice(b"\r\n");
@@ -110,8 +113,10 @@ pub(super) fn copy(
         })?;
     }
     let (count, seconds) = (confirmed, begin.elapsed().as_secs_f64());
+    // The server closes a connection that has not answered its pings.
+    let mut control = servers.connect("", Transport::Tcp)?;
     control.api(&format!("CONSUMER.DELETE.{from}.{consumer}"), &serde_json::Value::Null)?;
-    let stored = control.stream_messages(to)?;
+    let stored = control.last_sequence(to)? - after;
     if stored != count {
         return Err(format!("NATS has {stored} of {count} messages in {to}"));
     }

@@ -14,7 +14,7 @@ use super::{
     wire,
 };
 use crate::{
-    load::{Latencies, Measured, Verifier},
+    load::{COUNT_MAX, Flow, Verifier},
     payload::Payloads,
 };
 
@@ -28,39 +28,39 @@ pub struct RoundTrip<'a> {
     pub payloads: &'a Payloads,
     /// Maximum number of jobs without a result.
     pub window: u64,
-    /// Duration of the round.
-    pub time: Duration,
-    /// Maximum number of jobs.
-    pub count_max: u64,
+    /// Sets the duration, and records the results.
+    pub flow: &'a Flow,
 }
 
 /// Runs a submitter and a worker, and measures the time from a job's submission to its result.
 ///
 /// # Errors
 /// A job or result is missing, corrupt, duplicated or unacknowledged.
-pub fn round_trip(servers: &Servers, work: &RoundTrip<'_>) -> Result<Measured, String> {
-    let total = AtomicU64::new(work.count_max);
+pub fn round_trip(servers: &Servers, work: &RoundTrip<'_>) -> Result<(), String> {
+    let total = AtomicU64::new(COUNT_MAX);
+    let timeout = work.flow.schedule.time() + Duration::from_secs(60);
     std::thread::scope(|scope| {
-        let worker = scope.spawn(|| copy(servers, work.streams, work.payloads, &total, work.window));
+        let worker = scope.spawn(|| copy(servers, work.streams, work.payloads, &total, work.window, timeout));
         let measured = submit(servers, work, &total);
         worker.join().unwrap_or_else(|_| Err("the worker thread panicked".into())).and(measured)
     })
 }
 
 /// Submits jobs until the time is up. Lowers `total` to their number before it sends the last one.
-fn submit(servers: &Servers, work: &RoundTrip<'_>, total: &AtomicU64) -> Result<Measured, String> {
+fn submit(servers: &Servers, work: &RoundTrip<'_>, total: &AtomicU64) -> Result<(), String> {
     let (jobs, results) = work.streams;
     let mut connection = servers.connect(work.leader, Transport::Tcp)?;
-    let (consumer, _) = create_consumer(&mut connection, results, consumer_config("none", 1))?;
+    let after = connection.last_sequence(results)?;
+    let (consumer, _) = create_consumer(&mut connection, results, consumer_config("none", 1, after))?;
     let mut pull = Pull::new(&connection, results, &consumer, work.window);
     let stored = format!("{}.s", connection.inbox()).into_bytes();
-    let (mut received, mut latencies) = (Verifier::in_any_order(work.count_max), Latencies::new());
+    let mut received = Verifier::in_any_order(COUNT_MAX);
     let (mut sent_at, mut sent) = (HashMap::new(), 0);
     let begin = Instant::now();
     while received.count() < total.load(Ordering::SeqCst) {
         while sent < total.load(Ordering::SeqCst) && sent - received.count() < work.window {
             let now = Instant::now();
-            if now - begin >= work.time {
+            if now - begin >= work.flow.schedule.time() {
                 total.store(sent + 1, Ordering::SeqCst);
             }
             let out = connection.out();
@@ -80,10 +80,11 @@ fn submit(servers: &Servers, work: &RoundTrip<'_>, total: &AtomicU64) -> Result<
                 }
             } else if pull.on_message(&message)? {
                 let index = received.verify_payload(work.payloads, message.payload, 0, || position(message.reply))?;
-                latencies.record(sent_at.remove(&index).ok_or("NATS sent the result of an unknown job")?.elapsed());
+                work.flow
+                    .acknowledged(sent_at.remove(&index).ok_or("NATS sent the result of an unknown job")?.elapsed());
             }
             Ok(())
         })?;
     }
-    Ok(latencies.measured(sent, begin.elapsed().as_secs_f64()))
+    Ok(())
 }

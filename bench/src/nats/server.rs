@@ -87,8 +87,6 @@ fn version_of(text: &str) -> Option<&str> {
 /// Local JetStream servers with their data in one directory.
 pub struct Servers {
     nodes: Vec<Node>,
-    /// Sync mode.
-    pub sync: Sync,
 }
 
 struct Node {
@@ -96,7 +94,6 @@ struct Node {
     client: String,
     websocket: String,
     monitor: String,
-    store: PathBuf,
     log: PathBuf,
     process: Process,
 }
@@ -120,7 +117,7 @@ impl Servers {
     fn try_start(program: &NatsBinary, dir: &Path, count: usize, sync: Sync) -> Result<Self, String> {
         let ports = free_ports(count * 4)?;
         let routes: Vec<u16> = ports.chunks(4).map(|ports| ports[3]).collect();
-        let mut servers = Self { nodes: Vec::new(), sync };
+        let mut servers = Self { nodes: Vec::new() };
         for (index, ports) in ports.chunks(4).enumerate() {
             servers.nodes.push(launch(program, dir, index + 1, ports, &routes, sync)?);
         }
@@ -156,24 +153,9 @@ impl Servers {
         self.nodes.iter().map(|node| node.process.0.id()).collect()
     }
 
-    /// Durability guarantee of an acknowledgement.
-    pub fn durability(&self) -> &'static str {
-        match (self.sync, self.count()) {
-            (Sync::Default, 1) => "page cache (fsync every 2 min)",
-            (Sync::Default, _) => "page cache of a majority (fsync every 2 min)",
-            (Sync::Always, 1) => "fsync",
-            (Sync::Always, _) => "fsync on a majority",
-        }
-    }
-
     /// Number of servers.
     pub fn count(&self) -> usize {
         self.nodes.len()
-    }
-
-    /// Each server's stream directory.
-    pub fn streams(&self) -> Vec<PathBuf> {
-        self.nodes.iter().map(|node| node.store.join("jetstream/$G/streams")).collect()
     }
 
     /// Returns the client address of the named server, or of the first.
@@ -214,15 +196,7 @@ fn launch(
     command.arg("--config").arg(&config).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log_file);
     let process = Process::start(&mut command)?;
     let address = |port: u16| format!("127.0.0.1:{port}");
-    Ok(Node {
-        name,
-        client: address(ports[0]),
-        websocket: address(ports[1]),
-        monitor: address(ports[2]),
-        store,
-        log,
-        process,
-    })
+    Ok(Node { name, client: address(ports[0]), websocket: address(ports[1]), monitor: address(ports[2]), log, process })
 }
 
 /// Disables compression and raises the buffer limits, so that a fast client is not rejected.

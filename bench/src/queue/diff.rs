@@ -38,7 +38,14 @@ impl Bench<'_> {
         let (jobs, count) = (self.create_queue(CASE).await?, self.args.count);
         let payloads = Payloads::new(1, SIZE);
         let time = WORK_TIMEOUT;
-        let work = Publish { payloads: &payloads, options: Default::default(), window: 4_096, time, count_max: count };
+        let work = Publish {
+            payloads: &payloads,
+            options: Default::default(),
+            window: 4_096,
+            time,
+            count_max: count,
+            flow: None,
+        };
         load::publish(&self.client, &jobs, &work).await?;
         let nodes = (self.cluster.server(), self.cluster.token());
         let old = Workers::start(nodes, &jobs, "1", Replays::No, |job| result(job, "old"))?;

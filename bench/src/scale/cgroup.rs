@@ -19,7 +19,10 @@ impl Cgroup {
             // systemd or a similar manager may have enabled the controller already.
             let _ = std::fs::write(root.join("cgroup.subtree_control"), "+memory");
         }
-        let dir = root.join(name);
+        // Nest it, so that the caller's own limit still applies. Version 2 forbids that below a cgroup with processes.
+        let own = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        let own = own.lines().find_map(|line| Some(root.join(line.split_once(":memory:/")?.1)));
+        let dir = own.filter(|own| own.is_dir()).unwrap_or(root).join(name);
         std::fs::create_dir(&dir).map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
         let group = Self { dir, unified };
         let limit = if unified { "memory.max" } else { "memory.limit_in_bytes" };

@@ -11,7 +11,7 @@ use tokio::{
 };
 
 use crate::{
-    load::{Latencies, Measured, STALL_THRESHOLD, check_durability},
+    load::{Flow, Latencies, Measured, STALL_THRESHOLD, check_durability},
     payload::Payloads,
 };
 
@@ -66,12 +66,26 @@ impl Published {
 /// # Errors
 /// The producer fails, or an acknowledgement does not guarantee an fsync on a quorum.
 pub async fn windowed(client: &Client, topic: &str, payloads: &Payloads, load: Load) -> Result<Published, String> {
+    windowed_in(None, client, topic, payloads, load).await
+}
+
+/// Like [`windowed`], as part of a sustained load.
+pub async fn windowed_in(
+    flow: Option<&Arc<Flow>>,
+    client: &Client,
+    topic: &str,
+    payloads: &Payloads,
+    load: Load,
+) -> Result<Published, String> {
     let options = ProducerOptions { linger: load.linger, buffer_size: 256 << 20, ..ProducerOptions::default() };
     let producer = client.producer(topic, options).await.map_err(super::text)?;
     let window = Arc::new(Semaphore::new(load.window));
-    let (sender, acks) = collector();
+    let (sender, acks) = collector(Latencies::of(flow));
     let begin = Instant::now();
     for index in 0..load.count_max {
+        if let Some(flow) = flow {
+            flow.admit(index).await?;
+        }
         let now = Instant::now();
         if now - begin >= load.time {
             break;
@@ -127,7 +141,7 @@ pub async fn steady_from(
 ) -> Result<Measured, String> {
     let producer = client.producer(topic, ProducerOptions::default()).await.map_err(super::text)?;
     let window = Arc::new(Semaphore::new(rate as usize * STEADY_SECONDS_MAX));
-    let (sender, acks) = collector();
+    let (sender, acks) = collector(Latencies::new());
     let begin = Instant::now();
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
@@ -176,11 +190,11 @@ impl Acks {
 }
 
 /// Awaits deliveries in completion order, so that a slow partition does not delay the others.
-fn collector() -> (mpsc::UnboundedSender<Sent>, JoinHandle<Result<Acks, String>>) {
+fn collector(latencies: Latencies) -> (mpsc::UnboundedSender<Sent>, JoinHandle<Result<Acks, String>>) {
     // Bounded by the window, because each message holds a permit.
     let (sender, mut sent) = mpsc::unbounded_channel::<Sent>();
     let collecting = tokio::spawn(async move {
-        let mut acks = Acks { latencies: Latencies::new(), count: 0, failed_count: 0, first_failure: None };
+        let mut acks = Acks { latencies, count: 0, failed_count: 0, first_failure: None };
         let mut waiting = FuturesUnordered::new();
         let mut open = true;
         while open || !waiting.is_empty() {
