@@ -31,7 +31,7 @@ impl Batch {
         if runs.iter().map(|run| run.bytes.len()).sum::<usize>() * 2 > self.records.len() {
             return None;
         }
-        let mut encoded = BytesMut::with_capacity(self.stamps.len());
+        let mut encoded = BytesMut::new();
         let part = |run: Run| {
             let records = self.records.slice(run.bytes);
             let mut header = self.header.clone();

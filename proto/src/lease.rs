@@ -80,6 +80,15 @@ impl LeaseKey {
     /// # Errors
     /// [`LeaseRejected`].
     pub fn verify(keys: &[Self], token: &[u8]) -> Result<LeaseClaims, LeaseRejected> {
+        let mut claims = LeaseClaims::default();
+        Self::verify_into(keys, token, &mut claims).map(|()| claims)
+    }
+
+    /// Like [`Self::verify`], but reuses the memory of `out`.
+    ///
+    /// # Errors
+    /// [`LeaseRejected`].
+    pub fn verify_into(keys: &[Self], token: &[u8], out: &mut LeaseClaims) -> Result<(), LeaseRejected> {
         if token.len() < CLAIMS_AT {
             return Err(LeaseRejected::Malformed);
         }
@@ -92,7 +101,8 @@ impl LeaseKey {
         if std::hint::black_box(difference) != 0 {
             return Err(LeaseRejected::Signature);
         }
-        LeaseClaims::decode(claims).map_err(|_| LeaseRejected::Malformed)
+        out.clear();
+        out.merge(claims).map_err(|_| LeaseRejected::Malformed)
     }
 }
 

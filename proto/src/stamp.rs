@@ -268,12 +268,18 @@ impl StampIndex {
 impl Stamps {
     /// Adds the stamp of the next record. Equal sources are stored once.
     pub fn push(&mut self, source: StampSource, stamp: Stamp) {
+        let source = self.add_source(source);
+        self.stamps.push(Stamp { source, ..stamp });
+    }
+
+    /// Returns the index of `source`, which is added unless it is known.
+    pub fn add_source(&mut self, source: StampSource) -> u32 {
         // A batch's records come from few queue groups, so the last source nearly always matches.
         let index = self.sources.iter().rposition(|known| *known == source).unwrap_or_else(|| {
             self.sources.push(source);
             self.sources.len() - 1
         });
-        self.stamps.push(Stamp { source: index as u32, ..stamp });
+        index as u32
     }
 
     /// As [`decode_job_stamps`].

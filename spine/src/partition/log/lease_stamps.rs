@@ -87,25 +87,64 @@ pub(super) fn stamp(
     if batch.header.has_producer() {
         return Err(invalid("producer_id", "results are deduplicated by job, so they must not have a producer id"));
     }
-    let keys = replica.services.lease_keys();
-    let claims: Vec<_> = tokens.iter().map(|token| verify(replica, &keys, token)).collect::<Result<_, _>>()?;
+    let grants = verify(replica, tokens)?;
     let (has_format, now_ms) = (replica.machine.lock().state.format() >= FORMAT_QUOTAS, replica.services.now_ms());
     let (mut jobs, mut outcomes, mut reported) = (jobs.into_iter(), outcomes.iter().copied(), request.run_us.iter());
+    let mut floors = BTreeMap::new();
+    for Grant { claims, .. } in &grants {
+        let floor = floors.entry(scope(claims)).or_insert(0);
+        *floor = claims.acked_floor.max(*floor);
+    }
     let mut stamps = Stamps::default();
-    for ((mut source, offset, attempt), claims) in sources_of(&claims)?.into_iter().zip(claims) {
-        // Only the worker knows how long a prefetched job waited. Older SDKs report nothing.
+    for Grant { claims, leases } in &grants {
+        // Claims of one queue share the highest floor that any of them proves, so that they share one source.
+        let acked_floor = floors[&scope(claims)];
+        let operator = if has_format { claims.operator.clone() } else { String::new() };
+        let source = stamps.add_source(StampSource { acked_floor, operator, ..source_of(claims) });
         let since_grant_us = now_ms.saturating_sub(claims.granted_ms) * 1_000;
-        let run_us = reported.next().copied().unwrap_or(since_grant_us);
-        let run_us = (has_format && claims.granted_ms > 0).then_some(run_us);
-        source.operator = if has_format { claims.operator } else { String::new() };
-        let (job, outcome) = (jobs.next().flatten(), outcomes.next().unwrap_or_default());
-        stamps.push(source, wire::Stamp { source: 0, offset, attempt, job, first: claims.first, outcome, run_us });
+        for &(offset, attempt, first) in leases {
+            // Only the worker knows how long a prefetched job waited. Older SDKs report nothing.
+            let run_us = reported.next().copied().unwrap_or(since_grant_us);
+            let run_us = (has_format && claims.granted_ms > 0).then_some(run_us);
+            let (job, outcome) = (jobs.next().flatten(), outcomes.next().unwrap_or_default());
+            stamps.stamps.push(wire::Stamp { source, offset, attempt, job, first, outcome, run_us });
+        }
     }
     put_stamps(batch, stamps.encode_to_vec().into())
 }
 
-fn verify(replica: &Replica, keys: &[LeaseKey], token: &Bytes) -> Result<LeaseClaims, Error> {
-    let claims = LeaseKey::verify(keys, token).map_err(|cause| invalid("lease_tokens", cause))?;
+/// Consecutive tokens that differ only in their job.
+struct Grant {
+    claims: LeaseClaims,
+    /// The offset, attempt and original offset of each job.
+    leases: Vec<(u64, u32, Option<u64>)>,
+}
+
+/// Checks the signature of each token, and once for each grant what it claims.
+fn verify(replica: &Replica, tokens: &[Bytes]) -> Result<Vec<Grant>, Error> {
+    let keys = replica.services.lease_keys();
+    let (mut grants, mut claims, mut offsets) = (Vec::<Grant>::new(), LeaseClaims::default(), BTreeSet::new());
+    for token in tokens {
+        LeaseKey::verify_into(&keys, token, &mut claims).map_err(|cause| invalid("lease_tokens", cause))?;
+        let lease = (claims.offset, claims.attempt, claims.first);
+        if let Some(Grant { claims: last, .. }) = grants.last_mut() {
+            (last.offset, last.attempt, last.first) = lease;
+        }
+        if let Some(grant) = grants.last_mut().filter(|grant| grant.claims == claims) {
+            grant.leases.push(lease);
+        } else {
+            check_claims(replica, &claims)?;
+            grants.push(Grant { claims: claims.clone(), leases: vec![lease] });
+        }
+        // A DUPLICATE response lists job offsets, so each must identify one record.
+        if !offsets.insert(claims.offset) {
+            return Err(invalid("lease_tokens", format_args!("the batch has two results for job {}", claims.offset)));
+        }
+    }
+    Ok(grants)
+}
+
+fn check_claims(replica: &Replica, claims: &LeaseClaims) -> Result<(), Error> {
     // A dead-letter topic may have fewer partitions than its jobs; results never.
     let is_partition = claims.partition == replica.partition.0 || replica.class != TopicClass::Results;
     if claims.tenant != replica.topic.tenant || claims.results_topic != replica.topic.name || !is_partition {
@@ -118,51 +157,35 @@ fn verify(replica: &Replica, keys: &[LeaseKey], token: &Bytes) -> Result<LeaseCl
         );
         return Err(invalid("lease_tokens", message));
     }
-    replica.services.check_claims(&claims)?;
+    replica.services.check_claims(claims)?;
     if !claims.topic_id.is_empty() && replica.machine.lock().state.format() < FORMAT_IDENTITY {
         return Err(overloaded(format_args!(
             "{} has not applied the cluster upgrade yet; retry shortly",
             replica.name()
         )));
     }
-    Ok(claims)
+    Ok(())
 }
 
-/// One stamp per claim. Claims of one queue share the highest floor that any of them proves,
-/// so that records of one worker share one source.
-fn sources_of(claims: &[LeaseClaims]) -> Result<Vec<(StampSource, u64, u32)>, Error> {
-    let mut floors = BTreeMap::new();
-    let mut offsets = BTreeSet::new();
-    let scope = |claims: &LeaseClaims| {
-        let queue = (claims.topic.clone(), claims.partition, claims.group.clone(), claims.replay_id.clone());
-        (queue, claims.topic_id.clone(), claims.recoveries)
-    };
-    for claims in claims {
-        // A DUPLICATE response lists job offsets, so each must identify one record.
-        if !offsets.insert(claims.offset) {
-            return Err(invalid("lease_tokens", format_args!("the batch has two results for job {}", claims.offset)));
-        }
-        let floor = floors.entry(scope(claims)).or_insert(claims.acked_floor);
-        *floor = claims.acked_floor.max(*floor);
+/// Identifies the queue of a lease.
+fn scope(claims: &LeaseClaims) -> impl Ord {
+    (&claims.topic, claims.partition, &claims.group, &claims.replay_id, &claims.topic_id, claims.recoveries)
+}
+
+fn source_of(claims: &LeaseClaims) -> StampSource {
+    StampSource {
+        topic: claims.topic.clone(),
+        partition: claims.partition,
+        group: claims.group.clone(),
+        operator_id: claims.operator_id.clone(),
+        operator_version: claims.operator_version.clone(),
+        circuit_revision: claims.circuit_revision,
+        replay_id: claims.replay_id.clone(),
+        topic_id: claims.topic_id.clone(),
+        recoveries: claims.recoveries,
+        // A result is one more hop away from the originally published event.
+        hops: claims.hops + 1,
+        cancelled: claims.cancelled,
+        ..Default::default()
     }
-    let stamps = claims.iter().map(|claims| {
-        let source = StampSource {
-            topic: claims.topic.clone(),
-            partition: claims.partition,
-            group: claims.group.clone(),
-            operator_id: claims.operator_id.clone(),
-            operator_version: claims.operator_version.clone(),
-            circuit_revision: claims.circuit_revision,
-            replay_id: claims.replay_id.clone(),
-            acked_floor: floors.get(&scope(claims)).copied().unwrap_or(claims.acked_floor),
-            topic_id: claims.topic_id.clone(),
-            recoveries: claims.recoveries,
-            // A result is one more hop away from the originally published event.
-            hops: claims.hops + 1,
-            cancelled: claims.cancelled,
-            ..Default::default()
-        };
-        (source, claims.offset, claims.attempt)
-    });
-    Ok(stamps.collect())
 }
