@@ -1,6 +1,6 @@
 //! Adapts the Spine's [`StateMachine`] to openraft.
 //!
-//! The machine holds small derived state; the records stay in the log. Checkpoints only shorten a restart. The snapshot
+//! The machine holds small derived state; the records stay in the log. Checkpoints only shorten restarts and trims. The snapshot
 //! for followers is the checkpoint at the retention point, never at the last applied entry, because installing a
 //! snapshot drops the follower's log up to its position.
 
@@ -41,6 +41,9 @@ const CHECKPOINT_INTERVAL_BYTES: usize = 16 << 20;
 /// A clean shutdown skips the checkpoint if fewer bytes than this were applied since the last one.
 const CHECKPOINT_STOP_BYTES: usize = 256 << 10;
 
+/// A checkpoint is kept for the end of a segment if the segment is at least this many times as large.
+const SEGMENT_CHECKPOINT_RATIO: u64 = 64;
+
 /// A group's deterministic state: what the Spine derives from the entries, in order.
 ///
 /// Replicas that applied the same entries must have equal checkpoints, so an implementation
@@ -62,6 +65,11 @@ pub trait StateMachine: Send + 'static {
     /// The oldest format version that can represent the whole state.
     fn format(&self) -> u32 {
         1
+    }
+
+    /// Whether a checkpoint of the current state may be kept until the log is purged up to here.
+    fn may_keep_checkpoint(&self) -> bool {
+        false
     }
 
     /// Replaces the state. Empty bytes mean the initial state.
@@ -198,6 +206,30 @@ impl Machine {
             return None;
         }
         Some((at, self.encode_checkpoint().ok()?))
+    }
+
+    /// Saves a checkpoint if the next entry starts a segment. Without one, a trim to here reads and applies all that it
+    /// deletes.
+    fn save_at_segment_end(&mut self) -> io::Result<()> {
+        if let Some(size) = self.log.segment_size_before(RaftIndex(self.next_index()))
+            && self.with_inner("writing a checkpoint", |inner| inner.may_keep_checkpoint())?
+        {
+            let bytes = self.encode_checkpoint()?;
+            let is_small = bytes.len() as u64 * SEGMENT_CHECKPOINT_RATIO <= size;
+            self.save(if is_small { CheckpointKind::Segment } else { CheckpointKind::Newest }, bytes);
+        }
+        Ok(())
+    }
+
+    /// Saves the current state, which `bytes` encodes, in the background.
+    fn save(&mut self, kind: CheckpointKind, bytes: Bytes) {
+        let (log, Some(at)) = (self.log.clone(), self.applied()) else { return };
+        self.unsaved_bytes = 0;
+        tokio::spawn(async move {
+            if let Err(error) = log.save_checkpoint(kind, at, bytes).await {
+                tracing::warn!(%error, index = at.index.0, "checkpoint not saved, a restart will take longer");
+            }
+        });
     }
 
     fn restore(&mut self, bytes: &Bytes) -> io::Result<()> {
@@ -340,6 +372,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
+            self.save_at_segment_end()?;
             let applied_entry = self.apply_entry(&entry).inspect_err(|error| {
                 tracing::error!(group = self.log.group().0, %error, "stopping the replica");
             })?;
@@ -349,16 +382,9 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 responder.send(Some(applied_entry));
             }
         }
-        if self.unsaved_bytes >= CHECKPOINT_INTERVAL_BYTES
-            && let Some(applied) = self.applied
-        {
-            self.unsaved_bytes = 0;
-            let (log, bytes, at) = (self.log.clone(), self.encode_checkpoint()?, position(&applied));
-            tokio::spawn(async move {
-                if let Err(error) = log.save_checkpoint(CheckpointKind::Newest, at, bytes).await {
-                    tracing::warn!(%error, index = at.index.0, "checkpoint not saved, a restart will take longer");
-                }
-            });
+        if self.unsaved_bytes >= CHECKPOINT_INTERVAL_BYTES {
+            let bytes = self.encode_checkpoint()?;
+            self.save(CheckpointKind::Newest, bytes);
         }
         Ok(())
     }

@@ -111,6 +111,12 @@ impl StateMachine for PartitionMachine {
         self.lock().state.format()
     }
 
+    fn may_keep_checkpoint(&self) -> bool {
+        // An older binary would never remove the file, and a job's messages must not outlive the job.
+        let state = &self.lock().state;
+        state.format() >= arqon_proto::FORMAT_ZONES && !state.has_job_messages()
+    }
+
     fn checkpoint(&self) -> Bytes {
         self.lock().state.checkpoint()
     }

@@ -34,6 +34,8 @@ pub enum CheckpointKind {
     Newest,
     /// The state at the log start, sent as a snapshot to a lagging replica. One is kept.
     Retention,
+    /// The state at the end of a segment, so that retention need not replay the segment. Kept until that is purged.
+    Segment,
 }
 
 impl CheckpointKind {
@@ -41,6 +43,7 @@ impl CheckpointKind {
         match self {
             Self::Newest => "newest",
             Self::Retention => "retention",
+            Self::Segment => "segment",
         }
     }
 }
@@ -61,7 +64,9 @@ fn file_name(kind: CheckpointKind, position: LogPosition) -> String {
 pub(crate) fn parse_file_name(name: &str) -> Option<(CheckpointKind, LogPosition)> {
     let rest = name.strip_prefix("checkpoint-")?;
     let (kind, rest) = rest.split_once('-')?;
-    let kind = [CheckpointKind::Newest, CheckpointKind::Retention].into_iter().find(|known| known.name() == kind)?;
+    let kind = [CheckpointKind::Newest, CheckpointKind::Retention, CheckpointKind::Segment]
+        .into_iter()
+        .find(|known| known.name() == kind)?;
     let (index, term) = rest.split_once('-')?;
     let position = LogPosition { term: Term(term.parse().ok()?), index: RaftIndex(index.parse().ok()?) };
     Some((kind, position))
@@ -111,12 +116,15 @@ impl Checkpoints {
         self.saved.push((kind, position));
     }
 
-    /// Removes and returns the checkpoints superseded by newer ones.
-    fn take_superseded(&mut self) -> Vec<(CheckpointKind, LogPosition)> {
+    /// Removes and returns the checkpoints superseded by newer ones, or by a purge. The latter may quote deleted records.
+    fn take_superseded(&mut self, purged: Option<LogPosition>) -> Vec<(CheckpointKind, LogPosition)> {
         self.saved.sort_by_key(|(_, position)| std::cmp::Reverse(*position));
         let (mut newest, mut retention) = (0, 0);
-        let is_superseded = |(kind, _): &mut (CheckpointKind, LogPosition)| {
+        let is_superseded = |(kind, position): &mut (CheckpointKind, LogPosition)| {
+            let is_purged = position.index.0 + 1 < index_after(purged);
             let (count, limit) = match kind {
+                CheckpointKind::Newest | CheckpointKind::Segment if is_purged => return true,
+                CheckpointKind::Segment => return false,
                 CheckpointKind::Newest => (&mut newest, NEWEST_COUNT),
                 CheckpointKind::Retention => (&mut retention, 1),
             };
@@ -147,9 +155,9 @@ pub(crate) fn write(core: &LogCore, kind: CheckpointKind, position: LogPosition,
     Ok(())
 }
 
-/// Removes the checkpoints that newer ones replace.
-pub(crate) fn prune(core: &LogCore) -> io::Result<()> {
-    let superseded = core.lock().checkpoints.take_superseded();
+/// Removes the checkpoints that newer ones replace, and those before `purged`, which must be durable.
+pub(crate) fn prune(core: &LogCore, purged: Option<LogPosition>) -> io::Result<()> {
+    let superseded = core.lock().checkpoints.take_superseded(purged);
     for (kind, position) in superseded {
         core.engine.disk.remove(&join(&core.dir, &file_name(kind, position)))?;
         planted::crash_point("checkpoint-pruned");
@@ -157,16 +165,18 @@ pub(crate) fn prune(core: &LogCore) -> io::Result<()> {
     Ok(())
 }
 
+pub(crate) fn prune_or_warn(core: &LogCore, purged: Option<LogPosition>) {
+    if let Err(error) = prune(core, purged) {
+        tracing::warn!(group = core.group.0, "cannot remove a superseded checkpoint: {error}");
+    }
+}
+
 /// Writes a checkpoint whose position is flushed, and notifies the caller.
 pub(crate) fn perform(core: &LogCore, request: CheckpointWrite) {
     let result = write(core, request.kind, request.position, &request.bytes);
     match &result {
         // The checkpoint is durable and supersedes the earlier ones, even if removing their files fails.
-        Ok(()) => {
-            if let Err(error) = prune(core) {
-                tracing::warn!(group = core.group.0, "cannot remove a superseded checkpoint: {error}");
-            }
-        }
+        Ok(()) => prune_or_warn(core, None),
         Err(error) => {
             tracing::warn!(group = core.group.0, "saving a checkpoint at {} failed: {error}", request.position);
         }

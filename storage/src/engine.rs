@@ -30,8 +30,8 @@ use self::logs::OpenLogs;
 pub(crate) use self::round::Writer;
 use self::run_queue::RunQueue;
 use self::steps::Steps;
+use crate::disk::Disk;
 use crate::disk::ring::Ring;
-use crate::disk::{Disk, blocks};
 use crate::error::OpenError;
 use crate::metrics::Metrics;
 use crate::options::{Backend, Options};
@@ -103,8 +103,7 @@ impl Engine {
         let recent = RecentTotal::new(Arc::clone(&metrics), options.recent_size_max, options.recent_total_max);
         let space = SpaceWatch::new(Arc::clone(&metrics));
         space.refresh(disk.as_ref());
-        let capacity = blocks::round_up(options.segment_size_max);
-        let files = FilePool::new(Arc::clone(&metrics), options.pool_size_max, capacity);
+        let files = FilePool::new(Arc::clone(&metrics), options.pool_size_max);
         let engine = Arc::new(Self {
             disk,
             files,

@@ -305,6 +305,7 @@ impl LogCore {
         planted::crash_point("purge-in-manifest");
         self.retire(removed, &lost)?;
         planted::crash_point("purge-removed");
+        checkpoint::prune_or_warn(self, Some(position));
         Ok(())
     }
 
@@ -313,14 +314,15 @@ impl LogCore {
     fn retire(&self, segments: Vec<Arc<Segment>>, lost: &[String]) -> io::Result<()> {
         let Engine { disk, files, .. } = self.engine.as_ref();
         let disk = disk.as_ref();
-        let has_space = self.engine.space().allows_spares();
+        let capacity = self.lock().growth.full_capacity(&self.engine.options);
+        let has_space = self.engine.space().allows_spares() && files.takes(capacity);
         let mut spares = Vec::new();
         let mut removed: Vec<String> = lost.iter().map(|name| disk::join(&self.dir, name)).collect();
         for segment in segments {
             let (path, header) = (segment.path(), segment.header.clone());
             removed.push(disk::join(&self.dir, &index::file_name(&header)));
             let reusable =
-                if has_space && files.takes(header.capacity) { Segment::into_reusable(segment) } else { None };
+                if has_space && header.capacity == capacity { Segment::into_reusable(segment) } else { None };
             let spare = reusable.map(|durable_end| (files.next_path(), durable_end));
             // The rename fails if the pool is on another file system; remove the file then.
             match spare.filter(|(spare, _)| disk.rename(&path, spare).is_ok()) {
@@ -340,7 +342,7 @@ impl LogCore {
         // Only after the sync: a reused file must not reappear under its old name after a crash.
         let owner = self.owner();
         for (path, durable_end) in spares {
-            pool::remove(disk, &files.put(path, durable_end, owner.clone()));
+            pool::remove(disk, &files.put(path, durable_end, capacity, owner.clone()));
             planted::crash_point("retire-pooled");
         }
         Ok(())
@@ -372,7 +374,7 @@ impl LogCore {
         planted::crash_point("install-removed");
         drop(io);
         self.finish_truncation(purged);
-        checkpoint::prune(self)
+        checkpoint::prune(self, purged)
     }
 
     fn write_vote(&self, vote: Bytes) -> io::Result<()> {

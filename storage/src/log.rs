@@ -57,6 +57,19 @@ impl Log {
         self.core.lock().owner = Some(owner.into());
     }
 
+    /// Keeps new segments within `size` bytes, down to an eighth of [`Options::segment_size_max`](crate::Options).
+    pub fn limit_segment_size(&self, size: Option<u64>) {
+        self.core.lock().growth.limit = size;
+    }
+
+    /// The size of the segment that ends directly before entry `index`, if that entry starts a new one.
+    #[must_use]
+    pub fn segment_size_before(&self, index: RaftIndex) -> Option<u64> {
+        let state = self.core.lock();
+        let before = state.segments.of_index(index.0.checked_sub(1)?)?;
+        (before.next_index == index.0 && index.0 < state.extent.end_index()).then_some(before.end)
+    }
+
     /// Last entry removed from the front, by a purge or by installing a snapshot.
     #[must_use]
     pub fn purged(&self) -> Option<LogPosition> {

@@ -30,7 +30,7 @@ pub struct Options {
     pub backend: Backend,
     /// Use direct I/O for batch writes and bulk reads, if the file system supports it.
     pub direct_writes: bool,
-    /// Capacity of a log's first segment. Each new segment is eight times as large.
+    /// Capacity of a log's first segment. Each new segment is up to eight times as large.
     pub segment_size_first: u64,
     /// Capacity at which segments stop growing.
     pub segment_size_max: u64,
@@ -70,9 +70,6 @@ pub struct Options {
 
 /// See [`Options::index_step`].
 pub(crate) const INDEX_STEP: u64 = 64 << 10;
-
-/// See [`Options::segment_size_first`]. A new segment holds up its log for four syncs, so a busy log should need few.
-pub(crate) const SEGMENT_GROWTH: u64 = 8;
 
 impl Default for Options {
     fn default() -> Self {

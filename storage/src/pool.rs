@@ -40,6 +40,8 @@ pub(crate) struct Spare {
     pub path: String,
     /// Blocks up to here are allocated and were written; in bytes.
     pub durable_end: u64,
+    /// Of the segment that it was, and of those that it may become.
+    capacity: u64,
     owner: Owner,
     added_at: Instant,
 }
@@ -57,13 +59,11 @@ pub(crate) struct FilePool {
     files: Mutex<Files>,
     metrics: Arc<Metrics>,
     size_max: u64,
-    /// Only files of segments of this capacity are kept.
-    capacity: u64,
 }
 
 impl FilePool {
-    pub fn new(metrics: Arc<Metrics>, size_max: u64, capacity: u64) -> Self {
-        Self { files: Mutex::default(), metrics, size_max, capacity }
+    pub fn new(metrics: Arc<Metrics>, size_max: u64) -> Self {
+        Self { files: Mutex::default(), metrics, size_max }
     }
 
     fn lock(&self) -> MutexGuard<'_, Files> {
@@ -76,7 +76,7 @@ impl FilePool {
 
     /// Whether the pool accepts the file of a segment of `capacity` bytes.
     pub fn takes(&self, capacity: u64) -> bool {
-        capacity == self.capacity && capacity <= self.size_max
+        capacity <= self.size_max
     }
 
     /// A path that is unique within this run.
@@ -88,10 +88,10 @@ impl FilePool {
 
     /// Adds a file that has been durably renamed into the pool. Returns the oldest files, for the caller to remove,
     /// if the pool is over its limit.
-    pub fn put(&self, path: String, durable_end: u64, owner: Owner) -> Vec<Spare> {
+    pub fn put(&self, path: String, durable_end: u64, capacity: u64, owner: Owner) -> Vec<Spare> {
         let mut files = self.lock();
         files.size += durable_end;
-        files.spares.push_back(Spare { path, durable_end, owner, added_at: Instant::now() });
+        files.spares.push_back(Spare { path, durable_end, capacity, owner, added_at: Instant::now() });
         let mut evicted = Vec::new();
         while files.size > self.size_max
             && let Some(oldest) = files.spares.pop_front()
@@ -105,11 +105,8 @@ impl FilePool {
 
     /// A file for a segment of `capacity` bytes of `owner`.
     pub fn take(&self, owner: &Owner, capacity: u64) -> Option<Spare> {
-        if !self.takes(capacity) {
-            return None;
-        }
         let mut files = self.lock();
-        let newest = files.spares.iter().rposition(|spare| spare.owner == *owner)?;
+        let newest = files.spares.iter().rposition(|spare| spare.owner == *owner && spare.capacity == capacity)?;
         let spare = files.spares.remove(newest)?;
         files.size -= spare.durable_end;
         self.note_size(&files);
@@ -172,14 +169,14 @@ mod tests {
     #[test]
     fn files_are_reused_only_by_their_owner_and_the_oldest_are_evicted() {
         let metrics = Arc::<Metrics>::default();
-        let pool = FilePool::new(Arc::clone(&metrics), 2 * SIZE, SIZE);
+        let pool = FilePool::new(Arc::clone(&metrics), 2 * SIZE);
         let [first, second, third] = [0; 3].map(|_| pool.next_path());
-        assert!(pool.put(first.clone(), SIZE, named("alpha")).is_empty());
-        assert!(pool.put(second.clone(), SIZE, named("beta")).is_empty());
+        assert!(pool.put(first.clone(), SIZE, SIZE, named("alpha")).is_empty());
+        assert!(pool.put(second.clone(), SIZE, SIZE, named("beta")).is_empty());
         let log = Owner::Log(GroupId(1), ReplicaId(1));
         assert!(pool.take(&log, SIZE).is_none() && pool.take(&named("gamma"), SIZE).is_none());
         assert!(pool.take(&named("alpha"), SIZE / 2).is_none(), "a smaller segment would waste it");
-        let evicted = pool.put(third.clone(), SIZE, named("beta"));
+        let evicted = pool.put(third.clone(), SIZE, SIZE, named("beta"));
         assert_eq!(evicted.iter().map(|spare| &spare.path).collect::<Vec<_>>(), [&first]);
         assert_eq!(metrics.pool_size.load(Ordering::Relaxed), 2 * SIZE);
         assert_eq!(pool.take(&named("beta"), SIZE).map(|spare| spare.path), Some(third));
@@ -190,11 +187,11 @@ mod tests {
 
     #[test]
     fn unused_files_are_removed_after_a_while() {
-        let (pool, disk) = (FilePool::new(Arc::default(), SIZE, SIZE), crate::MemoryDisk::new());
+        let (pool, disk) = (FilePool::new(Arc::default(), SIZE), crate::MemoryDisk::new());
         let (path, before) = (pool.next_path(), Instant::now());
         prepare(&disk).unwrap();
         disk.create(&path).unwrap();
-        pool.put(path, SIZE, named("alpha"));
+        pool.put(path, SIZE, SIZE, named("alpha"));
         for (now, count) in [(before, 1), (Instant::now() + AGE_MAX, 0)] {
             pool.expire(&disk, now);
             assert_eq!(disk.list(POOL_DIR).unwrap().len(), count);
@@ -203,6 +200,6 @@ mod tests {
 
     #[test]
     fn zero_size_pool_accepts_nothing() {
-        assert!(!FilePool::new(Arc::default(), 0, SIZE).takes(SIZE));
+        assert!(!FilePool::new(Arc::default(), 0).takes(SIZE));
     }
 }

@@ -53,13 +53,13 @@ use crate::layout::{
     BlockType, MANIFEST_FILE, Manifest, Mark, REWRITE_FILE, SEGMENT_DATA_AT, SegmentHeader, VOTE_FILE, log_dir,
     parse_file_name, unseal,
 };
-use crate::options::SEGMENT_GROWTH;
 use crate::position::{LogPosition, index_after};
 use crate::recent::RecentEntries;
 use crate::segment::read_preamble;
 use crate::state::State;
 use crate::state::extent::Extent;
 use crate::state::flushed::Flushed;
+use crate::state::growth::Growth;
 use crate::state::mark::MarkDue;
 use crate::state::segments::{SegmentState, Segments};
 
@@ -258,16 +258,13 @@ pub(crate) fn recover(
         .map_err(|error| opener.io(&opener.dir, error))?;
     let marked = walked.segments.back().map(|tail| Arc::clone(&tail.segment));
     let tail_open = !sealed && !walked.segments.is_empty();
-    let options = &engine.options;
-    let next_capacity =
-        marked.as_ref().map_or(options.segment_size_first, |tail| tail.header.capacity * SEGMENT_GROWTH);
-    let next_capacity = next_capacity.min(options.segment_size_max);
     let state = State {
+        growth: Growth { last_capacity: marked.as_ref().map(|tail| tail.header.capacity), limit: None },
         extent: Extent::new(manifest.purged, manifest.start_offset, walked.last, &walked.end),
         flushed: Flushed::new(walked.last),
         mark: MarkDue::new(mark.committed.and_then(|committed| clamp(committed, walked.last))),
         vote,
-        segments: Segments::new(walked.segments, tail_open, next_capacity, manifest.generation),
+        segments: Segments::new(walked.segments, tail_open, manifest.generation),
         damage: DamageList::new(Arc::clone(&engine.metrics), recovery.damaged.clone()),
         checkpoints: Checkpoints::new(kept_checkpoints),
         recent: RecentEntries::new(Arc::clone(&engine.recent)),

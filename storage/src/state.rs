@@ -4,12 +4,13 @@
 //!   extent.rs    start and end of the log    segments.rs  segment list
 //!   flushed.rs   last durable entry          queue.rs     pending disk operations
 //!   mark.rs      pending mark updates        history.rs   recent flush statistics
-//!   gate.rs      closed or poisoned state
+//!   gate.rs      closed or poisoned state    growth.rs    segment capacities
 //! ```
 
 pub(crate) mod extent;
 pub(crate) mod flushed;
 pub(crate) mod gate;
+pub(crate) mod growth;
 pub(crate) mod history;
 pub(crate) mod mark;
 pub(crate) mod queue;
@@ -23,6 +24,7 @@ use bytes::Bytes;
 use self::extent::Extent;
 use self::flushed::Flushed;
 use self::gate::WriteGate;
+use self::growth::Growth;
 use self::history::FlushHistory;
 use self::mark::MarkDue;
 use self::queue::{Done, Op, Queue, Removed};
@@ -32,7 +34,7 @@ use crate::damage::DamageList;
 use crate::engine::{Engine, Writer};
 use crate::flush::LogIo;
 use crate::inline_flush::{INLINE_IDLE_MIN, INLINE_SIZE_MAX};
-use crate::layout::SegmentHeader;
+use crate::layout::{SEGMENT_DATA_AT, SegmentHeader};
 use crate::pool::Owner;
 use crate::position::{LogPosition, index_after};
 use crate::recent::{Recent, RecentEntries};
@@ -56,6 +58,7 @@ pub(crate) struct LogCore {
 pub(crate) struct State {
     pub extent: Extent,
     pub segments: Segments,
+    pub growth: Growth,
     pub flushed: Flushed,
     /// Pending disk operations.
     pub queue: Queue,
@@ -159,7 +162,7 @@ impl LogCore {
             return;
         }
         let options = &self.engine.options;
-        let capacity = state.segments.take_capacity(size, options.segment_size_max);
+        let capacity = state.growth.take(options, self.group, SEGMENT_DATA_AT + size);
         let segment = Arc::new(Segment::new(
             &self.dir,
             SegmentHeader {

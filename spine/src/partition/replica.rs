@@ -8,7 +8,10 @@ use arqon_raft::{Group, ProposeError, Status};
 use arqon_storage::ReadError;
 use bytes::Bytes;
 use futures_util::FutureExt;
-use tokio::{sync::watch, task::JoinHandle};
+use tokio::{
+    sync::{Notify, watch},
+    task::JoinHandle,
+};
 
 use super::{
     Edges, PartitionMetrics, PartitionSpec, Replays, Services,
@@ -42,6 +45,8 @@ pub(crate) struct Replica {
     pub schedules: watch::Sender<Arc<Vec<wire::Schedule>>>,
     pub services: Arc<dyn Services>,
     pub metrics: Arc<PartitionMetrics>,
+    /// Wakes the queue leader for jobs that it can grant before they are committed.
+    pub jobs_appended: Notify,
     pub depths: Depths,
     pub canary_counters: CanaryCounters,
     /// On the leader, by replay number: the unmet needs of the job at which it waits.
@@ -58,6 +63,7 @@ impl Replica {
         metrics: Arc<PartitionMetrics>,
     ) -> Self {
         let settings = watch::Sender::new(Settings::from(&facts));
+        group.log().limit_segment_size(settings.borrow().segment_size_max(class_of(&facts.topic)));
         let PartitionSpec { topic, topic_id, edges, replays, schedules, .. } = facts;
         let class = class_of(&topic);
         let (status, edges, replays) = (group.watch(), watch::Sender::new(edges), watch::Sender::new(replays));
@@ -75,6 +81,7 @@ impl Replica {
             schedules: watch::Sender::new(schedules),
             services,
             metrics,
+            jobs_appended: Notify::new(),
             depths: Depths::default(),
             canary_counters: CanaryCounters::default(),
             replay_waits: watch::Sender::new(BTreeMap::new()),
@@ -162,6 +169,7 @@ impl Replica {
     /// Publishes changed metadata to the parts that watch it.
     pub(super) fn configure(&self, facts: &PartitionSpec) {
         let settings = Settings::from(facts);
+        self.group.log().limit_segment_size(settings.segment_size_max(self.class));
         self.edges.send_if_modified(|known| {
             let has_changed = *known != facts.edges;
             known.clone_from(&facts.edges);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arqon_proto::{limits, wire};
+use arqon_proto::{TopicClass, limits, wire};
 use bytes::Bytes;
 
 use super::Replays;
@@ -87,6 +87,14 @@ pub(crate) struct Settings {
     pub is_held_by_restore: bool,
     pub format: u32,
     pub queue: wire::QueueSettings,
+}
+
+impl Settings {
+    /// Size retention deletes whole segments, so a small limit needs small ones. A queue keeps large ones, because it
+    /// refuses jobs as soon as a hold keeps a segment over the limit.
+    pub(crate) fn segment_size_max(&self, class: TopicClass) -> Option<u64> {
+        (self.strict_retention && self.retention_bytes > 0 && class != TopicClass::Jobs).then_some(self.retention_bytes)
+    }
 }
 
 impl From<&PartitionSpec> for Settings {

@@ -393,6 +393,13 @@ impl PartitionState {
         jobs.iter().map(|job| groups.iter().filter(|known| known.contains(*job)).count()).collect()
     }
 
+    /// Whether the state may hold a job's progress, or why it failed or was cancelled.
+    pub fn has_job_messages(&self) -> bool {
+        self.rig_history.is_some()
+            || !self.jobs.withdrawn().is_empty()
+            || self.queues().any(|(_, queue)| queue.has_messages())
+    }
+
     /// Where the progress and logs of jobs are stored.
     pub fn report_zones(&self) -> &ReportZones {
         &self.report_zones

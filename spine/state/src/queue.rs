@@ -215,6 +215,10 @@ impl Queue {
         self.reports.get(&offset)
     }
 
+    pub(crate) fn has_messages(&self) -> bool {
+        !self.pending.is_empty() || !self.reports.is_empty() || self.leases.iter().any(|(.., lease)| lease.attempt > 1)
+    }
+
     /// Whether the group is done with the job.
     pub fn is_settled(&self, offset: u64) -> bool {
         self.settled.contains(offset)

@@ -7,10 +7,8 @@ use std::sync::Arc;
 use arqon_proto::{BatchKind, Header};
 
 use crate::damage::Cursor;
-use crate::disk::blocks;
 use crate::index::IndexPoint;
 use crate::layout::SEGMENT_DATA_AT;
-use crate::options::SEGMENT_GROWTH;
 use crate::position::LogPosition;
 use crate::segment::Segment;
 
@@ -23,8 +21,6 @@ pub(crate) struct Segments {
     list: VecDeque<SegmentState>,
     /// Whether the last segment accepts more batches.
     is_open: bool,
-    /// Capacity of the next segment.
-    next_capacity: u64,
     /// Raised when the log restarts empty: files of earlier ones are left over.
     generation: u64,
 }
@@ -38,8 +34,8 @@ impl Deref for Segments {
 }
 
 impl Segments {
-    pub fn new(list: VecDeque<SegmentState>, is_open: bool, next_capacity: u64, generation: u64) -> Self {
-        Self { list, is_open, next_capacity, generation }
+    pub fn new(list: VecDeque<SegmentState>, is_open: bool, generation: u64) -> Self {
+        Self { list, is_open, generation }
     }
 
     pub fn generation(&self) -> u64 {
@@ -83,13 +79,6 @@ impl Segments {
     pub fn has_room(&self, size: u64) -> bool {
         let tail = self.list.back().filter(|_| self.is_open);
         tail.is_some_and(|tail| tail.end + size <= tail.segment.header.capacity)
-    }
-
-    /// The capacity of the next segment, whose first batch has `size` bytes. Capacities grow up to `size_max`.
-    pub fn take_capacity(&mut self, size: u64, size_max: u64) -> u64 {
-        let capacity = blocks::round_up(self.next_capacity.max(SEGMENT_DATA_AT + size));
-        self.next_capacity = (self.next_capacity * SEGMENT_GROWTH).min(size_max).max(self.next_capacity);
-        capacity
     }
 
     /// Adds a segment, which receives all further batches.

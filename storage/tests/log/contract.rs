@@ -307,6 +307,22 @@ fn two_newest_checkpoints_and_the_retention_one_are_kept() {
 }
 
 #[test]
+fn segment_checkpoints_stay_until_a_purge_removes_all_before_it() {
+    for fixture in Fixture::all() {
+        let (store, log, _) = fixture.open();
+        append_many(&log, 1, 20, 100);
+        let segments = [12, 9, 5, 3].map(|index| (CheckpointKind::Segment, position(1, index)));
+        for (kind, at) in segments.into_iter().chain([(CheckpointKind::Newest, position(1, 4))]) {
+            block_on(log.save_checkpoint(kind, at, Bytes::new())).unwrap();
+        }
+        block_on(log.purge_through(position(1, 5))).unwrap();
+        block_on(store.close());
+        drop(log);
+        assert_eq!(fixture.open().1.checkpoints(), segments[..3]);
+    }
+}
+
+#[test]
 fn offsets_are_found_by_time() {
     for fixture in Fixture::all() {
         let (_store, log, _) = fixture.open();

@@ -222,7 +222,7 @@ impl History {
             return Err(format!("committed {:?}, flushed {:?}, last {:?}", log.committed(), log.flushed(), log.last()));
         }
         let checkpoints = log.checkpoints();
-        if let Some(saved) = self.checkpoint
+        if let Some(saved) = self.checkpoint.filter(|saved| Some(*saved) >= log.purged())
             && checkpoints.first().is_none_or(|(_, newest)| *newest < saved)
         {
             return Err(format!("checkpoint at {saved} is lost: {checkpoints:?}"));

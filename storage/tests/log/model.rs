@@ -210,7 +210,10 @@ impl Model {
                 return Err(format!("checkpoint at {at} holds {state:?}, the log ends at {:?}", log.last()));
             }
         }
-        match model.checkpoints.iter().find(|saved| !checkpoints.contains(saved)) {
+        let is_purged = |at: &LogPosition| log.purged().is_some_and(|purged| at.index < purged.index);
+        match model.checkpoints.iter().find(|saved| {
+            !checkpoints.contains(saved) && (saved.0 == CheckpointKind::Retention || !is_purged(&saved.1))
+        }) {
             Some((kind, at)) => Err(format!("the {kind:?} checkpoint at {at} is lost: {checkpoints:?}")),
             None => Ok(model),
         }

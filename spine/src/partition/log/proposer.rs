@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use arqon_proto::{Batch, BatchKind, FORMAT_IDENTITY, Offset, Term, wire, wire::Stamps};
+use arqon_proto::{Batch, BatchKind, FORMAT_IDENTITY, Offset, Term, TopicClass, wire, wire::Stamps};
 use arqon_raft::{Proposal, ProposeError};
 use prost::Message;
 use tokio::sync::{mpsc, watch};
@@ -148,8 +148,14 @@ impl Proposer {
         batch.header.base_offset = Offset(0);
         let header = batch.header.clone();
         let Admission { time_ms, base_offset, .. } = admission;
+        let has_plain_jobs = self.replica.class == TopicClass::Jobs && batch.stamps.is_empty();
         match self.replica.group.propose(term, batch).await {
-            Ok(proposal) => Ok(Proposed { proposal: Some(proposal), base_offset, time_ms }),
+            Ok(proposal) => {
+                if has_plain_jobs {
+                    self.replica.jobs_appended.notify_one();
+                }
+                Ok(Proposed { proposal: Some(proposal), base_offset, time_ms })
+            }
             Err(cause) => {
                 // After an unknown outcome it may still be applied: it stays in flight.
                 if !matches!(cause, ProposeError::UnknownOutcome(_)) {

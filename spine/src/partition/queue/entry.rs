@@ -3,8 +3,6 @@
 use std::collections::BTreeSet;
 
 use arqon_proto::{wire, wire::queue_command::Command};
-use arqon_raft::{Applied, ProposeError};
-use futures_util::future::BoxFuture;
 
 use super::{
     grants::{Granted, Skipped, expired},
@@ -104,7 +102,13 @@ pub(super) struct InFlightEntry {
     pub(super) record: wire::ControlRecord,
     pub(super) waiters: Vec<Waiter>,
     pub(super) pauses: Vec<Pause>,
-    pub(super) outcome: BoxFuture<'static, Result<Applied, ProposeError>>,
+}
+
+impl InFlightEntry {
+    pub(super) fn has_only_acks(&self) -> bool {
+        let wire::ControlRecord { queue, jobs, rig, .. } = &self.record;
+        jobs.is_none() && rig.is_empty() && queue.iter().all(|it| matches!(it.command, Some(Command::Ack(_))))
+    }
 }
 
 /// The jobs that a command names.

@@ -123,6 +123,8 @@ pub(super) struct Grants<'a> {
     key: Option<LeaseKey>,
     now_ms: u64,
     size: usize,
+    // The batches that `size` counts for the current queue, by base offset. Its workers share their memory.
+    granted_batches: BTreeSet<u64>,
     new_group_count: usize,
     // Loaded batches, by base offset.
     read: BTreeMap<u64, Arc<JobBatch>>,
@@ -177,6 +179,7 @@ impl<'a> Grants<'a> {
             key,
             now_ms: replica.services.now_ms(),
             size: 0,
+            granted_batches: BTreeSet::new(),
             new_group_count: 0,
             read,
             read_size: 0,
@@ -242,7 +245,12 @@ impl<'a> Grants<'a> {
         }
         dispatchers.remove(group);
         let wanted_count = worker_queue.values().map(|waiting| waiting.job_count_max).sum();
-        let mut candidates = self.candidates((group, target), group_timers, wanted_count);
+        let end = if is_known && !self.replica.topic.exclusive {
+            self.load_uncommitted()
+        } else {
+            self.readable.next_offset.0
+        };
+        let mut candidates = self.candidates((group, target), group_timers, wanted_count, end);
         let (size_before, beyond) = (self.size, candidates.fresh.back().map(|(_, end)| *end));
         let out = self.serve_workers((group, target), &mut candidates, worker_queue, accepts_live_jobs, None);
         if self.size > size_before
@@ -313,6 +321,7 @@ impl<'a> Grants<'a> {
         accepts: impl Fn(&WorkRequest) -> bool,
         replay: Option<&Replay>,
     ) -> Vec<Served> {
+        self.granted_batches.clear();
         let (mut out, mut next, mut idle_labels) = (Vec::new(), 0, Vec::new());
         while self.size < GRANTED_SIZE_MAX
             && self.allowed_count > 0
@@ -440,16 +449,30 @@ impl<'a> Grants<'a> {
         (is_needed && state.format() >= arqon_proto::FORMAT_SCHEDULES).then_some(limits)
     }
 
-    /// The jobs available to the group, in log order within each priority.
+    /// Loads the jobs without stamps that directly follow the applied ones, and returns the offset after them. Applying
+    /// them changes no queue state, and their grant follows them in this term's log, so it commits only if they do.
+    fn load_uncommitted(&mut self) -> u64 {
+        let (log, mut end) = (self.replica.group.log(), self.readable.next_offset);
+        let Some(last) = log.last().filter(|_| log.is_recent(end)) else { return end.0 };
+        let batches = log.read_data(end, last.index, READ_SIZE).unwrap_or_default();
+        for batch in batches.into_iter().take_while(|batch| batch.stamps.is_empty()) {
+            end = batch.header.next_offset();
+            self.read.entry(batch.header.base_offset.0).or_insert_with(|| JobBatch::new(batch));
+        }
+        end.0
+    }
+
+    /// The jobs before `end` that are available to the group, in log order within each priority.
     fn candidates(
         &self,
         (group, target): (&str, Target),
         group_timers: &mut GroupTimers,
         wanted_count: usize,
+        end: u64,
     ) -> Candidates {
         let log_start = self.replica.queue_start().0;
         let shared = self.replica.machine.lock();
-        let (jobs, end) = (shared.state.jobs(), self.readable.next_offset.0);
+        let jobs = shared.state.jobs();
         let Some(queue) = shared.state.queue(group) else {
             let (fresh, _) = candidates::fresh(jobs, jobs.by_priority(), None, (target.floor, end), wanted_count);
             let free_count = limits::OUTSTANDING_COUNT_MAX;
@@ -566,10 +589,13 @@ impl<'a> Grants<'a> {
                 if jobs.len() >= job_count_max.div_ceil(2) && left > (job_count_max - jobs.len()) as u64 {
                     break;
                 }
-                if !batches.is_empty() && size + batch.header.batch_size() > limits::FETCH_SIZE_MAX {
+                if !batches.is_empty() && size + known.plain_size() > limits::FETCH_SIZE_MAX {
                     break;
                 }
-                size += batch.header.batch_size();
+                size += known.plain_size();
+                if self.granted_batches.insert(base) {
+                    self.size += known.plain_size();
+                }
                 batches.insert(base, known.clone());
             }
             if order > 0 {
@@ -579,7 +605,6 @@ impl<'a> Grants<'a> {
             jobs.push((job, grant_stamp));
             candidates.take_first();
         }
-        self.size += size;
         self.allowed_count -= jobs.len();
         self.slot_count -= jobs.len();
         jobs.sort_by_key(|(job, _)| job.offset);

@@ -16,6 +16,8 @@ pub(super) struct JobBatch {
     stamps: OnceLock<Option<StampIndex>>,
     /// The hash of each job's key. Only limits per key need them.
     keys: OnceLock<Vec<Option<u64>>>,
+    /// Only uncompressed records can be sliced.
+    plain: OnceLock<Option<Batch>>,
 }
 
 /// The fields of a job's stamp that a grant needs.
@@ -30,7 +32,13 @@ pub(super) struct GrantStamp {
 
 impl JobBatch {
     pub(super) fn new(batch: Batch) -> Arc<Self> {
-        Arc::new(Self { batch, stamps: OnceLock::new(), keys: OnceLock::new() })
+        Arc::new(Self { batch, stamps: OnceLock::new(), keys: OnceLock::new(), plain: OnceLock::new() })
+    }
+
+    /// The size of the batch without compression, in bytes.
+    pub(super) fn plain_size(&self) -> usize {
+        let header = &self.batch.header;
+        header.batch_size() - header.records_size as usize + header.records_size_plain as usize
     }
 
     pub(super) fn holds(&self, offset: u64) -> bool {
@@ -75,8 +83,11 @@ impl JobBatch {
         let header = &self.batch.header;
         let before = |offset| jobs.partition_point(|job| *job < offset);
         let own = &jobs[before(header.base_offset)..before(header.next_offset())];
-        let is_few = own.len() * 2 <= header.record_count as usize && header.batch_size() > WHOLE_SIZE_MAX;
-        let parts = is_few.then(|| self.batch.slices(own.iter().copied(), self.stamps()));
+        // Slices must be smaller than half of the stored batch, which may be compressed.
+        let own_size = own.len() * self.plain_size() / (header.record_count as usize).max(1);
+        let is_few = own_size * 2 <= header.batch_size() && header.batch_size() > WHOLE_SIZE_MAX;
+        let plain = || self.plain.get_or_init(|| self.batch.decompressed().ok()).as_ref();
+        let parts = is_few.then(|| plain()?.slices(own.iter().copied(), self.stamps()));
         parts.flatten().unwrap_or_else(|| vec![self.batch.clone()])
     }
 

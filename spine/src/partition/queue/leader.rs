@@ -1,5 +1,5 @@
 //! The queue leader's event loop: takes requests, builds one control entry from all pending work, proposes it and
-//! handles its outcome.
+//! handles its outcome. While that entry has only acks, one more with only grants may follow it (ADR 51).
 
 use super::{
     dispatch::{Dispatcher, earlier},
@@ -7,14 +7,14 @@ use super::{
     reports::Reports,
 };
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
 use arqon_proto::{Batch, Offset, wire, wire::queue_command::Command};
 use arqon_raft::{Applied, ProposeError};
-use futures_util::{FutureExt, future::BoxFuture};
+use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesOrdered};
 use prost::Message;
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -103,7 +103,9 @@ pub(super) struct QueueLeader<'a> {
     last_served: String,
     resent: ResentRequests,
     undelivered: Undelivered,
-    in_flight: Option<InFlightEntry>,
+    /// The proposed entries, oldest first, and an outcome for each.
+    in_flight: VecDeque<InFlightEntry>,
+    outcomes: FuturesOrdered<BoxFuture<'static, Result<Applied, ProposeError>>>,
     /// Earliest time for the next entry after backpressure.
     retry_at: Option<Instant>,
     /// This partition's share of the gauge of leased jobs.
@@ -143,7 +145,8 @@ impl<'a> QueueLeader<'a> {
             last_served: String::new(),
             resent: ResentRequests::default(),
             undelivered: Undelivered::default(),
-            in_flight: None,
+            in_flight: VecDeque::new(),
+            outcomes: FuturesOrdered::new(),
             retry_at: None,
             leased_count: 0,
             is_draining: false,
@@ -178,22 +181,29 @@ impl<'a> QueueLeader<'a> {
             let now = Instant::now();
             self.timers.expire_delays(now);
             self.finalizer.start(self.replica, &self.timers, now);
-            if self.in_flight.is_none() {
+            if self.in_flight.is_empty() {
                 if self.retry_at.is_none_or(|at| at <= now) {
                     self.build(now).await;
                 }
                 // Runs after the entry is built, so that a poll with no wait still checks the queue once.
                 self.expire_polls(now);
-                if self.in_flight.is_none() {
+                if self.in_flight.is_empty() {
                     self.drain_waiters.drain(..).for_each(|waiting| _ = waiting.send(()));
                 }
-            } else if let Some(overdue) = now.checked_sub(POLL_GRACE) {
-                self.expire_polls(overdue);
+            } else {
+                if self.may_grant_behind_acks() {
+                    let loaded = self.preload().await;
+                    self.grant_and_propose(loaded, Entry::default());
+                }
+                if let Some(overdue) = now.checked_sub(POLL_GRACE) {
+                    self.expire_polls(overdue);
+                }
             }
             let wake = self.next_wake(now);
-            let is_idle = self.in_flight.is_none();
+            let is_idle = self.in_flight.is_empty();
+            let wants_jobs = (is_idle && self.workers.count() > 0) || self.may_grant_behind_acks();
             tokio::select! {
-                outcome = next(self.in_flight.as_mut().map(|in_flight| &mut in_flight.outcome)) => {
+                Some(outcome) = self.outcomes.next() => {
                     if let Some(exit) = self.on_outcome(outcome) {
                         return exit;
                     }
@@ -218,8 +228,8 @@ impl<'a> QueueLeader<'a> {
                     }
                     status.borrow_and_update();
                 }
-                // New jobs matter only if workers are waiting and an entry can be built.
-                _ = readable.changed(), if is_idle && self.workers.count() > 0 => {}
+                _ = readable.changed(), if wants_jobs => {}
+                () = self.replica.jobs_appended.notified(), if wants_jobs => {}
                 _ = replays.changed(), if is_idle => {}
                 _ = settings.changed(), if is_idle => {}
                 () = self.slots.offered(), if is_idle => {}
@@ -232,9 +242,7 @@ impl<'a> QueueLeader<'a> {
     /// The last entry may commit even though the term has ended. If so, this node still delivers its jobs.
     async fn await_last_entry(&mut self) {
         self.reject_workers(&self.replica.not_leader());
-        if let Some(in_flight) = &mut self.in_flight
-            && let Ok(outcome) = timeout(LAST_ENTRY_TIMEOUT, &mut in_flight.outcome).await
-        {
+        while let Ok(Some(outcome)) = timeout(LAST_ENTRY_TIMEOUT, self.outcomes.next()).await {
             self.on_outcome(outcome);
         }
     }
@@ -264,8 +272,7 @@ impl<'a> QueueLeader<'a> {
             }
             Request::Settle(settle) => {
                 self.runs.on_report(&settle, &self.timers);
-                let in_flight = self.in_flight.as_ref().map(|in_flight| &in_flight.record);
-                self.settlements.push(settle, in_flight, &self.leading, &mut self.timers);
+                self.settlements.push(settle, &self.in_flight, &self.leading, &mut self.timers);
             }
             Request::DeleteGroup(delete) => self.admin.push_delete(delete),
             Request::Pause(pause) => self.admin.push_pause(pause),
@@ -326,7 +333,7 @@ impl<'a> QueueLeader<'a> {
 
     fn next_wake(&self, now: Instant) -> Option<Instant> {
         let dead_retry = self.finalizer.retry_at(now);
-        if self.in_flight.is_some() {
+        if !self.in_flight.is_empty() {
             let overdue = self.workers.first_deadline().map(|at| at + POLL_GRACE);
             return [dead_retry, overdue].into_iter().flatten().min();
         }
@@ -343,11 +350,23 @@ impl<'a> QueueLeader<'a> {
         self.workers.count() > 0 && self.rig.as_ref().is_none_or(RigKeeper::is_free)
     }
 
+    /// An ack cannot invalidate a grant. Rigs, limits and replays count leases, so they wait for its outcome.
+    fn may_grant_behind_acks(&self) -> bool {
+        self.in_flight.len() == 1
+            && self.workers.count() > 0
+            && self.rig.is_none()
+            && self.dispatchers.keys().all(|group| group == REPLAY_GROUP)
+            && self.resent.is_empty()
+            && self.replica.replays.borrow().running.is_empty()
+            && self.in_flight[0].has_only_acks()
+    }
+
     /// Leadership has ended: redirects all pending requests to the next leader.
     pub(super) fn step_down(&mut self) {
         self.set_leased_count(0);
         let error = self.replica.not_leader();
-        for waiter in self.in_flight.take().into_iter().flat_map(|in_flight| in_flight.waiters) {
+        self.outcomes = FuturesOrdered::new();
+        for waiter in self.in_flight.drain(..).flat_map(|in_flight| in_flight.waiters) {
             waiter.reject(unknown_outcome("another leader took over"));
         }
         self.settlements.fail_all(&error);
@@ -376,10 +395,7 @@ impl QueueLeader<'_> {
             return self.propose(entry);
         }
         self.resent.revoke_abandoned(self.replica, &mut self.workers, &mut self.timers, now);
-        let mut loaded = Vec::new();
-        for offset in self.next_jobs() {
-            loaded.extend(grants::preload(self.replica, offset).await);
-        }
+        let loaded = self.preload().await;
         self.reports.add_to(self.replica, &mut entry);
         self.settlements.add_to(&mut entry, &mut self.timers, &mut self.rig, now);
         self.runs.revoke_hung(&mut self.timers, now);
@@ -391,6 +407,18 @@ impl QueueLeader<'_> {
         self.replay_delivery.sync_with_metadata(&mut entry, now);
         self.replay_delivery.drop_trimmed(&mut entry);
         self.parked.add_to(&mut entry, now);
+        self.grant_and_propose(loaded, entry);
+    }
+
+    async fn preload(&mut self) -> Vec<Batch> {
+        let mut loaded = Vec::new();
+        for offset in self.next_jobs() {
+            loaded.extend(grants::preload(self.replica, offset).await);
+        }
+        loaded
+    }
+
+    fn grant_and_propose(&mut self, loaded: Vec<Batch>, mut entry: Entry) {
         let slot_count = self.slots.reserve();
         let (left_count, lacks_slots) = self.add_grants(loaded, slot_count, &mut entry);
         self.slots.settle(slot_count - left_count, lacks_slots);
@@ -401,8 +429,8 @@ impl QueueLeader<'_> {
     }
 
     fn propose(&mut self, Entry { record, waiters, pauses, .. }: Entry) {
-        let outcome = self.leading.propose(record.clone()).boxed();
-        self.in_flight = Some(InFlightEntry { record, waiters, pauses, outcome });
+        self.outcomes.push_back(self.leading.propose(record.clone()).boxed());
+        self.in_flight.push_back(InFlightEntry { record, waiters, pauses });
     }
 
     /// Grants at most `slot_count` jobs. Returns how many slots are left, and whether more were needed.
@@ -496,9 +524,9 @@ impl QueueLeader<'_> {
 
 // Handling an entry's outcome.
 impl QueueLeader<'_> {
-    /// Handles the outcome of the in-flight entry.
+    /// Handles the outcome of the oldest entry in flight.
     fn on_outcome(&mut self, outcome: Result<Applied, ProposeError>) -> Option<Exit> {
-        let in_flight = self.in_flight.take()?;
+        let in_flight = self.in_flight.pop_front()?;
         let applied = match outcome {
             Ok(applied) => applied,
             Err(cause) => return self.on_failure(in_flight, &cause),
@@ -622,6 +650,10 @@ impl QueueLeader<'_> {
     }
 
     fn count_leased(&mut self) {
+        // The state lacks the grants in flight, whose slots must stay taken.
+        if !self.in_flight.is_empty() {
+            return;
+        }
         let shared = self.replica.machine.lock();
         let count: usize = shared.state.queues().map(|(_, queue)| queue.leases().len()).sum();
         drop(shared);

@@ -24,6 +24,10 @@ impl ResentRequests {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Whether `owner` belongs to a request that its worker has abandoned.
     fn is_abandoned(&self, owner: &LeaseOwner) -> bool {
         let WorkRequestId(name) = owner.request;
@@ -41,7 +45,7 @@ impl ResentRequests {
         now: Instant,
     ) {
         let resent = std::mem::take(self);
-        if resent.0.is_empty() {
+        if resent.is_empty() {
             return;
         }
         remove_abandoned(workers, &resent);

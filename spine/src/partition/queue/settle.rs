@@ -6,7 +6,7 @@ use arqon_proto::{FORMAT_IDENTITY, wire, wire::queue_command::Command};
 use tokio::time::Instant;
 
 use super::{
-    entry::{Entry, Waiter},
+    entry::{Entry, InFlightEntry, Waiter},
     requests::{Settle, SettleKind},
     rig::RigKeeper,
     timers::{Timers, millis},
@@ -31,18 +31,18 @@ impl<'a> Settlements<'a> {
     pub(super) fn push(
         &mut self,
         settle: Settle,
-        in_flight: Option<&wire::ControlRecord>,
+        in_flight: &VecDeque<InFlightEntry>,
         leading: &Leading,
         timers: &mut Timers<'_>,
     ) {
         let SettleKind::Renew { unstarted, only_tells: true } = &settle.kind else {
             return self.queued.push_back(settle);
         };
-        // The in-flight entry may end leases that are still in the state.
+        // An entry in flight may end leases that are still in the state.
         let ends_leases = |command: &wire::QueueCommand| {
             matches!(command.command, Some(Command::Expire(_) | Command::End(_) | Command::Delete(_)))
         };
-        let mut commands = in_flight.into_iter().flat_map(|record| &record.queue);
+        let mut commands = in_flight.iter().flat_map(|entry| &entry.record.queue);
         if commands.any(ends_leases) || leading.is_over() {
             return self.queued.push_back(settle);
         }

@@ -532,3 +532,31 @@ async fn a_job_that_expires_for_one_group_keeps_running_in_another() {
     }
     result_of(&answers, &begun[0]).await.unwrap();
 }
+
+/// Each round races an ack and a waiting worker with three uncommitted jobs, of which only the last may be delivered.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiting_worker_gets_no_job_that_turns_out_to_be_delayed_or_a_duplicate() {
+    let cluster = Cluster::start(3).await;
+    let jobs = cluster.leader(JOBS).await;
+    put(&jobs, [job("first", "", &[(JOB_ID_HEADER, "id")])]).await;
+    let mut last = take_one(&jobs).await.1;
+    for round in 0..60 {
+        let others = [job("duplicate", "", &[(JOB_ID_HEADER, "id")]), job("delayed", "", &[(DELAY_HEADER, "60000")])];
+        let records = others.into_iter().skip(round % 3).chain([job(&round.to_string(), "", &[])]);
+        let puts = futures_util::future::join_all(records.map(|record| put(&jobs, [record])));
+        let (acked, (payload, lease), _) = tokio::join!(jobs.ack(ack(&[last])), take_one(&jobs), puts);
+        assert_eq!((payload, lease.attempt, acked.unwrap().lost.len()), (round.to_string(), 1, 0));
+        last = lease;
+    }
+    assert!(is_idle(&jobs).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_gets_only_its_job_of_a_compressed_batch() {
+    let cluster = Cluster::start(1).await;
+    let jobs = cluster.leader(JOBS).await;
+    put(&jobs, (0..2_000).map(|number| job(&format!("{number:>100}"), "", &[]))).await;
+    assert_eq!(drain(&jobs).await[0].header.compression, Compression::Lz4);
+    let (_, batches) = jobs.work(work(1, 20_000), None).await.unwrap();
+    assert_eq!(payloads(&batches), [(0, format!("{:>100}", 0))]);
+}

@@ -332,3 +332,23 @@ async fn a_join_holds_results_until_its_follow_up_is_settled() {
     let expired = start.wait_for(|start| start.is_some_and(|start| start.offset == 3));
     assert!(timeout(TIMEOUT, expired).await.unwrap().is_ok());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_checkpoint_is_kept_where_retention_will_trim() {
+    let cluster = Cluster::start(1).await;
+    let jobs = cluster.leader(JOBS).await;
+    // A job with an option waits for the cluster format.
+    put(&jobs, [super::jobs::job("held", "", &[(arqon_proto::JOB_ID_HEADER, "id")])]).await;
+    let held = take(&jobs, 1).await;
+    fill(&jobs, JOBS, 12).await;
+    let log = jobs.group().log();
+    let (point, _) = log.retention_point(0, None, Some(0), Offset(u64::MAX)).unwrap();
+    let saved = async {
+        while !log.checkpoints().contains(&(arqon_storage::CheckpointKind::Segment, point)) {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(TIMEOUT, saved).await.unwrap();
+    jobs.nack(super::queue::nack(&held, 0)).await.unwrap();
+    assert!(!arqon_raft::StateMachine::may_keep_checkpoint(&jobs.replica().machine), "it would quote the error");
+}
