@@ -128,6 +128,8 @@ pub(super) struct Grants<'a> {
     new_group_count: usize,
     // Loaded batches, by base offset.
     read: BTreeMap<u64, Arc<JobBatch>>,
+    // The batches after the readable ones. They are kept out of `read`, which feeds a cache that outlives this term.
+    uncommitted: Vec<Arc<JobBatch>>,
     // Bytes that were not read in advance.
     read_size: usize,
     // For groups that read from disk: the next offset, and the bytes granted this time.
@@ -182,6 +184,7 @@ impl<'a> Grants<'a> {
             granted_batches: BTreeSet::new(),
             new_group_count: 0,
             read,
+            uncommitted: Vec::new(),
             read_size: 0,
             next: Vec::new(),
             skipped: Skipped::default(),
@@ -452,14 +455,15 @@ impl<'a> Grants<'a> {
     /// Loads the jobs without stamps that directly follow the applied ones, and returns the offset after them. Applying
     /// them changes no queue state, and their grant follows them in this term's log, so it commits only if they do.
     fn load_uncommitted(&mut self) -> u64 {
-        let (log, mut end) = (self.replica.group.log(), self.readable.next_offset);
-        let Some(last) = log.last().filter(|_| log.is_recent(end)) else { return end.0 };
-        let batches = log.read_data(end, last.index, READ_SIZE).unwrap_or_default();
-        for batch in batches.into_iter().take_while(|batch| batch.stamps.is_empty()) {
-            end = batch.header.next_offset();
-            self.read.entry(batch.header.base_offset.0).or_insert_with(|| JobBatch::new(batch));
+        let (log, start) = (self.replica.group.log(), self.readable.next_offset);
+        if self.uncommitted.is_empty()
+            && log.is_recent(start)
+            && let Some(last) = log.last()
+        {
+            let batches = log.read_data(start, last.index, READ_SIZE).unwrap_or_default();
+            self.uncommitted.extend(batches.into_iter().take_while(|batch| batch.stamps.is_empty()).map(JobBatch::new));
         }
-        end.0
+        self.uncommitted.last().map_or(start, |last| last.batch.header.next_offset()).0
     }
 
     /// The jobs before `end` that are available to the group, in log order within each priority.
@@ -700,6 +704,10 @@ impl<'a> Grants<'a> {
 
     /// `None` while the job is being downloaded. The workers then wait, and the leader looks again shortly.
     fn read(&mut self, offset: u64) -> Result<Option<Arc<JobBatch>>, Error> {
+        let at = self.uncommitted.partition_point(|known| known.batch.header.next_offset().0 <= offset);
+        if let Some(known) = self.uncommitted.get(at).filter(|known| known.holds(offset)) {
+            return Ok(Some(known.clone()));
+        }
         if self.loaded(offset).is_none()
             && let Some(batch) = self.replay_jobs.batch_of(offset)
         {
