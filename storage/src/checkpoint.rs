@@ -72,6 +72,11 @@ pub(crate) fn parse_file_name(name: &str) -> Option<(CheckpointKind, LogPosition
     Some((kind, position))
 }
 
+/// Whether a checkpoint precedes the log start. It is useless then, and may quote deleted entries.
+pub(crate) fn is_purged((kind, position): (CheckpointKind, LogPosition), purged: Option<LogPosition>) -> bool {
+    kind != CheckpointKind::Retention && purged.is_some_and(|purged| position.index < purged.index)
+}
+
 /// Rejects an intact checkpoint of a newer format. Other errors are reported when it is loaded.
 pub(crate) fn check_version(disk: &dyn Disk, path: &str) -> Result<(), DecodeError> {
     // Checkpoints are often large, so read the whole file only if it claims a newer version.
@@ -116,14 +121,13 @@ impl Checkpoints {
         self.saved.push((kind, position));
     }
 
-    /// Removes and returns the checkpoints superseded by newer ones, or by a purge. The latter may quote deleted records.
+    /// Removes and returns the checkpoints superseded by newer ones, or by a purge.
     fn take_superseded(&mut self, purged: Option<LogPosition>) -> Vec<(CheckpointKind, LogPosition)> {
         self.saved.sort_by_key(|(_, position)| std::cmp::Reverse(*position));
         let (mut newest, mut retention) = (0, 0);
         let is_superseded = |(kind, position): &mut (CheckpointKind, LogPosition)| {
-            let is_purged = position.index.0 + 1 < index_after(purged);
             let (count, limit) = match kind {
-                CheckpointKind::Newest | CheckpointKind::Segment if is_purged => return true,
+                _ if is_purged((*kind, *position), purged) => return true,
                 CheckpointKind::Segment => return false,
                 CheckpointKind::Newest => (&mut newest, NEWEST_COUNT),
                 CheckpointKind::Retention => (&mut retention, 1),

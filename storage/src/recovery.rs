@@ -20,7 +20,7 @@
 //!   any valid sealed block of a newer format: refuse
 //!   segment of an older generation, or entirely purged: leftover, removed
 //!   segment after the newest mark, if that mark records a cut: leftover, removed
-//!   checkpoint past the end of the log: removed
+//!   checkpoint before the start or past the end of the log: removed
 //!   index file bad or missing: the segment is scanned
 //! ```
 //!
@@ -79,7 +79,7 @@ pub struct Recovery {
     pub cut: Option<Cut>,
     /// Number of segment files removed: after the cut, purged, or left over.
     pub removed_segment_count: usize,
-    /// Checkpoints above the end of the log, removed.
+    /// Checkpoints before the start or above the end of the log, removed.
     pub removed_checkpoint_count: usize,
     /// Whether the tail was rewritten because a sync failed in the previous run.
     pub rewritten: bool,
@@ -225,7 +225,7 @@ pub(crate) fn recover(
     };
     leftover.append(&mut walked.leftover);
     recovery.removed_segment_count = leftover.len();
-    let kept_checkpoints = opener.sort_checkpoints(&names, walked.last, &mut leftover)?;
+    let kept_checkpoints = opener.sort_checkpoints(&names, manifest.purged, walked.last, &mut leftover)?;
     recovery.removed_checkpoint_count = leftover.len() - recovery.removed_segment_count;
     let segments = || walked.segments.iter().map(|segment| &segment.segment.header);
     let orphans = names.iter().filter(|name| name.ends_with(".tmp") || index::is_orphan(name, segments()));
@@ -445,6 +445,7 @@ impl Opener<'_> {
     fn sort_checkpoints(
         &self,
         names: &[String],
+        purged: Option<LogPosition>,
         last: Option<LogPosition>,
         leftover: &mut Vec<String>,
     ) -> Result<Vec<(checkpoint::CheckpointKind, LogPosition)>, OpenError> {
@@ -453,7 +454,7 @@ impl Opener<'_> {
             let Some(found) = checkpoint::parse_file_name(name) else { continue };
             checkpoint::check_version(self.disk, &join(&self.dir, name))
                 .map_err(|error| self.decode_error(name, &error))?;
-            if found.1.index.0 < index_after(last) {
+            if found.1.index.0 < index_after(last) && !checkpoint::is_purged(found, purged) {
                 kept.push(found);
             } else {
                 leftover.push(name.clone());

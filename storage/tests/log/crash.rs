@@ -231,6 +231,9 @@ impl History {
             if Some(at) > log.last() {
                 return Err(format!("checkpoint at {at} is above the end"));
             }
+            if kind == CheckpointKind::Newest && Some(at) < log.purged() {
+                return Err(format!("checkpoint at {at} has outlived its entries"));
+            }
             log.load_checkpoint(kind, at).map_err(|error| error.to_string())?;
         }
         Ok(())
