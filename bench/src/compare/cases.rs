@@ -88,6 +88,7 @@ const OTHERS: &[Case] = &[
     Case { name: "jobs-limited", work: Work::LimitedJobs, base: Some(JOBS.name), ..JOBS },
     Case { name: "json-zstd", json: Some(Compression::Zstd), base: Some(JSON.name), on_kafka: true, ..JSON },
     Case { name: "rtt-2ms-single", round_trip: ROUND_TRIP, ..SINGLE },
+    Case { name: "rtt-2ms-one-job", window: 1, round_trip: ROUND_TRIP, base: Some("rtt-2ms-single"), ..JOBS },
     Case { name: "rtt-2ms-jobs", round_trip: ROUND_TRIP, on_nats: true, base: Some(JOBS.name), ..JOBS },
     Case { name: "publish-r3-128", size: 128, window: 16_384, ..PUBLISH },
     Case { name: "publish-r3-16384", size: 16_384, window: 2_048, ..PUBLISH },
