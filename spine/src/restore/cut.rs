@@ -200,6 +200,10 @@ mod tests {
     use arqon_proto::{BatchBuilder, Compression, Record, encode_job_stamps, wire::metadata_command::Command};
 
     use super::*;
+    use crate::{
+        restore::{jobs, partition::Restoring},
+        state::PartitionState,
+    };
 
     fn metadata() -> MetadataState {
         let mut state = MetadataState::default();
@@ -227,6 +231,38 @@ mod tests {
             adds_partitions(&state, topic, &Batch::internal(BatchKind::Control, record.encode_to_vec().into()))
         };
         assert_eq!([2, 4].map(is_cut), [false, true]);
+    }
+
+    /// The checkpoint of a queue has two jobs and no group. A group starts and finishes the first during the backup.
+    #[test]
+    fn a_job_that_a_new_group_has_finished_is_not_open() {
+        let metadata = metadata();
+        let topic = metadata.topic("acme", "a.jobs").unwrap();
+        let tail = |name: &str, next_offset, entries| {
+            let (name, class, results_topic) = (name.into(), "jobs".into(), "a.results".into());
+            let config = wire::TopicConfig { name, class, results_topic, attempts_max: 1, ..(*topic.config).clone() };
+            let mut topic = Topic::clone(topic);
+            topic.config = config.into();
+            Tail {
+                backup: PartitionBackup::default(),
+                topic: Arc::new(topic),
+                partition: 0,
+                checkpoint: wire::Checkpoint { next_offset, ..Default::default() },
+                earlier: Vec::new(),
+                later: vec![(Extent::default(), entries)],
+            }
+        };
+        let mut builder = BatchBuilder::new();
+        builder.push(&Record::default()).unwrap();
+        let mut result = builder.build(Compression::None, None);
+        let source = StampSource { topic: "a.jobs".into(), group: "new".into(), ..Default::default() };
+        result.set_stamps(arqon_proto::encode_stamps([(source, 0, 1)]));
+        let cluster = Restoring::new(&metadata, vec![tail("a.results", 0, vec![result])], 1, 0).unwrap();
+
+        let mut state = PartitionState::default();
+        jobs::settle(&cluster, &tail("a.jobs", 2, Vec::new()), &mut state).unwrap();
+        assert!(state.is_settled(0));
+        assert_eq!(state.jobs().withdrawn().keys().collect::<Vec<_>>(), [&1]);
     }
 
     /// A follow-up is written during the backup, and the partition of its job was copied before that job arrived.

@@ -6,10 +6,13 @@
 //! | must run at most once, and may have run after the backup | ended with `EFFECT_UNKNOWN` |
 //! | any other | ready, without using up an attempt |
 
+use std::collections::BTreeSet;
+
 use arqon_proto::{
     BatchKind, FORMAT_OPEN_PULSES, Header, TopicClass, decode_stamps,
     wire::{self, JobEnd, JobEndKind, JobScopeState, JobsCommand, Withdrawal, queue_command::Command},
 };
+use prost::Message;
 use roaring::RoaringTreemap;
 
 use super::{RestoreError, cut::Tail, failed, partition::Restoring};
@@ -46,6 +49,11 @@ pub(super) fn settle(
         return Ok(None);
     }
     let (results, start) = (Results { cluster, tail }, state.log_start().map_or(0, |start| start.offset));
+    for group in results.recent_groups()? {
+        if state.queue(&group).is_none() {
+            apply_to_queue(state, &group, [Command::Pass(wire::QueuePass { start, end: start, ..Default::default() })]);
+        }
+    }
     let (mut withdrawn, cancelled) = results.of_group(&config.results_topic, "", start)?;
     withdrawn -= state.jobs().parked() - state.jobs().scheduled();
     let jobs = JobsCommand {
@@ -202,13 +210,38 @@ impl Results<'_> {
         Ok((done, to_offsets(&scope.cancelled, "cancelled jobs").map_err(failed)?))
     }
 
+    /// The live groups that got a job or wrote a result after the checkpoints. The checkpoint lacks a group that got its
+    /// first job then, whose finished jobs would count as open.
+    fn recent_groups(&self) -> Result<BTreeSet<String>, RestoreError> {
+        let (tail, mut groups) = (self.tail, BTreeSet::new());
+        for entry in tail.entries().filter(|entry| entry.header.kind == BatchKind::Control) {
+            let commands = wire::ControlRecord::decode(&entry.records[..]).map_err(failed)?.queue.into_iter();
+            groups.extend(commands.filter(|it| matches!(it.command, Some(Command::Grant(_)))).map(|it| it.group));
+        }
+        for stamps in self.recent_stamps() {
+            let is_own = |source: &wire::StampSource| {
+                source.topic == tail.topic.config.name && tail.is_current(&source.topic_id, source.recoveries)
+            };
+            groups.extend(stamps?.sources.into_iter().filter(is_own).map(|source| source.group));
+        }
+        groups.retain(|group| !group.is_empty() && !group.starts_with(REPLAY_GROUP));
+        Ok(groups)
+    }
+
+    /// The stamps of each batch of results after the checkpoint.
+    fn recent_stamps(&self) -> impl Iterator<Item = Result<wire::Stamps, RestoreError>> {
+        let results = self.cluster.tails.get(&self.key(&self.tail.topic.config.results_topic));
+        let batches = results.into_iter().flat_map(Tail::entries).filter(|entry| entry.header.kind == BatchKind::Data);
+        batches.map(|batch| {
+            Ok(decode_stamps(&batch.stamps, batch.header.record_count).map_err(failed)?.unwrap_or_default())
+        })
+    }
+
     /// Jobs whose result says that they are dead-lettered, but whose dead letter the backup has missed. They stay open.
     fn without_dead_letter(&self, group: &str, from: u64) -> Result<RoaringTreemap, RestoreError> {
         let (config, mut dead) = (&self.tail.topic.config, RoaringTreemap::new());
-        let results = self.cluster.tails.get(&self.key(&config.results_topic));
-        for entry in results.iter().flat_map(|results| results.entries()).filter(|it| it.header.kind == BatchKind::Data)
-        {
-            let stamps = decode_stamps(&entry.stamps, entry.header.record_count).map_err(failed)?.unwrap_or_default();
+        for stamps in self.recent_stamps() {
+            let stamps = stamps?;
             let own = stamps.iter().filter(|stamp| stamp.source.topic == config.name && stamp.source.group == group);
             dead.extend(own.filter(|stamp| stamp.outcome == wire::Outcome::DeadLettered).map(|stamp| stamp.offset));
         }
@@ -218,7 +251,6 @@ impl Results<'_> {
 
 #[cfg(test)]
 mod tests {
-    use prost::Message;
 
     use super::*;
 
