@@ -124,11 +124,16 @@ fn logs(history: &History<'_>) -> Vec<Violation> {
             found.entry((event.partition, *offset, *attempt)).or_default().push_str(text);
         }
     }
+    // A job that has a result but no ack may run again while or after the logs are read.
+    let read_ns =
+        history.events.iter().find(|event| matches!(event.fact, Fact::Stands { .. })).map(|event| event.at_ns);
     let wrong = history.events.iter().filter_map(|event| match &event.fact {
         Fact::Logged { offset, attempt, text } => {
             let stored = found.get(&(event.partition, *offset, *attempt));
             let what = || format!("attempt {attempt} logged {text:?}, but its log is {stored:?}");
-            (stored != Some(text)).then(|| Violation::new("log-differs", (event.partition, *offset), what()))
+            let is_unread = stored.is_none() && read_ns.is_some_and(|read_ns| event.at_ns >= read_ns);
+            (stored != Some(text) && !is_unread)
+                .then(|| Violation::new("log-differs", (event.partition, *offset), what()))
         }
         Fact::LoggedLate { offset, attempt } => {
             let what = format!("attempt {attempt} could log after its lease had ended");
@@ -199,6 +204,13 @@ mod tests {
         };
         assert_eq!((with(&[1, 2, 3], true), with(&[1, 2, 2], true)), (vec![], vec!["firing-repeated"]));
         assert_eq!((with(&[1, 3], true), with(&[1, 2], false)), (vec!["firing-missed"], vec!["firing-missed"]));
+    }
+
+    #[test]
+    fn only_a_log_from_after_the_final_read_may_be_missing() {
+        let logged = |second| at(second, 0, Fact::Logged { offset: 0, attempt: 2, text: "a".into() });
+        let with = |second| violations(run(0, JobOptions::default(), 2, 3).into_iter().chain([logged(second)]));
+        assert_eq!([899, 902].map(with), [vec!["log-differs"], vec![]]);
     }
 
     #[test]
