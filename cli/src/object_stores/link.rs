@@ -251,7 +251,7 @@ impl Received {
     /// A proxy's login or maintenance page would pass for a damaged object, an empty listing or a stored upload.
     fn is_web_page(&self, method: &Method) -> bool {
         // Some services label their empty response to an upload as HTML.
-        (*method != Method::PUT || !matches!(header(&self.headers, CONTENT_LENGTH.as_str()), "" | "0"))
+        (*method != Method::PUT || header(&self.headers, CONTENT_LENGTH.as_str()) != "0")
             && self.status == StatusCode::OK
             && header(&self.headers, CONTENT_TYPE.as_str()).starts_with("text/html")
             && !self.headers.contains_key("x-amz-request-id")
@@ -309,6 +309,6 @@ mod tests {
             }
             response.check(&Method::PUT).is_ok()
         };
-        assert_eq!(["0", "512"].map(is_acknowledged), [true, false]);
+        assert_eq!(["0", "512", ""].map(is_acknowledged), [true, false, false]);
     }
 }
