@@ -84,7 +84,14 @@ impl Earlier {
         let rejection = self.named("node.toml").find_map(|config| {
             let path = config.directory.join(config.name);
             // A key may exist only on the host.
-            let error = arqon_spine::Config::load(&path).ok()?.verifier().ok()?.verify(token, now).err()?;
+            let Some(verifier) = arqon_spine::Config::load(&path).ok().and_then(|config| config.verifier().ok()) else {
+                eprintln!(
+                    "arqon: warning: cannot load {} or its keys here; check that it accepts the new tokens",
+                    path.display()
+                );
+                return None;
+            };
+            let error = verifier.verify(token, now).err()?;
             Some(format!("{} rejects the new tokens: {error}", path.display()))
         });
         let Some(rejection) = rejection else { return Ok(()) };
