@@ -172,6 +172,12 @@ impl Report {
     }
 
     pub fn add(&mut self, case: Case, side: &'static str, round: Round) {
+        if round.is_underfilled {
+            self.warn(format!(
+                "{} on {side}: the topic was not full, so retention started late or not at all",
+                case.name
+            ));
+        }
         let index = self.cases.iter().position(|row| row.name == case.name).unwrap_or(self.cases.len());
         if index == self.cases.len() {
             self.cases.push(Row { case, name: case.name, size: case.size, nodes: case.nodes, sides: BTreeMap::new() });

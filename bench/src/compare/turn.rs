@@ -39,6 +39,8 @@ pub struct Round {
     pub usage: Usage,
     /// The client's setting.
     pub client: String,
+    /// The topic had not reached its retention size, so the round did not begin in a steady state.
+    pub is_underfilled: bool,
 }
 
 /// Creates the cgroup of one server.
@@ -81,9 +83,7 @@ impl Turn {
         });
         drop(dir);
         rustix::fs::syncfs(&file_system).map_err(text)?;
-        if !self.args.quick {
-            std::thread::sleep(SETTLE_TIME);
-        }
+        std::thread::sleep(SETTLE_TIME);
         if cgroups.iter().any(|cgroup| cgroup.oom_kill_count().is_ok_and(|count| count > 0)) {
             return Err(format!(
                 "a server was killed at its limit of {} MiB; raise --memory-mib",
@@ -101,7 +101,7 @@ impl Turn {
         for (cgroup, pid) in cgroups.iter().zip(&pids) {
             cgroup.add(*pid)?;
         }
-        let setting = self.prepare(&side, first, if args.quick { 0 } else { retention_size }).await?;
+        let (setting, is_underfilled) = self.prepare(&side, first, if args.quick { 0 } else { retention_size }).await?;
         // The JVMs compile their code meanwhile.
         let warm_up = args.warm_up * if matches!(self.system, System::Kafka(..)) { 3 } else { 1 };
         let mut rounds: Vec<Round> = Vec::new();
@@ -123,13 +123,14 @@ impl Turn {
                 return Err(format!("nothing was completed in {} s", schedule.seconds));
             }
             eprintln!("  {:.0} msg/s; by second: {:?}", timeline.msgs_per_s(), timeline.msgs_by_second);
-            rounds.push(Round { timeline, usage, client: setting.to_string() });
+            rounds.push(Round { timeline, usage, client: setting.to_string(), is_underfilled });
         }
         Ok(rounds)
     }
 
-    /// Writes `fill_size` bytes while trying the client's settings in rotation, and returns the fastest setting.
-    async fn prepare(&self, side: &Side, case: Case, fill_size: u64) -> Result<Setting, String> {
+    /// Writes `fill_size` bytes while trying the client's settings in rotation, and returns the fastest setting and
+    /// whether time ran out first.
+    async fn prepare(&self, side: &Side, case: Case, fill_size: u64) -> Result<(Setting, bool), String> {
         let is_tuned = case.work == Work::Publish;
         let filling = match case.work {
             Work::Publish => case,
@@ -148,10 +149,7 @@ impl Turn {
             size += counts[index] * case.size as u64;
             step += 1;
         }
-        if size < fill_size {
-            eprintln!("warning: the topic is only about {}% full, so retention starts late", size * 100 / fill_size);
-        }
         let best = settings.into_iter().zip(counts).max_by_key(|(_, count)| *count).filter(|_| is_tuned);
-        Ok(best.map_or(self.system.settings(&case)[0], |(setting, _)| setting))
+        Ok((best.map_or(self.system.settings(&case)[0], |(setting, _)| setting), size < fill_size))
     }
 }
