@@ -12,6 +12,9 @@ use crate::permissions::token;
 use crate::running::{Cluster, Role, arqon, eventually, fail, run, succeed};
 
 const POLICY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../shield/overseer/tests/policies/storage.tar.gz");
+/// Flags of a topic whose objects are read only on request. With an age limit, the leader may download the oldest object
+/// to plan its expiry, which caches it or reports its loss.
+const NO_AGE_LIMIT: &str = "--retention 0s --retention-bytes 1GiB";
 
 /// Prepares the cluster `name` in `folder`, with the archive `NAME-archive`.
 fn prepare(folder: &Path, name: &str) -> PathBuf {
@@ -184,7 +187,7 @@ fn objects_are_swept_checked_and_protected_from_other_clusters() {
     let (data, archive) = (prepare(folder.path(), "bus"), folder.path().join("bus-archive"));
     let cluster = Cluster::start(1, &data);
     for (topic, flags) in [("local", " --local-retention 1h"), ("deleted", ""), ("damaged", ""), ("missing", "")] {
-        text(&cluster, &format!("topic create {topic}{flags}"), "");
+        text(&cluster, &format!("topic create {topic} {NO_AGE_LIMIT}{flags}"), "");
         // One batch each, so that the first segment always holds five of the eight.
         for line in large_lines(topic).lines() {
             text(&cluster, &format!("publish {topic}"), line);
@@ -224,6 +227,7 @@ fn objects_are_swept_checked_and_protected_from_other_clusters() {
     let cluster = Cluster::start(1, &data);
     // The background check compares only sizes, and no read has met the damage yet.
     let is_recorded = || status(&cluster)["check"]["lost_objects"].to_string().contains("is damaged");
+    eventually("the check finds the missing objects", TIMEOUT, || status(&cluster)["check"]["lost"].as_u64() > Some(0));
     assert!(!is_recorded());
     eventually("a plain verify records the damage", TIMEOUT, || {
         assert_eq!(run(&mut command(&cluster, "archive verify"), b"").status.code(), Some(1));
@@ -249,7 +253,7 @@ fn lost_objects_are_uploaded_again_or_reported_and_trims_do_not_need_the_store()
     let publish = |cluster: &Cluster, topic: &str| {
         large_lines(topic).lines().for_each(|line| drop(text(cluster, &format!("publish {topic}"), line)));
     };
-    text(&cluster, "topic create kept --local-retention 1h", "");
+    text(&cluster, &format!("topic create kept {NO_AGE_LIMIT} --local-retention 1h"), "");
     publish(&cluster, "kept");
     wait_for_backup(|| status(&cluster));
     let lose = || files_with(&archive, "kept").iter().for_each(|path| fs::remove_file(path).unwrap());
@@ -313,7 +317,7 @@ fn the_local_part_of_a_lost_object_is_kept_until_a_marker_accepts_the_loss() {
     let config = fs::read_to_string(&file).unwrap();
     fs::write(&file, config.rsplit_once("[archive]").unwrap().0).unwrap();
     let cluster = Cluster::start(1, &data);
-    text(&cluster, "topic create a", "");
+    text(&cluster, &format!("topic create a {NO_AGE_LIMIT}"), "");
     publish(&cluster, "first");
     cluster.stop();
     fs::write(file, config).unwrap();
