@@ -101,7 +101,8 @@ impl Turn {
         for (cgroup, pid) in cgroups.iter().zip(&pids) {
             cgroup.add(*pid)?;
         }
-        let (setting, is_underfilled) = self.prepare(&side, first, if args.quick { 0 } else { retention_size }).await?;
+        let (setting, timed_out) = self.prepare(&side, first, if args.quick { 0 } else { retention_size }).await?;
+        let is_underfilled = args.quick || timed_out;
         // The JVMs compile their code meanwhile.
         let warm_up = args.warm_up * if matches!(self.system, System::Kafka(..)) { 3 } else { 1 };
         let mut rounds: Vec<Round> = Vec::new();
