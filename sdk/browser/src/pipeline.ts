@@ -178,7 +178,9 @@ export class Pipeline {
   private get hasWork(): boolean {
     const batch = this.unsent;
     if (batch) return batch.sequence !== undefined || !this.renumbers;
-    return this.waiting.length > 0 && this.batches.length < IN_FLIGHT_COUNT_MAX && !this.isSuperseded;
+    // A new batch in an epoch with a gap could never be written.
+    if (this.renumbers || this.isSuperseded) return false;
+    return this.waiting.length > 0 && this.batches.length < IN_FLIGHT_COUNT_MAX;
   }
 
   private pauseUntil(until: Promise<unknown>): void {

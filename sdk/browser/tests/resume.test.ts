@@ -1,37 +1,47 @@
 /** A phone on a train publishes and subscribes. Its connection drops repeatedly, with responses in flight. */
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
+import { install } from "@sinonjs/fake-timers";
 import { connect, type BusError, type Client } from "../src/index.js";
 import { BAD_SCHEMA, Broker, pause, randomFrom } from "./broker.js";
-
-// Use realistic delays with a clock that runs 50 times faster.
-const { setTimeout: slow } = globalThis;
-globalThis.setTimeout = ((act: () => void, ms = 0) => slow(act, ms / 50)) as typeof setTimeout;
 
 const EVENTS = 600;
 const KEYS = 10;
 const SEEDS = Number(process.env.RESUME_SEEDS ?? 10);
 const FIRST = Number(process.env.RESUME_FIRST ?? 1);
+const SIMULATED_MS_MAX = 3_600_000;
 
-describe("each event is delivered once and in order despite lost connections", { concurrency: true }, () => {
+describe("each event is delivered once and in order despite lost connections", () => {
   for (let seed = FIRST; seed < FIRST + SEEDS; seed++) {
-    test(`RESUME_FIRST=${seed}`, async () => {
-      const broker = new Broker(randomFrom(seed), 1 + (seed % 3));
-      const client = connect({
-        url: "ws://bus.example.com",
-        getToken: () => "a.b.c",
-        retryMs: { first: 100, longest: 1_000 },
-        WebSocket: broker.WebSocket,
-      });
-      try {
-        await travel(broker, client, seed % 2 === 0);
-      } finally {
-        broker.faultRate = 0;
-        await client.close();
-      }
-    });
+    test(`RESUME_FIRST=${seed}`, () => simulate(seed));
   }
+  test("also if an event is rejected while an earlier batch is unconfirmed", () => simulate(34));
 });
+
+/** Runs on a simulated clock with seeded backoff, so that a seed repeats its run exactly. */
+async function simulate(seed: number): Promise<void> {
+  const clock = install({ now: 1, toFake: ["setTimeout", "clearTimeout", "setInterval", "clearInterval", "Date"] });
+  // Timers fire late on a busy device, and only once a second in a background tab.
+  const [precise, resolutionMs] = [setTimeout, [1, 50, 100, 300, 1_000][seed % 5]];
+  globalThis.setTimeout = ((act: () => void, ms = 0) =>
+    precise(act, ms + resolutionMs - ((clock.now + Math.floor(ms)) % resolutionMs))) as typeof setTimeout;
+  const broker = new Broker((Math.random = randomFrom(seed)), 1 + (seed % 3));
+  const client = connect({
+    url: "ws://bus.example.com",
+    getToken: () => "a.b.c",
+    retryMs: { first: 100, longest: 1_000 },
+    WebSocket: broker.WebSocket,
+  });
+  const journey = travel(broker, client, seed % 2 === 0).finally(() => client.close());
+  const ended = journey.then(() => "ended");
+  try {
+    while ((await Promise.race([ended, clock.nextAsync()])) !== "ended")
+      assert.ok(clock.now < SIMULATED_MS_MAX, "the subscriber still waits for events");
+  } finally {
+    globalThis.setTimeout = precise;
+    clock.uninstall();
+  }
+}
 
 async function travel(broker: Broker, client: Client, grows: boolean): Promise<void> {
   const events = client.subscribe({ topic: "train.events", from: "latest" });
