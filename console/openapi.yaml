@@ -860,7 +860,7 @@ components:
         until: { $ref: "#/components/schemas/Int64", description: "Send it with confirm, to exclude jobs submitted since the count." }
     LineageNode:
       type: object
-      required: [position, time_ms, schema, payload_size, outcome, cause, requested, effects]
+      required: [position, time_ms, schema, payload_size, outcome, cause, parent, requested, effects]
       properties:
         position: { $ref: "#/components/schemas/Position" }
         time_ms: { $ref: "#/components/schemas/Int64" }
@@ -868,6 +868,9 @@ components:
         payload_size: { type: [integer, "null"], description: Null for a large payload that was not read. }
         outcome: { type: [string, "null"] }
         cause: { oneOf: [{ $ref: "#/components/schemas/Cause" }, { type: "null" }] }
+        parent:
+          oneOf: [{ $ref: "#/components/schemas/Position" }, { type: "null" }]
+          description: The job whose handler submitted this one.
         requested: { type: boolean }
         effects: { type: array, items: { $ref: "#/components/schemas/LineageNode" } }
     TopicStatistics:

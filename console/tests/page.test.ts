@@ -255,6 +255,24 @@ task("payloads are shown exactly, as media where they are media, and markup stay
   }
 });
 
+task("the search finds a sweep by its name, and a job leads to its parent", async () => {
+  const name = 'night "7"';
+  for (const queue of ["plan.jobs", "step.jobs"]) await cluster.arqon(["topic", "create", queue]);
+  await cluster.arqon(["publish", "plan.jobs"], "plan");
+  const { id } = JSON.parse(await cluster.arqon(["trace", "plan.jobs/0/0", "--json"])) as { id: string };
+  const headers = [`--header=arqonbus-sweep=${name}`, `--header=arqonbus-parent=plan.jobs/0/0/${id}`];
+  await cluster.arqon(["publish", "step.jobs", ...headers], "member");
+  await cluster.arqon(["publish", "step.jobs"], "other");
+  await open(`search?q=${encodeURIComponent(name)}`);
+  await page.getByRole("link", { name: "step.jobs" }).click();
+  await see("member", page.getByRole("table"));
+  assert.equal(await page.locator("tbody tr").count(), 1);
+  await page.getByRole("link", { name: "0/0" }).click();
+  await see("plan.jobs/0/0");
+  await open("lineage/plan.jobs/0/0");
+  await see("its parent job");
+});
+
 task("a live tail keeps to its rate and can be paused, and a search can be stopped", async () => {
   await cluster.arqon(["topic", "create", "sensors"]);
   await open("topics/sensors?live=on&rate=2");

@@ -315,6 +315,28 @@ impl Batch {
         Self { header, stamps: Bytes::new(), records: message }
     }
 
+    /// One data batch with the records of all `parts`, without stamps or a producer.
+    ///
+    /// # Panics
+    /// If a part is compressed, or the batch would exceed its size limit.
+    #[must_use]
+    pub fn concat<'a>(parts: impl IntoIterator<Item = &'a Self>) -> Self {
+        let (mut header, mut records, mut crc) = (Header::new(BatchKind::Data), Vec::new(), crc32fast::Hasher::new());
+        for part in parts {
+            assert_eq!(part.header.compression, Compression::None, "compressed records cannot be concatenated");
+            header.record_count += part.header.record_count;
+            records.push(&part.records[..]);
+            // Derived from the producers' checksums, so that they still protect the records end to end.
+            crc.combine(&crc32fast::Hasher::new_with_initial_len(part.header.records_crc, part.records.len() as u64));
+        }
+        let records = records.concat();
+        assert!(records.len() + BATCH_HEADER_SIZE <= limits::BATCH_SIZE_MAX, "the parts exceed the batch limit");
+        header.records_size = records.len() as u32;
+        header.records_size_plain = header.records_size;
+        header.records_crc = crc.finalize();
+        Self { header, stamps: Bytes::new(), records: records.into() }
+    }
+
     /// Puts `stamps` between header and records.
     ///
     /// # Panics

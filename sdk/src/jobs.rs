@@ -3,10 +3,12 @@
 pub(crate) mod dead_letters;
 pub(crate) mod format;
 pub(crate) mod handle;
+mod handover;
 pub(crate) mod joined;
 pub(crate) mod listing;
 pub(crate) mod log;
 pub(crate) mod options;
 mod outcome;
+pub(crate) mod parent;
 pub(crate) mod results;
 mod waiters;

@@ -61,7 +61,7 @@ mod topic;
 mod transport;
 mod worker;
 
-pub use arqon_proto::provenance::{CALIBRATION_HEADER, COMMIT_HEADER, INSTRUMENT_HEADER};
+pub use arqon_proto::provenance::{CALIBRATION_HEADER, COMMIT_HEADER, INSTRUMENT_HEADER, JobLink};
 pub use arqon_proto::{Compression, EventType, JoinedJobs, Outcome, partition_of, wire, wire::Durability, wire::frame};
 #[cfg(feature = "artifacts")]
 pub use artifacts::{Artifact, ArtifactReader, ArtifactWriter};
@@ -93,6 +93,7 @@ pub use jobs::{
     joined::{JoinedOutcome, JoinedOutcomes},
     listing::{JobFilter, JobPage},
     log::JobLog,
+    parent::Parent,
 };
 #[cfg(feature = "artifacts")]
 pub use limits::LARGE_PAYLOAD_SIZE_MAX;

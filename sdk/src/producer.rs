@@ -49,7 +49,7 @@ use crate::{
     error::Error,
     event::NewEvent,
     job_scope::JobScope,
-    jobs::{format::check_format, handle::JobHandle, options::partition_key, results::Results},
+    jobs::{format::check_format, handle::JobHandle, options::partition_key, parent::Parent, results::Results},
     limits,
     transport::router::Router,
 };
@@ -269,6 +269,10 @@ impl Producer {
         if let Err(error) = JobScope::require_effects("publish events or submit jobs") {
             return Err(SendError { error, event: Box::new(event) });
         }
+        let event = match self.takes_jobs().then(Parent::current).flatten() {
+            Some(parent) => event.parent(&parent),
+            None => event,
+        };
         let queued = match event.payload.len() > PAYLOAD_SIZE_MAX {
             true => Box::pin(async { self.queue(&self.with_payload_stored(event.clone()).await?).await }).await,
             false => self.queue(&event).await,
@@ -288,7 +292,7 @@ impl Producer {
         if known.load(Ordering::Relaxed) >= needed {
             return Ok(());
         }
-        let format = self.inner.layouts.format().await?;
+        let format = Box::pin(self.inner.layouts.format()).await?;
         known.store(format, Ordering::Relaxed);
         let options =
             if needed == FORMAT_JOBS { "delay, expiry, priority, id, order" } else { "needs, fairness key, join" };

@@ -176,6 +176,7 @@ fn tree_document(Tree { event, is_requested, effects, .. }: &Tree) -> Value {
         "payload_size": event.size,
         "outcome": event.outcome.map(|outcome| outcome.as_str()),
         "cause": event.cause.as_ref().map(to_json),
+        "parent": event.parent.as_ref().map(|parent| parent.position.to_string()),
         "requested": is_requested,
         "effects": Vec::from_iter(effects.iter().map(tree_document)),
     })

@@ -155,3 +155,8 @@ export function producerOf(cause: Schemas["Cause"]): string {
     name + (cause.replay_id && `, replay ${cause.replay_id}`) + (cause.attempt > 1 ? `, attempt ${cause.attempt}` : "")
   );
 }
+
+/** The expression that selects the jobs of a named sweep. */
+export function sweepFilter(name: string): string {
+  return `"arqonbus-sweep" in event.headers && event.headers["arqonbus-sweep"] == ${JSON.stringify(name)}`;
+}

@@ -5,7 +5,7 @@ import { ask, Command, done } from "../components/commands";
 import { Field, type Values } from "../components/form";
 import { Card, Facts, Page } from "../components/layout";
 import { JobError, Loaded, Notice } from "../components/states";
-import { Badge, inTopic, PositionLink, producerOf } from "../components/values";
+import { Badge, inTopic, PositionLink, producerOf, sweepFilter } from "../components/values";
 import { counted, duration, relative, timestamp } from "../format";
 import { keyOf } from "../payload/bytes";
 import { Payload } from "../payload/viewer";
@@ -17,10 +17,17 @@ import { Attempts, stateOf } from "./job-attempts";
 
 const PATH = "/queues/{topic}/jobs/{partition}/{offset}";
 
+/** Links to the job that a header names as TOPIC/PARTITION/OFFSET/ID. */
+function jobLink(header = ""): JSX.Element | undefined {
+  const position = /^[\w.-]+\/\d+\/\d+/.exec(header)?.[0];
+  return position ? <PositionLink position={position} /> : undefined;
+}
+
 function Summary({ job }: { job: Schemas["Job"] }): JSX.Element {
   const { status, input, result, retried_as, retry_of, run_us, joined, ended } = job;
   const time = (ms?: string): string | false =>
     ms !== undefined && ms !== "0" && `${timestamp(ms).slice(0, 19)} (${relative(ms)})`;
+  const sweep = input?.headers["arqonbus-sweep"];
   const reasons = status?.groups.flatMap((group) => group.reasons) ?? [];
   return (
     <>
@@ -47,6 +54,11 @@ function Summary({ job }: { job: Schemas["Job"] }): JSX.Element {
             Needs: status?.needs.join(", "),
             Schema: input?.schema,
             "Derived from": input?.cause && causeLink(input.cause),
+            Parent: !input?.cause && jobLink(input?.headers["arqonbus-parent"]),
+            "Handed over to": result?.schema === "arqonbus.handover.v1" && jobLink(result.headers["arqonbus-handover"]),
+            Sweep: sweep && (
+              <a href={link(`jobs/${parsePosition(input.position).topic}`, { where: sweepFilter(sweep) })}>{sweep}</a>
+            ),
           }}
         />
       </Card>

@@ -53,7 +53,11 @@ function Tree({ root, selected }: { root: Schemas["LineageNode"]; selected: stri
         },
         {
           title: "Written by",
-          cell: ({ event }) => <span class="muted">{event.cause ? producerOf(event.cause) : "a producer"}</span>,
+          cell: ({ event }) => (
+            <span class="muted">
+              {event.cause ? producerOf(event.cause) : event.parent ? "its parent job" : "a producer"}
+            </span>
+          ),
         },
         {
           title: "After its cause",

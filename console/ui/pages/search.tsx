@@ -1,15 +1,41 @@
-/** Finds topics by name, and jobs by id in all queues. */
+/** Finds topics by name, and jobs by id and sweeps by name in all queues. */
 import { ListChecks } from "lucide-preact";
 import type { JSX } from "preact";
 import { useEffect } from "preact/hooks";
-import { ApiError, get } from "../api";
+import { ApiError, get, parsePosition, type Schemas } from "../api";
 import { Card, Page } from "../components/layout";
 import { Empty, Loaded } from "../components/states";
 import { PagesFooter, Table } from "../components/table";
-import { isQueue, topicLink } from "../components/values";
+import { isQueue, sweepFilter, topicLink } from "../components/values";
 import { useGet, usePages } from "../polling";
 import { link } from "../router";
 import { JobTable } from "./queue";
+
+/** Searches the queues, each until it has given `limit` jobs. */
+function useJobs(
+  key: string | null,
+  queues: string[],
+  filter: { id?: string; where?: string; limit?: number },
+): ReturnType<typeof usePages<Schemas["JobRow"]>> {
+  // The cursor lists the queues that remain, each with its own cursor. They take turns, so a long one delays no other.
+  return usePages(
+    key,
+    async (cursor, signal) => {
+      const [[topic, rest] = [], ...others] = cursor
+        ? (JSON.parse(cursor) as string[][])
+        : queues.map((queue) => [queue]);
+      const skipRefused = (error: unknown): undefined => {
+        if (!(error instanceof ApiError) || error.isTransient) throw error;
+      };
+      const page = topic
+        ? await get("/queues/{topic}/jobs", { topic, ...filter, cursor: rest }, signal).catch(skipRefused)
+        : undefined;
+      const remaining = page?.cursor && page.jobs.length !== filter.limit ? [...others, [topic, page.cursor]] : others;
+      return { rows: page?.jobs ?? [], cursor: remaining.length > 0 ? JSON.stringify(remaining) : null, warnings: [] };
+    },
+    Infinity,
+  );
+}
 
 export function Search({ text }: { text: string }): JSX.Element {
   const topics = useGet("/topics", {}, Infinity);
@@ -20,29 +46,15 @@ export function Search({ text }: { text: string }): JSX.Element {
     if (position && names.includes(position))
       location.replace(link(`${isQueue(position) ? "jobs" : "topics"}/${text}`));
   }, [text, topics.data]);
-  // The cursor lists the queues that remain, each with its own cursor. They take turns, so a long one delays no other.
-  const jobs = usePages(
-    topics.data && text ? text : null,
-    async (cursor, signal) => {
-      const [[topic, rest] = [], ...others] = cursor
-        ? (JSON.parse(cursor) as string[][])
-        : queues.map((queue) => [queue]);
-      const skipRefused = (error: unknown): undefined => {
-        if (!(error instanceof ApiError) || error.isTransient) throw error;
-      };
-      const page = topic
-        ? await get("/queues/{topic}/jobs", { topic, id: text, cursor: rest }, signal).catch(skipRefused)
-        : undefined;
-      const remaining = page?.cursor ? [...others, [topic, page.cursor]] : others;
-      return { rows: page?.jobs ?? [], cursor: remaining.length > 0 ? JSON.stringify(remaining) : null, warnings: [] };
-    },
-    Infinity,
-  );
+  const key = topics.data && text ? text : null;
+  const jobs = useJobs(key, queues, { id: text });
+  const sweeps = useJobs(key, queues, { where: sweepFilter(text), limit: 1 });
+  const sweepQueues = sweeps.data?.rows.map((job) => parsePosition(job.position).topic) ?? [];
   const matching = names.filter((name) => name.toLowerCase().includes(text.toLowerCase()));
   return (
     <Page
       title={`Search for “${text}”`}
-      about="Finds a job by its id, a topic by a part of its name, or an event by TOPIC/PARTITION/OFFSET."
+      about="Finds a job by its id, a sweep by its name, a topic by a part of its name, or an event by TOPIC/PARTITION/OFFSET."
     >
       {matching.length > 0 && (
         <Card flush>
@@ -53,6 +65,24 @@ export function Search({ text }: { text: string }): JSX.Element {
             rowKey={(name) => name}
             columns={[{ title: "Topic", kind: "fill", cell: (name) => <a href={topicLink(name)}>{name}</a> }]}
           />
+        </Card>
+      )}
+      {(sweepQueues.length > 0 || sweeps.data?.cursor) && (
+        <Card title="Sweeps with this name" flush>
+          <Table
+            label="Sweeps"
+            rows={sweepQueues}
+            rowKey={(queue) => queue}
+            empty={<></>}
+            columns={[
+              {
+                title: "Queue",
+                kind: "fill",
+                cell: (queue) => <a href={link(`jobs/${queue}`, { where: sweepFilter(text) })}>{queue}</a>,
+              },
+            ]}
+          />
+          <PagesFooter pages={sweeps} />
         </Card>
       )}
       {text && (

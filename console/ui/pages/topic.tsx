@@ -56,6 +56,7 @@ function Partitions({
               Replicas: topic.replication,
               Retention: topic.retention_ms === "0" ? "unlimited" : duration(topic.retention_ms),
               "Size per partition": topic.retention_bytes === "0" ? "unlimited" : size(topic.retention_bytes),
+              Compression: [undefined, "lz4", "zstd"][topic.compression],
               Attempts: isQueue(topic.topic) && topic.attempts_max,
               Results: topic.results_topic && <a href={link(`topics/${topic.results_topic}`)}>{topic.results_topic}</a>,
               Exclusive: topic.exclusive && "one job at a time",

@@ -3,7 +3,7 @@
 use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use arqon_proto::wire::{self, ErrorCode};
-use arqon_sdk::{Error, Event, JobScope, NewEvent, Outcome, Replay};
+use arqon_sdk::{Error, Event, JobScope, NewEvent, Outcome, Parent, Replay};
 use futures_util::{
     FutureExt,
     future::{BoxFuture, join_all},
@@ -48,8 +48,8 @@ pub(crate) async fn run_jobs<O: Handler<L>, L: Lease>(
                 return Ok(results[index].clone()?);
             }
             let _alone = alone.lock().await;
-            catch_panic(lease.job(), lease.current_reporter().scope(scope.run(async { operator.handle(lease).await })))
-                .await
+            let handler = Parent::new(lease.job()).run(async { operator.handle(lease).await });
+            catch_panic(lease.job(), lease.current_reporter().scope(scope.run(handler))).await
         };
         run_job(operator, &options, lease, outcome.boxed(), stop.clone())
     }));

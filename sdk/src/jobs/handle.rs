@@ -10,7 +10,7 @@ use std::{
 };
 
 use arqon_proto::{LARGE_PAYLOAD_HEADER, wire};
-use tokio::{sync::OnceCell, time::sleep};
+use tokio::{sync::OnceCell, task::coop::unconstrained, time::sleep};
 use wire::{ErrorCode, JobDescription, JobState, frame::Body};
 
 use super::{
@@ -54,8 +54,8 @@ const STATUS_POLL_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// ```
 #[derive(Clone)]
 pub struct JobHandle {
-    router: Arc<Router>,
-    results: Arc<Results>,
+    pub(super) router: Arc<Router>,
+    pub(super) results: Arc<Results>,
     topic: Arc<str>,
     partition: u32,
     offset: u64,
@@ -224,7 +224,10 @@ impl JobHandle {
             };
             let status_permit = tokio::select! {
                 biased;
-                result = &mut wait.result => return result.unwrap_or(Err(Error::Closed)).map(JobOutcome::Result),
+                // Outside the task's budget, as in `Job::complete`.
+                result = unconstrained(&mut wait.result) => {
+                    return result.unwrap_or(Err(Error::Closed)).map(JobOutcome::Result);
+                }
                 status_permit = poll_due => status_permit,
             };
             pause = (pause * 2).min(STATUS_POLL_INTERVAL_MAX);
@@ -277,7 +280,7 @@ impl JobHandle {
         while !wanted.is_empty() {
             // The first fetch is linearizable, so it covers every write that was acknowledged before it.
             let (next, listed) = (scan.next, wanted.iter().copied().collect());
-            let found = match source.fetch(&self.router, next, listed, Duration::ZERO, end.is_none()).await {
+            let found = match source.fetch(&self.router, next, listed, Duration::ZERO, end.is_none(), |_| true).await {
                 Err(Error::Server { code: ErrorCode::OffsetOutOfRange, details, .. }) if details.log_start > next => {
                     scan.next = details.log_start;
                     continue;
@@ -355,7 +358,7 @@ impl JobHandle {
     }
 
     /// Retries until success or a permanent error.
-    async fn with_retries<T, F: Future<Output = Result<T, Error>>>(
+    pub(super) async fn with_retries<T, F: Future<Output = Result<T, Error>>>(
         &self,
         request_job: impl Fn() -> F,
     ) -> Result<T, Error> {
@@ -375,7 +378,7 @@ pub(super) fn without_result(start: u64, log_start: u64) -> JobOutcome {
     if log_start == 0 || start > log_start { JobOutcome::Settled } else { JobOutcome::Gone }
 }
 
-fn has_ended(known: &JobDescription) -> bool {
+pub(super) fn has_ended(known: &JobDescription) -> bool {
     matches!(known.state(), JobState::Done | JobState::Gone)
 }
 

@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{DecodeError, wire};
+use arqon_proto::{DecodeError, cause_offsets, wire};
 use bytes::Bytes;
 use tokio::{
     sync::{AcquireError, Notify, Semaphore, SemaphorePermit, oneshot},
@@ -125,7 +125,8 @@ pub(crate) struct Found {
 }
 
 impl ResultsPartition {
-    /// Fetches results once from an offset, filtered to `jobs` unless that is empty.
+    /// Fetches results once from an offset, filtered to `jobs` unless that is empty. Decodes only the results of jobs
+    /// that are wanted when the response arrives.
     pub(crate) async fn fetch(
         &self,
         router: &Router,
@@ -133,6 +134,7 @@ impl ResultsPartition {
         jobs: Vec<u64>,
         wait: Duration,
         linearizable: bool,
+        is_wanted: impl Fn(u64) -> bool,
     ) -> Result<Found, Error> {
         let fetch = wire::Fetch {
             topic: self.topic.to_string(),
@@ -154,7 +156,8 @@ impl ResultsPartition {
         for batch in split_batches(payload, &what)? {
             next = batch.header.next_offset().0;
             let mut events = Events::new(origin.clone(), &batch).map_err(bad)?;
-            while let Some(event) = events.next(|_| true).map_err(bad)? {
+            let mut jobs = cause_offsets(&batch.stamps);
+            while let Some(event) = events.next(|_| jobs.next().is_none_or(&is_wanted)).map_err(bad)? {
                 results.push(event);
             }
         }
@@ -255,8 +258,9 @@ impl PartitionWaiters {
         let (mut is_at_end, mut poll_wait, mut backoff) = (false, WAIT_MIN, Backoff::new(&router.options));
         while let Some(round) = self.next_round() {
             let wait = if is_at_end && round.is_complete { poll_wait } else { Duration::ZERO };
+            let is_wanted = |job| self.state().waiters.awaits(job);
             let found = tokio::select! {
-                found = source.fetch(&router, round.from, round.jobs.clone(), wait, false) => found,
+                found = source.fetch(&router, round.from, round.jobs.clone(), wait, false, is_wanted) => found,
                 // Only long polls are interrupted for a new waiter; otherwise a stream of new waiters would starve all.
                 () = self.gather_after(&round), if !wait.is_zero() => {
                     (is_at_end, poll_wait) = (false, WAIT_MIN);

@@ -91,6 +91,11 @@ impl Waiters {
         self.all.contains_key(&key).then(|| self.behind.get(&key).copied().unwrap_or(self.cursor))
     }
 
+    /// Whether a job with this original offset is awaited.
+    pub(super) fn awaits(&self, job: u64) -> bool {
+        self.all.range((job, 0)..).next().is_some_and(|((offset, _), _)| *offset == job)
+    }
+
     /// Whether a waiter was added after `round` began.
     pub(super) fn has_grown_since(&self, round: &Round) -> bool {
         self.next_number > round.next_number

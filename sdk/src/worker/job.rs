@@ -11,7 +11,7 @@ use arqon_proto::{limits, wire};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use rand::RngExt;
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{sync::oneshot, task::coop::unconstrained, time::timeout};
 use uuid::Uuid;
 use wire::ErrorCode;
 
@@ -306,7 +306,7 @@ impl Job {
             BatchKey { results_topic: results_topic.to_owned(), queue_partition: self.grant.queue_partition.clone() };
         // Report the pulse first, so that a client that has read the result finds the actual cost in the budget.
         if let Some(lease) = &self.grant.exclusive {
-            lease.reported().await;
+            Box::pin(lease.reported()).await;
         }
         let (token, run_time) = (self.token.clone(), self.delivered_at.map(|at| at.elapsed()).unwrap_or_default());
         if let Some(reporter) = self.unflushed_reporter() {
@@ -314,10 +314,12 @@ impl Job {
         }
         let (reply, written) = oneshot::channel();
         self.shared.queue_result(PendingResult { batch_key, token, result, outcome, run_time, size, reply });
-        let completed = match written.await.unwrap_or(Err(Error::Closed)) {
+        // One response wakes hundreds of these futures, often in one task. Tokio's budget would let only 128 of them
+        // proceed, and the task would poll all the others in vain each time.
+        let completed = match unconstrained(written).await.unwrap_or(Err(Error::Closed)) {
             Ok(offset) => Completed { offset: Some(offset), duplicate: false },
             Err(Error::Server { code: ErrorCode::Duplicate, details, .. }) => {
-                self.identify_duplicate(&id, details.duplicates.first().and_then(|known| known.offset)).await
+                Box::pin(self.identify_duplicate(&id, details.duplicates.first().and_then(|known| known.offset))).await
             }
             Err(Error::Server { code: ErrorCode::LeaseLost, .. }) => return Err(Error::LeaseLost),
             Err(error) if error.is_denied() => return Err(self.shared.denial.set(error)),
@@ -467,7 +469,7 @@ impl Job {
             return Err(Error::LeaseLost);
         }
         if let Some(lease) = &self.grant.exclusive {
-            lease.reported().await;
+            Box::pin(lease.reported()).await;
         }
         settle(std::slice::from_ref(self), settlement).await.pop().unwrap_or(Err(Error::Closed))
     }
@@ -509,7 +511,7 @@ async fn settle(jobs: &[impl Borrow<Job>], settlement: Settlement) -> Vec<Result
     let Some(first) = jobs.first().map(Borrow::borrow) else { return Vec::new() };
     let unflushed: Vec<_> = jobs.iter().map(Borrow::borrow).filter_map(Job::unflushed_reporter).collect();
     if !unflushed.is_empty() {
-        join_all(unflushed.into_iter().map(Reporter::flush)).await;
+        Box::pin(join_all(unflushed.into_iter().map(Reporter::flush))).await;
     }
     let (reply, outcome) = oneshot::channel();
     first.shared.settle(SettleRequest {
@@ -519,7 +521,7 @@ async fn settle(jobs: &[impl Borrow<Job>], settlement: Settlement) -> Vec<Result
         reply: Some(reply),
         releases_slots: false,
     });
-    let outcome = outcome.await.unwrap_or(Err(Error::Closed));
+    let outcome = unconstrained(outcome).await.unwrap_or(Err(Error::Closed));
     let of_job = |job: &Job| {
         let outcome = match &outcome {
             Ok(lost) if lost.contains(job.grant.reference(job.index)) => Err(Error::LeaseLost),

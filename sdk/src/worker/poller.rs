@@ -216,7 +216,7 @@ impl Poller {
         let requested = permits.num_permits();
         *self.in_flight.entry(state.partition).or_default() += 1;
         self.polling.insert(state.request.0, state.partition);
-        let wait = if self.hot_count > 0 {
+        let wait = if self.hot_count > 0 && (self.partition_count > 1 || self.slots.wanted() > 1) {
             SHORT_WAIT
         } else if self.shared.options.parallelism >= self.partition_count {
             self.shared.options.wait

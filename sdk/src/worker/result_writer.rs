@@ -91,7 +91,10 @@ pub(crate) async fn write(session: Session, mut queued: mpsc::UnboundedReceiver<
             count = queued.recv_many(&mut received, MERGED_COUNT_MAX), if open => {
                 open = count > 0;
                 for result in received.drain(..) {
-                    by_key.entry(result.batch_key.clone()).or_default().add(result);
+                    match by_key.get_mut(&result.batch_key) {
+                        Some(pending) => pending.add(result),
+                        None => by_key.entry(result.batch_key.clone()).or_default().add(result),
+                    }
                 }
             }
             Some(batch_key) = requests.next() => {

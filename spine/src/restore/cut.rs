@@ -8,8 +8,9 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use arqon_archive::{Archive, extents};
 use arqon_proto::{
-    Batch, BatchKind, DecodeError, JoinedJobs, RecordRef, decode_stamps,
+    Batch, BatchKind, DecodeError, JoinedJobs, RecordRef, TopicClass, decode_stamps,
     lifecycle::SAMPLE_OFFSET_FIRST,
+    provenance::{HANDOVER_HEADER, HANDOVER_SCHEMA, JobLink},
     records,
     wire::{self, Extent, PartitionBackup, StampSource},
 };
@@ -135,12 +136,12 @@ pub(super) fn source_key(tenant: &str, source: &StampSource) -> Key {
     (tenant.to_owned(), source.topic.clone(), source.partition)
 }
 
-/// Shortens the tails until every kept event's cause is kept too, and the jobs of every kept join.
+/// Shortens the tails until every kept event's cause is kept too, and the jobs that kept joins and handovers name.
 pub(super) fn make_consistent(tails: &mut [Tail], backup_ms: u64) -> Result<(), RestoreError> {
     let positions: BTreeMap<Key, usize> = tails.iter().enumerate().map(|(at, tail)| (tail.key(), at)).collect();
     // For each tail, in order: an entry, the tail that has one of its causes, and the highest offset of such a cause.
     let mut causes = Vec::new();
-    for tail in tails.iter() {
+    for (position, tail) in tails.iter().enumerate() {
         let mut own = BTreeMap::<(u64, usize), u64>::new();
         for entry in tail.entries().filter(|entry| entry.header.kind == BatchKind::Data) {
             let stamps = decode_stamps(&entry.stamps, entry.header.record_count).map_err(failed)?.unwrap_or_default();
@@ -154,6 +155,25 @@ pub(super) fn make_consistent(tails: &mut [Tail], backup_ms: u64) -> Result<(), 
                     let highest = own.entry((entry.header.index.0, *source)).or_default();
                     *highest = stamp.offset.max(*highest);
                 }
+            }
+            let add_step = |_, result: RecordRef<'_>| {
+                let link = result.header(HANDOVER_HEADER).filter(|_| result.schema == HANDOVER_SCHEMA);
+                let Some(JobLink { topic, partition, offset, .. }) = link.and_then(JobLink::parse) else {
+                    return Ok(());
+                };
+                let (at, offset) = match positions.get(&(tail.topic.config.tenant.clone(), topic.to_owned(), partition))
+                {
+                    Some(at) if tails[*at].backup.stale => return Ok(()),
+                    Some(at) => (*at, offset),
+                    // Its queue was created during the backup, so no cut can keep the step.
+                    None => (position, u64::MAX),
+                };
+                let highest = own.entry((entry.header.index.0, at)).or_default();
+                *highest = offset.max(*highest);
+                Ok::<_, DecodeError>(())
+            };
+            if entry.header.time_ms >= backup_ms && TopicClass::of(&tail.topic.config.name) == TopicClass::Results {
+                records(entry, add_step).map_err(failed)?;
             }
             // An older join cannot have lost a job, but its client may have named one that never existed.
             let is_new_join =
@@ -263,6 +283,28 @@ mod tests {
         jobs::settle(&cluster, &tail("a.jobs", 2, Vec::new()), &mut state).unwrap();
         assert!(state.is_settled(0));
         assert_eq!(state.jobs().withdrawn().keys().collect::<Vec<_>>(), [&1]);
+    }
+
+    /// A task hands over during the backup, after the step's partition was copied. It must run again, or the step is lost.
+    #[test]
+    fn a_handover_is_not_restored_without_its_step() {
+        let state = metadata();
+        let tail = |name: &str, next_offset, entries| {
+            let mut topic = Topic::clone(state.topic("acme", "a.jobs").unwrap());
+            topic.config = wire::TopicConfig { name: name.into(), ..(*topic.config).clone() }.into();
+            let checkpoint = wire::Checkpoint { next_offset, ..Default::default() };
+            let (backup, later) = (PartitionBackup::default(), vec![(Extent::default(), entries)]);
+            Tail { backup, topic: topic.into(), partition: 0, checkpoint, earlier: Vec::new(), later }
+        };
+        let kept_count = |step: &str| {
+            let (mut builder, headers) = (BatchBuilder::new(), vec![(HANDOVER_HEADER.to_owned(), step.to_owned())]);
+            builder.push(&Record { schema: HANDOVER_SCHEMA.into(), headers, ..Default::default() }).unwrap();
+            let result = builder.build(Compression::None, None);
+            let mut tails = [tail("b.results", 0, vec![result]), tail("a.jobs", 1, Vec::new())];
+            make_consistent(&mut tails, 0).unwrap();
+            tails[0].entries().count()
+        };
+        assert_eq!(["a.jobs/0/0/id", "a.jobs/0/1/id", "new.jobs/0/0/id"].map(kept_count), [1, 0, 0]);
     }
 
     /// A follow-up is written during the backup, and the partition of its job was copied before that job arrived.

@@ -100,7 +100,7 @@ async fn the_id_of_a_stopped_node_cannot_be_taken_over() {
     let mut cluster = Cluster::start(3).await;
     cluster.stop(1).await;
     let config = copied(&cluster, 1);
-    let bound = arqon_spine::Listeners::bind(&config.listen_addresses().unwrap()).unwrap();
+    let bound = cluster.bind_unused_ports();
     let other = cluster.addresses.len();
     cluster.addresses.push(bound.addresses().unwrap());
     let starting = tokio::spawn(Node::start_on(config, bound));

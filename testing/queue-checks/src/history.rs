@@ -55,7 +55,7 @@ pub(crate) struct Job {
     pub results: Vec<JobResult>,
     /// The earliest time at which a worker sent a result.
     pub completed_ns: Option<u64>,
-    /// The earliest time at which it was acknowledged or a cancellation was requested.
+    /// The earliest time at which it was acknowledged, settled by a restore, or asked to be cancelled.
     pub done_ns: Option<u64>,
     /// A worker may have acknowledged it without a result.
     pub is_acked_without_result: bool,
@@ -222,6 +222,11 @@ impl<'a> History<'a> {
                     if let Some(job) = self.at_mut((partition, *offset)) {
                         job.completed_ns.get_or_insert(at_ns);
                     }
+                }
+                Fact::Restored { .. } => {
+                    // A restore settles the jobs that have a result, whether or not their workers acknowledged them.
+                    let completed = self.jobs.values_mut().filter(|job| job.completed_ns.is_some());
+                    completed.for_each(|job| _ = job.done_ns.get_or_insert(at_ns));
                 }
                 Fact::Cancels { offset } => {
                     // Cancelling a duplicate cancels whichever run is the latest by then.

@@ -219,11 +219,18 @@ impl Cluster {
         (info, tokio::spawn(started(Node::start_on(config, bound))))
     }
 
+    /// Binds ports that belong to no node. The kernel alone might pick one that a stopped node needs for its restart.
+    pub fn bind_unused_ports(&self) -> Listeners {
+        let any = SocketAddr::new(self.addresses[0].client.ip(), 0);
+        let each = |at: &ListenAddresses| [at.client, at.peer, at.control, at.admin];
+        // Binding fails for the ports of running nodes, which need no protection.
+        let _reserved: Vec<_> = self.addresses.iter().flat_map(each).flat_map(std::net::TcpListener::bind).collect();
+        Listeners::bind(&ListenAddresses { client: any, peer: any, control: any, admin: any }).unwrap()
+    }
+
     /// Configures a node with the next id, and binds its ports.
     pub fn configure_another(&mut self) -> (wire::NodeInfo, Listeners) {
-        let host = self.addresses[0].client.ip();
-        let any = SocketAddr::new(host, 0);
-        let bound = Listeners::bind(&ListenAddresses { client: any, peer: any, control: any, admin: any }).unwrap();
+        let bound = self.bind_unused_ports();
         let addresses = bound.addresses().unwrap();
         let node = self.nodes.len() as u64 + 1;
         let peer = Peer {

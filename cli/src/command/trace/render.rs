@@ -28,10 +28,14 @@ pub(super) fn producer_name(cause: &Cause) -> String {
     if cause.attempt > 1 { format!("{operator}, attempt {}", cause.attempt) } else { operator }
 }
 
+fn writer_of(event: &Event) -> Option<String> {
+    event.cause.as_ref().map(producer_name).or_else(|| event.parent.as_ref().map(|_| "child job".to_owned()))
+}
+
 /// The producer and schema of an event, and its [`result_details`].
 pub(super) fn details(event: &Event) -> Vec<String> {
     let schema = (!event.schema.is_empty()).then(|| event.schema.clone());
-    event.cause.as_ref().map(producer_name).into_iter().chain(schema).chain(result_details(event)).collect()
+    writer_of(event).into_iter().chain(schema).chain(result_details(event)).collect()
 }
 
 /// How the job failed, if it did, and the calibration, instrument and commit that the result states.
@@ -108,6 +112,7 @@ pub(super) fn event_document(event: &Event) -> Value {
         "instrument": event.provenance.instrument,
         "commit": event.provenance.commit,
         "cause": cause,
+        "parent": event.parent.as_ref().map(|parent| parent.position.to_string()),
     })
 }
 
@@ -127,7 +132,7 @@ fn nodes(tree: &Tree, cause: Option<(String, u64)>, out: &mut Vec<String>) {
         quoted(&[vec![event.position.to_string(), time(event.time_ms)], result_details(event)].concat().join("\n"));
     out.push(format!("  {name} [label={label}{style}];"));
     if let Some((cause, cause_ms)) = cause {
-        let producer = event.cause.as_ref().map(producer_name).unwrap_or_default();
+        let producer = writer_of(event).unwrap_or_default();
         out.push(format!("  {cause} -> {name} [label={}];", quoted(&format!("{producer}\n{}", since(tree, cause_ms)))));
     }
     for effect in &tree.effects {
@@ -156,6 +161,7 @@ mod tests {
             key: String::new(),
             size: Some(0),
             cause,
+            parent: None,
             outcome: None,
             is_scheduled: false,
             is_effect_unknown: false,

@@ -3,12 +3,13 @@
 use std::fmt;
 use std::str::FromStr;
 
-use arqon_proto::provenance::{CALIBRATION_HEADER, COMMIT_HEADER, INSTRUMENT_HEADER};
+use arqon_proto::provenance::{CALIBRATION_HEADER, COMMIT_HEADER, INSTRUMENT_HEADER, JobLink, PARENT_HEADER};
 use arqon_proto::{
     Batch, DecodeError, LARGE_PAYLOAD_HEADER, Outcome, RecordRef, StampView, TopicClass, decode_stamps, payload_error,
     wire,
 };
 use arqon_sdk::{Client, ConsumerOptions, From, wire::ErrorCode};
+use uuid::Uuid;
 
 use crate::Error;
 
@@ -64,6 +65,28 @@ impl Provenance {
     }
 }
 
+/// The job whose handler submitted another, as the submitter states it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Parent {
+    /// Where it was delivered from.
+    pub position: EventPosition,
+    pub id: Uuid,
+}
+
+impl Parent {
+    /// A record with a cause has none: an edge or a dead letter has copied the header.
+    pub(super) fn of(record: &RecordRef<'_>, stamp: Option<StampView<'_>>) -> Option<Self> {
+        let header = record.header(PARENT_HEADER).filter(|_| !stamp.is_some_and(|stamp| stamp.has_cause()))?;
+        let JobLink { topic, partition, offset, id } = JobLink::parse(header)?;
+        Some(Self { position: EventPosition { topic: topic.to_owned(), partition, offset }, id: id.parse().ok()? })
+    }
+}
+
+/// For the copy of a scheduled job that became due: the offset at which the job was submitted.
+pub(super) fn original_offset(stamp: Option<StampView<'_>>) -> Option<u64> {
+    Some(stamp?.job?.origin?.first)
+}
+
 /// Whether a result says that its job may have fired hardware, and was therefore not retried.
 pub fn is_effect_unknown(outcome: Outcome, payload: &[u8]) -> bool {
     outcome == Outcome::Failed && payload_error(payload).is_some_and(|error| error.starts_with("EFFECT_UNKNOWN"))
@@ -80,6 +103,7 @@ pub struct Event {
     /// The payload size, in bytes. `None` for a large payload whose artifact was not read.
     pub size: Option<u64>,
     pub cause: Option<wire::Cause>,
+    pub parent: Option<Parent>,
     /// Set only for a result.
     pub outcome: Option<Outcome>,
     /// Whether it is a scheduled job. Groups skip such a job at first, and receive it when it is due.
@@ -101,12 +125,13 @@ impl Event {
         let outcome = is_result.then(|| Outcome::of(stated, record.schema, record.payload));
         Self {
             position,
-            id: uuid::Uuid::from_bytes(record.id).to_string(),
+            id: Uuid::from_bytes(record.id).to_string(),
             time_ms,
             schema: record.schema.to_owned(),
             key: String::from_utf8_lossy(record.key).into_owned(),
             size: record.header(LARGE_PAYLOAD_HEADER).is_none().then_some(record.payload.len() as u64),
             cause: stamp.filter(StampView::has_cause).map(|stamp| stamp.cause()),
+            parent: Parent::of(record, stamp),
             outcome,
             is_scheduled: stamp.and_then(|stamp| stamp.job).is_some_and(|job| job.due_ms > 0),
             is_effect_unknown: outcome.is_some_and(|outcome| is_effect_unknown(outcome, record.payload)),
@@ -119,9 +144,9 @@ impl Event {
         self.outcome.filter(|outcome| !outcome.is_success())
     }
 
-    /// The position of its cause.
+    /// The position of its cause or parent.
     pub fn cause_position(&self) -> Option<EventPosition> {
-        let cause = self.cause.as_ref()?;
+        let Some(cause) = &self.cause else { return Some(self.parent.as_ref()?.position.clone()) };
         Some(EventPosition { topic: cause.topic.clone(), partition: cause.partition, offset: cause.offset })
     }
 }
@@ -176,6 +201,9 @@ pub(super) async fn read(client: &Client, position: &EventPosition) -> Result<Op
 
 /// Reads the cause of `effect`. Returns `None` if it is no longer retained, or its topic was re-created.
 pub(super) async fn read_cause(client: &Client, effect: &Event) -> Result<Option<Event>, Error> {
+    if let Some(Parent { position, id }) = &effect.parent {
+        return Ok(read(client, position).await?.filter(|job| job.id == id.to_string()));
+    }
     let Some((cause, position)) = effect.cause.as_ref().zip(effect.cause_position()) else { return Ok(None) };
     let topic = client.describe_topic(&cause.topic).await?;
     if topic.is_named_by(&cause.topic, &cause.topic_id) { read(client, &position).await } else { Ok(None) }

@@ -158,7 +158,7 @@ impl Search<'_> {
         let malformed = |error: DecodeError| Error::failed(error).at(format_args!("{name}/{partition}"));
         let at = |index: u32| EventRef { topic, partition, offset: header.base_offset.0 + u64::from(index) };
         let stamps = decode_stamps(&batch.stamps, header.record_count).map_err(malformed)?;
-        let mut origins = HashMap::new();
+        let (mut origins, mut copies) = (HashMap::new(), Vec::new());
         for (index, stamp) in (0..).zip(stamps.iter().flat_map(|stamps| stamps.iter())) {
             let Some(cause) = self.cause_of(&stamp) else { continue };
             match self.lineage.origin_of(cause) {
@@ -166,22 +166,39 @@ impl Search<'_> {
                 None => self.lineage.remember(cause, at(index), header.time_ms),
             }
         }
-        if origins.is_empty() && !may_match {
+        if self.topics[topic as usize].class == TopicClass::Jobs.name() {
+            records::<DecodeError>(batch, |index, record| {
+                let stamp = stamps.as_ref().and_then(|stamps| stamps.at(index.into()));
+                let parent = event::Parent::of(&record, stamp).and_then(|parent| self.event_at(&parent.position));
+                // Children name the copy of a scheduled job, so that descends from the job too.
+                let original = event::original_offset(stamp).map(|offset| EventRef { topic, partition, offset });
+                let Some(cause) = original.or(parent) else { return Ok(()) };
+                match self.lineage.origin_of(cause) {
+                    Some(origin) if original.is_some() => copies.push((at(index), origin)),
+                    Some(origin) => _ = origins.insert(index, origin),
+                    None => self.lineage.remember(cause, at(index), header.time_ms),
+                }
+                Ok(())
+            })
+            .map_err(malformed)?;
+        }
+        if origins.is_empty() && copies.is_empty() && !may_match {
             return Ok(Vec::new());
         }
-        let mut events = Vec::new();
+        let mut events = Vec::from_iter(copies.into_iter().map(|(at, origin)| (at, origin, None)));
         records::<DecodeError>(batch, |index, record| {
             let origin = if may_match && self.matches(&record) { Some(at(index)) } else { origins.remove(&index) };
             if let Some(origin) = origin {
                 let stamp = stamps.as_ref().and_then(|stamps| stamps.at(index.into()));
-                events.push((at(index), origin, Event::new(self.position(at(index)), header.time_ms, stamp, &record)));
+                let event = Event::new(self.position(at(index)), header.time_ms, stamp, &record);
+                events.push((at(index), origin, Some(event)));
             }
             Ok(())
         })
         .map_err(malformed)?;
         let mut found = Vec::new();
         for (at, origin, event) in events {
-            found.push(Found { event, origin: (origin != at).then(|| self.position(origin)) });
+            found.extend(event.map(|event| Found { event, origin: (origin != at).then(|| self.position(origin)) }));
             for effect in self.lineage.add(at, origin) {
                 let event = event::read(self.client, &self.position(effect)).await?;
                 found.extend(event.map(|event| Found { event, origin: Some(self.position(origin)) }));
@@ -202,6 +219,10 @@ impl Search<'_> {
         let topic = *self.indexes.get(name.as_str())?;
         let cause = EventRef { topic, partition: *partition, offset: stamp.first.unwrap_or(stamp.offset) };
         self.topics[topic as usize].is_named_by(name, topic_id).then_some(cause)
+    }
+
+    fn event_at(&self, &EventPosition { ref topic, partition, offset }: &EventPosition) -> Option<EventRef> {
+        Some(EventRef { topic: *self.indexes.get(topic.as_str())?, partition, offset })
     }
 
     fn position(&self, EventRef { topic, partition, offset }: EventRef) -> EventPosition {

@@ -68,6 +68,11 @@ impl Routes {
         Ok(routes)
     }
 
+    /// The jobs topics that the token can see.
+    pub(super) fn queues(&self) -> Vec<&wire::TopicDescription> {
+        self.topics.values().filter(|topic| topic.class == TopicClass::Jobs.name()).collect()
+    }
+
     fn add(&mut self, from: &str, route: Route, to: &str) {
         self.by_topic.entry(from.to_owned()).or_default().push((route, to.to_owned()));
     }
@@ -99,7 +104,6 @@ impl Routes {
                 )));
             }
         }
-        found.sort_by_key(|event| event.time_ms);
         Ok(found)
     }
 }

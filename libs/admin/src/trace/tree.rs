@@ -3,11 +3,12 @@
 use arqon_sdk::Client;
 use futures_util::future::try_join_all;
 
+use super::children::Children;
 use super::event::{self, Event, EventPosition};
 use super::search::Routes;
 use crate::{Control, Error, ProgressFn};
 
-/// The longest chain of derivations that is followed. The broker's own limit is lower.
+/// The longest chain of derivations that is followed. Only handlers that submit jobs can exceed it.
 const DEPTH_MAX: usize = 64;
 
 /// An event and the events derived from it.
@@ -54,6 +55,8 @@ impl Tree {
         progress: ProgressFn<'_>,
     ) -> Result<(), Error> {
         let routes = Routes::load(client, control).await?;
+        let queues = routes.queues();
+        let mut children = Children::new(client, &queues, self.event.time_ms, progress);
         let mut count = 1;
         // The events of the current level, each as a path of child indexes from the root.
         let mut level = vec![Vec::new()];
@@ -61,7 +64,12 @@ impl Tree {
             let searches = level.iter().map(|path: &Vec<usize>| routes.effects(client, &self.at(path).event, progress));
             let found = try_join_all(searches).await?;
             let mut next = Vec::new();
-            for (path, effects) in level.iter().zip(found) {
+            for (path, mut effects) in level.iter().zip(found) {
+                let cause = &self.at(path).event;
+                if queues.iter().any(|queue| queue.topic == cause.position.topic) {
+                    effects.append(&mut children.of(cause, &effects, limit - count + 1).await?);
+                }
+                effects.sort_by_key(|event| event.time_ms);
                 for event in effects {
                     if count == limit {
                         self.notes.push(format!("stopped after {limit} events; raise --limit to see more"));
@@ -78,6 +86,7 @@ impl Tree {
             }
             level = next;
         }
+        self.notes.push(format!("stopped after {DEPTH_MAX} levels; trace one of the last events to see more"));
         Ok(())
     }
 
@@ -94,7 +103,7 @@ impl Tree {
     pub async fn with_causes(self, client: &Client) -> Self {
         let mut tree = self;
         for _ in 0..DEPTH_MAX {
-            let Some(position) = tree.event.cause_position() else { break };
+            let Some(position) = tree.event.cause_position() else { return tree };
             let missing = match event::read_cause(client, &tree.event).await {
                 Ok(Some(cause)) => {
                     tree = Self { effects: vec![tree], ..Self::of(cause) };
@@ -104,8 +113,10 @@ impl Tree {
                 Err(failure) => format!("{position}, the cause of {}, cannot be read: {failure}", tree.event.position),
             };
             tree.notes.push(missing);
-            break;
+            return tree;
         }
+        let more = tree.event.cause_position();
+        tree.notes.extend(more.map(|cause| format!("stopped after {DEPTH_MAX} levels; trace {cause} to see more")));
         tree
     }
 

@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use arqon_proto::{Batch, BatchKind, FORMAT_IDENTITY, Offset, Term, TopicClass, wire, wire::Stamps};
 use arqon_raft::{Proposal, ProposeError};
+use futures_util::FutureExt;
 use prost::Message;
 use tokio::sync::{mpsc, watch};
 
 use super::{
     NotProposed, PolicyGate, SizeLimits, Submission, SubmitQueue,
+    merged_results::MergedResults,
     policies::Evaluation,
     submit::{Counters, Proposed},
 };
@@ -42,28 +44,71 @@ impl Proposer {
     /// Runs until `closing` turns true or all senders are gone.
     pub(crate) async fn run(mut self, mut submissions: mpsc::Receiver<Submission>, mut closing: watch::Receiver<bool>) {
         loop {
-            let submission = tokio::select! {
+            let mut next = tokio::select! {
                 biased;
                 _ = closing.wait_for(|is_closing| *is_closing) => return,
-                submission = submissions.recv() => submission,
+                submission = submissions.recv() => match submission {
+                    None => return,
+                    submission => submission,
+                },
             };
-            match submission {
-                None => return,
-                Some(Submission::Data { batch, stamps, partition_count, evaluation, predecessor, reply }) => {
-                    let size = batch.header.batch_size();
-                    let proposed = match evaluation {
-                        Some(evaluation) => {
-                            self.propose_after_policy(evaluation, batch, stamps.as_deref(), partition_count).await
-                        }
-                        None => self.propose_batch(batch, stamps.as_deref(), partition_count, predecessor, None).await,
-                    };
-                    self.counters.release(size);
-                    // The caller may have stopped waiting.
-                    let _ = reply.send(proposed);
+            if self.replica.class == TopicClass::Results {
+                let mut merged = MergedResults::default();
+                next = next.and_then(|first| merged.add(first));
+                if next.is_none() {
+                    // Lets the other connections that are readable submit their results.
+                    tokio::task::yield_now().await;
+                    next = std::iter::from_fn(|| submissions.try_recv().ok()).find_map(|more| merged.add(more));
+                    self.propose_merged(merged).await;
                 }
-                Some(Submission::Control { term, record, reply }) => {
-                    let _ = reply.send(self.propose_control(term, &record).await);
+            }
+            if let Some(submission) = next {
+                self.propose(submission).await;
+            }
+        }
+    }
+
+    async fn propose(&mut self, submission: Submission) {
+        match submission {
+            Submission::Data { batch, stamps, partition_count, evaluation, predecessor, reply } => {
+                let size = batch.header.batch_size();
+                let proposed = match evaluation {
+                    Some(evaluation) => {
+                        self.propose_after_policy(evaluation, batch, stamps.as_deref(), partition_count).await
+                    }
+                    None => self.propose_batch(batch, stamps.as_deref(), partition_count, predecessor, None).await,
+                };
+                self.counters.release(size);
+                // The caller may have stopped waiting.
+                let _ = reply.send(proposed);
+            }
+            Submission::Control { term, record, reply } => {
+                let _ = reply.send(self.propose_control(term, &record).await);
+            }
+        }
+    }
+
+    async fn propose_merged(&mut self, merged: MergedResults) {
+        let mut outcome = None;
+        if merged.parts.len() > 1 {
+            let (batch, stamps) = merged.build();
+            outcome = match self.propose_batch(batch, Some(&stamps), 0, None, None).await {
+                Ok(proposed) => Some(Ok(proposed.into_parts())),
+                Err(NotProposed::Failed(cause)) => Some(Err(cause)),
+                // A rejection may concern only one part, so each is proposed separately.
+                Err(NotProposed::Rejected(_)) => None,
+            };
+        }
+        for part in merged.parts {
+            match (part, &mut outcome) {
+                (Submission::Data { batch, reply, .. }, Some(outcome)) => {
+                    self.counters.release(batch.header.batch_size());
+                    let _ = reply.send(match outcome {
+                        Ok(next_part) => Ok(next_part(batch.header.record_count)),
+                        Err(cause) => Err(NotProposed::Failed(cause.clone())),
+                    });
                 }
+                (part, _) => self.propose(part).await,
             }
         }
     }
@@ -154,7 +199,7 @@ impl Proposer {
                 if has_plain_jobs {
                     self.replica.jobs_appended.notify_one();
                 }
-                Ok(Proposed { proposal: Some(proposal), base_offset, time_ms })
+                Ok(Proposed { proposal: Some(proposal.boxed()), base_offset, time_ms })
             }
             Err(cause) => {
                 // After an unknown outcome it may still be applied: it stays in flight.

@@ -34,7 +34,7 @@ pub(crate) async fn find(
     let (start, end) = (replica.log_start().0, replica.group.readable().borrow().next_offset.0);
     let search = Search { replica, request, deadline, start, end };
     if !request.jobs.is_empty() {
-        return search.of_jobs(index).await;
+        return Ok(FoundResults { of_worker_group: request.worker_group.is_some(), ..search.of_jobs(index).await? });
     }
     let found = search.newest().await?;
     let (_, contested) = search.by_possible_results(&found.results.iter().map(|result| result.job).collect::<Vec<_>>());
@@ -192,6 +192,7 @@ impl Search<'_> {
             && (request.recoveries.saturating_sub(request.restores)..=request.recoveries).contains(&source.recoveries)
             && source.replay_id.is_empty()
             && source.edge_id == 0
+            && request.worker_group.as_ref().is_none_or(|group| *group == source.group)
     }
 
     /// The topic's results in a batch whose offset and stamp are wanted, in order.

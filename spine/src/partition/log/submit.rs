@@ -7,6 +7,7 @@ use std::sync::{
 
 use arqon_proto::{Batch, Offset, Term, limits, wire, wire::Stamps};
 use arqon_raft::{Applied, Proposal, ProposeError};
+use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
 use tokio::{
     runtime::Handle,
     sync::{mpsc, oneshot, watch},
@@ -42,7 +43,7 @@ pub(crate) enum Submission {
 
 /// A batch that was proposed.
 pub(crate) struct Proposed {
-    pub(super) proposal: Option<Proposal>,
+    pub(super) proposal: Option<BoxFuture<'static, Result<Applied, ProposeError>>>,
     /// Offset and time that it gets if this node stays leader.
     pub base_offset: Offset,
     pub time_ms: u64,
@@ -54,6 +55,17 @@ impl Proposed {
         let outcome = self.proposal.as_mut().expect("the proposal is taken only when this value is consumed").await;
         self.proposal = None;
         outcome
+    }
+
+    /// For a merged batch: returns a function that takes the next part of it, given that part's record count.
+    pub(super) fn into_parts(self) -> impl FnMut(u32) -> Self {
+        let (first, time_ms, applied, mut taken) = (self.base_offset, self.time_ms, self.applied().shared(), 0);
+        move |record_count| {
+            let shift = move |offset: Offset| Offset(offset.0 + taken);
+            taken += u64::from(record_count);
+            let own = applied.clone().map_ok(move |all| Applied { base_offset: shift(all.base_offset), ..all });
+            Self { proposal: Some(own.boxed()), base_offset: shift(first), time_ms }
+        }
     }
 }
 

@@ -18,7 +18,7 @@ use serde_json::value::RawValue;
 
 use super::{
     claims::{claims, write_leased},
-    samples,
+    ends, samples,
 };
 use crate::{
     error::{Error, ErrorKind},
@@ -117,6 +117,8 @@ impl DeadLetterWriter<'_> {
                 _ if end.reason.is_empty() => (Outcome::Cancelled, "CANCELLED".to_owned()),
                 _ => (Outcome::Cancelled, format!("CANCELLED: {}", end.reason)),
             },
+            // Only the ack is missing. Retrying a dead letter would repeat finished work.
+            None if replay.is_none() && self.has_workers_result(job).await? => return Ok(Finalized::Ended),
             None => {
                 let reason = self.reason(job);
                 if replay.is_none() {
@@ -141,6 +143,14 @@ impl DeadLetterWriter<'_> {
             add(&self.replica.metrics.dead_count, 1);
         }
         Ok(if is_cancelled { Finalized::Cancelled } else { Finalized::Ended })
+    }
+
+    async fn has_workers_result(&self, job: &EndedJob) -> Result<bool, Error> {
+        if self.replica.topic.results_topic.is_empty() {
+            return Ok(false);
+        }
+        let result = ends::result_of_group(self.replica, &job.group, job.offset).await?;
+        Ok(result.is_some_and(|result| matches!(result.outcome(), Outcome::Succeeded | Outcome::Failed)))
     }
 
     /// The running replay that owns this queue group, if any.

@@ -36,7 +36,8 @@ pub(super) async fn open_jobs(replica: &Replica, jobs: RoaringTreemap) -> Roarin
 
 /// The first results of the jobs at these current offsets, as far as they are found quickly.
 pub(super) async fn known_results(replica: &Replica, jobs: Vec<u64>) -> BTreeMap<u64, ResultSummary> {
-    let found = timeout(ANSWER_TIMEOUT, search(replica, jobs, 0)).await.ok().and_then(Result::ok).unwrap_or_default();
+    let found =
+        timeout(ANSWER_TIMEOUT, search(replica, jobs, None, 0)).await.ok().and_then(Result::ok).unwrap_or_default();
     found.results.into_iter().map(|result| (result.job, result)).collect()
 }
 
@@ -52,7 +53,7 @@ pub(super) async fn newest_results(replica: &Replica, request: FindResultsReques
     let (log_start, mut next) = (replica.log_start().0, Some(0));
     found.contested.retain(|job| *job >= log_start);
     while let Some(from) = next {
-        let earliest = search(replica, found.contested.clone(), from).await?;
+        let earliest = search(replica, found.contested.clone(), None, from).await?;
         for first in earliest.results {
             found.contested.retain(|job| *job != first.job);
             found.results.retain(|result| result.job != first.job || result.offset == first.offset);
@@ -62,11 +63,29 @@ pub(super) async fn newest_results(replica: &Replica, request: FindResultsReques
     Ok(found)
 }
 
-async fn search(replica: &Replica, jobs: Vec<u64>, from: u64) -> Result<FoundResults, Error> {
+/// The result that one group has stored for the job at this current offset.
+pub(super) async fn result_of_group(replica: &Replica, group: &str, job: u64) -> Result<Option<ResultSummary>, Error> {
+    let mut from = 0;
+    loop {
+        let mut found = search(replica, vec![job], Some(group.to_owned()), from).await?;
+        match (found.results.pop(), found.next) {
+            (None, Some(next)) => from = next,
+            (result, _) => return Ok(result.filter(|_| found.of_worker_group)),
+        }
+    }
+}
+
+async fn search(
+    replica: &Replica,
+    jobs: Vec<u64>,
+    worker_group: Option<String>,
+    from: u64,
+) -> Result<FoundResults, Error> {
     let Some(oldest) = jobs.iter().min() else { return Ok(FoundResults::default()) };
     let written_ms = read_batch_containing(replica, *oldest).await?.header.time_ms;
     let since_ms = written_ms.saturating_sub(limits::CLOCK_SKEW_MS_MAX);
-    ask(replica, FindResultsRequest { jobs, from, since_ms, timeout_ms: SEARCH_MS_MAX, ..Default::default() }).await
+    let timeout_ms = SEARCH_MS_MAX;
+    ask(replica, FindResultsRequest { jobs, worker_group, from, since_ms, timeout_ms, ..Default::default() }).await
 }
 
 async fn ask(replica: &Replica, request: FindResultsRequest) -> Result<FoundResults, Error> {

@@ -560,3 +560,28 @@ async fn a_worker_gets_only_its_job_of_a_compressed_batch() {
     let (_, batches) = jobs.work(work(1, 20_000), None).await.unwrap();
     assert_eq!(payloads(&batches), [(0, format!("{:>100}", 0))]);
 }
+
+/// On one thread, all results of a call are queued before the proposer runs.
+#[tokio::test]
+async fn results_that_are_queued_together_share_an_entry_and_each_job_has_one() {
+    let cluster = Cluster::start(1).await;
+    let (jobs, answers) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
+    put(&jobs, (0..6).map(|at| job(&at.to_string(), "", &[]))).await;
+    let leases = take(&jobs, 6).await;
+    let write_one = |job: &usize| {
+        let mut builder = BatchBuilder::new();
+        builder.push(&Record { payload: format!("result of {job}").into(), ..Default::default() }).unwrap();
+        answers.produce(with_tokens(RESULTS, [leases[*job].token.clone()]), builder.build(Compression::None, None))
+    };
+    let write = async |jobs: &[usize]| {
+        let outcomes = futures_util::future::join_all(jobs.iter().map(write_one)).await;
+        let brief = |outcome: Result<wire::Produced, Error>| outcome.map(|ok| ok.base_offset).map_err(|why| why.code());
+        outcomes.into_iter().map(brief).collect::<Vec<_>>()
+    };
+    assert_eq!(write(&[2, 0, 1, 0]).await, [Ok(0), Ok(1), Ok(2), Err(ErrorCode::Duplicate)]);
+    assert_eq!(write(&[3, 1, 4]).await, [Ok(3), Err(ErrorCode::Duplicate), Ok(4)]);
+    assert_eq!(results(&answers).await, [2, 0, 1, 3, 4].map(|job| format!("result of {job}")));
+    let merged = drain(&answers).await.remove(0);
+    merged.check_crcs().unwrap();
+    assert_eq!(arqon_proto::cause_offsets(&merged.stamps).collect::<Vec<_>>(), [2, 0, 1]);
+}

@@ -245,8 +245,7 @@ async fn a_job_without_attempts_left_is_dead_lettered_once_with_its_one_result()
     letters.sort();
     let expected = "2 attempts without an ack; attempt 1: given back without a reason; attempt 2: no such colour";
     let reason = Some(expected.to_owned());
-    let letter = |at: u32| (format!("{{\"job_id\":\"job-{at}\"}}"), reason.clone());
-    assert_eq!(letters, [letter(0), letter(1)]);
+    assert_eq!(letters, [(r#"{"job_id":"job-0"}"#.to_owned(), reason)], "the finished job must not be retried");
     let mut answers: Vec<_> = payloads(&drain(&results).await).into_iter().map(|(_, payload)| payload).collect();
     answers.sort();
     assert_eq!(

@@ -16,12 +16,19 @@ pub(super) async fn dispatch(
     connection: &WorkerConnection,
     request: Body,
 ) -> Result<Body, Error> {
-    let session = &*credentials.session();
     match request {
-        Body::ListOffsets(request) => api.records.list_offsets(session, request).await.map(Body::OffsetsListed),
         Body::Ack(request) => api.jobs.ack(credentials, request).await.map(Body::Settled),
         Body::Nack(request) => api.jobs.nack(credentials, request).await.map(Body::Settled),
         Body::Renew(request) => api.jobs.renew(credentials, connection, request).await.map(Body::Settled),
+        // Boxed, to keep the future small for the requests that every job needs.
+        other => Box::pin(dispatch_rare(api, credentials, other)).await,
+    }
+}
+
+async fn dispatch_rare(api: &Api, credentials: &Credentials, request: Body) -> Result<Body, Error> {
+    let session = &*credentials.session();
+    match request {
+        Body::ListOffsets(request) => api.records.list_offsets(session, request).await.map(Body::OffsetsListed),
         Body::DescribeJob(request) => api.jobs.describe(session, request).await.map(Body::JobDescription),
         Body::CancelJob(request) => api.jobs.cancel(session, request).await.map(Body::JobDescription),
         Body::ListJobs(request) => Box::pin(api.job_listing.list(session, *request)).await.map(Body::JobList),

@@ -81,6 +81,17 @@ mod tests {
     }
 
     #[test]
+    fn a_restore_frees_the_key_of_a_job_with_a_result_but_no_ack() {
+        let next_taken_at = |second| {
+            let job = |offset| published(1, offset, JobOptions { key: Some("a".into()), ..JobOptions::default() });
+            let work = vec![at(3, 5, Fact::Completes { offset: 0 }), settled(22, 6, 1)];
+            let results = vec![result(0, Outcome::Done), result(1, Outcome::Done)];
+            restored([job(0), job(1), taken(2, 5, 0), taken(second, 6, 1), work, results].concat())
+        };
+        assert_eq!([21, 4].map(next_taken_at), [vec![], vec!["key-order"]]);
+    }
+
+    #[test]
     fn cancelling_a_lost_job_does_not_excuse_the_next_at_its_offset() {
         let lost = [Fact::Published { job: 7, offset: 0, known: None }, Fact::Cancels { offset: 0 }];
         let mut events = published(21, 0, JobOptions::default());
