@@ -1,6 +1,6 @@
 """How each kind of job is submitted, and what must hold once it has run.
 
-Every job is also checked for its payload, key, headers and its one result; see `Run.check`.
+Every job is also checked for its payload, key, headers, its one result and its history; see `Run.check`.
 """
 
 import time
@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
 import numpy as np
-from arqonbus import new_event
+from arqonbus import App, new_event
 from workers import LARGE_SIZE
 
 DELAY_MS = 1_500
@@ -109,6 +109,21 @@ def is_scheduled(run, job):
     return kept and (job.status.priority, job.status.needs) == (2, ["gpu"]) and "arqonbus-schedule" in job.event.headers
 
 
+def task_of(run):
+    app = App()
+    app.bus = run.bus
+    return app.task(lambda point: None, name=run.jobs.removesuffix(".jobs"))
+
+
+def submit_map(run):
+    sent = run.expect("task map", payload=b'{"point":1}')
+    task_of(run).options(**sent.options).map([1], name="matrix")
+
+
+def can_attach(run, job):
+    return task_of(run).attach("matrix").results() == [job.result.json()]
+
+
 KINDS = {
     "scheduled": Kind(fire_schedule, is_scheduled),
     "large payload": Kind(jobs({"payload": b'{"text":"%s"}' % (b"x" * LARGE_SIZE)})),
@@ -139,6 +154,7 @@ KINDS = {
         lambda run, *all_: run.is_replay or sum(in_sequence(job, all_[3]) for job in all_[:3]) <= 1,
         ("fairness-key",),
     ),
+    "task map": Kind(submit_map, can_attach),
     "join member": Kind(submit_join),
     "follow-up": Kind(jobs(), follows_its_jobs, ("after", "after-timeout-ms")),
     "delay": Kind(jobs({"delay": DELAY_MS / 1_000}), was_delayed, ("delay-ms",), first_run_only=True),

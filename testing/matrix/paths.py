@@ -233,6 +233,7 @@ PATHS = {
     "Shield": shield,
     "console API": console,
     "Python operator": direct,
+    "Python task": partial(direct, worker=workers.task),
     "arqon work": partial(direct, worker=workers.command),
     "HTTP shim": partial(direct, worker=workers.http_shim),
     "gRPC shim": partial(direct, worker=workers.grpc_shim),

@@ -104,6 +104,7 @@ class Run:
             if result.cause.offset >= self.first_offset and (self.is_replay or result.cause.group in (self.group, "")):
                 event = events[result.cause.offset]
                 delivered[event.headers["case"]].append(SimpleNamespace(event=event, result=result))
+        self.history = [row for batch in self.bus.history(self.jobs) for row in batch.to_pylist()]
         outcomes = dict.fromkeys(self.kinds) | self.refused
         for kind in self.kinds.keys() - self.refused.keys():
             try:
@@ -127,6 +128,9 @@ class Run:
             result = result.get("result", result)
             assert json.loads(workers.answer(payload)).items() <= result.items(), "the result differs"
             job.sent, job.status = sent, self.bus.job_at(self.jobs, 0, job.event.offset).status()
+            [row] = [row for row in self.history if row["offset"] == job.event.offset]
+            assert row["outcome"] == "succeeded", row["error"]
+            assert row["input"].encode() == payload or "arqonbus-dtype" in job.event.headers, "its history differs"
             jobs.append(job)
         assert jobs, "nothing was submitted"
         settings = self.admin.queue_settings(self.jobs)

@@ -37,25 +37,27 @@ MATRIX = """
                      | | | | | | | | | | | | | | | | batched
                      | | | | | | | | | | | | | | | | | exclusive
                      | | | | | | | | | | | | | | | | | | compressed
-policy               + P P + + + + + + + + + + + + + + + +
-Shield               + + + + + + + + + + + + + + + + + + +
-console API          + + + + + + + + + + + + + + + + + + +
-Python operator      + + + + + + + + + + + + + + + + + + +
-arqon work           + + + + + + + + + + + + + + + + + + +
-HTTP shim            + + + + + + + + + + + + + + + + B + +
-gRPC shim            + + + + + + + + + + + + + + + + B + +
-edge that copies     + + + + + + + + + + + + + + + + + + +
-edge that maps       + + + + + + + + + + + + + + + + + + +
-retry                + + + + + + + + + + + + + + + + + + +
-dead-letter retry    + + + + + + + + + + + + + + + + + + +
-second group         + + + + + + + + + + + + + + + + + + +
-replay               + + + + + + + + + + + + + + + + + + +
-canary               + + + + + + + + + + + + + + + + + C +
-quota                + + + + + + + + + + + + + + + + + + +
-only in the archive  + + + + + + + + + + + + + + + + + + +
-cluster restore      + + + + + + + + + + + + + + + + + + +
-topic backup         + + + + + + + + + + + + + + + + + + +
-export and apply     + + + + + + + + + + + + + + + + + + +
+                     | | | | | | | | | | | | | | | | | | | task map
+policy               + P P + + + + + + + + + + + + + + + + +
+Shield               + + + + + + + + + + + + + + + + + + + +
+console API          + + + + + + + + + + + + + + + + + + + +
+Python operator      + + + + + + + + + + + + + + + + + + + +
+Python task          + + + + + + + + + + + + + + + + + T + +
+arqon work           + + + + + + + + + + + + + + + + + + + +
+HTTP shim            + + + + + + + + + + + + + + + + B + + +
+gRPC shim            + + + + + + + + + + + + + + + + B + + +
+edge that copies     + + + + + + + + + + + + + + + + + + + +
+edge that maps       + + + + + + + + + + + + + + + + + + + +
+retry                + + + + + + + + + + + + + + + + + + + +
+dead-letter retry    + + + + + + + + + + + + + + + + + + + +
+second group         + + + + + + + + + + + + + + + + + + + +
+replay               + + + + + + + + + + + + + + + + + + + +
+canary               + + + + + + + + + + + + + + + + + C + +
+quota                + + + + + + + + + + + + + + + + + + + +
+only in the archive  + + + + + + + + + + + + + + + + + + + +
+cluster restore      + + + + + + + + + + + + + + + + + + + +
+topic backup         + + + + + + + + + + + + + + + + + + + +
+export and apply     + + + + + + + + + + + + + + + + + + + +
 """
 
 # A part of the error, and the explanation for the manual.
@@ -67,6 +69,10 @@ REASONS = {
     "C": (
         "is an exclusive queue",
         "A rollback cannot undo a pulse, so the canary does not start. Promote without `--canary`.",
+    ),
+    "T": (
+        "is exclusive",
+        "A task records no pulses, so its worker does not start. Use a handler with `job.fire`.",
     ),
     "B": (
         "batch_size",

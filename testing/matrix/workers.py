@@ -34,6 +34,21 @@ def operator(run, group="workers", version="1", **options):
     client.start()
 
 
+def task(run):
+    from arqonbus import App, current_job
+
+    def one(array=None, **fields):
+        return json.loads(answer(current_job().event.payload))
+
+    def many(case):
+        return [json.loads(answer(json.dumps({"case": name}).encode())) for name in case]
+
+    app, batching = App(), {"batch_size": 3} if run.queue_kind == "batched" else {}
+    app.bus, run.group = run.stack.enter_context(run.connect()), run.name
+    app.task(many if batching else one, name=run.name, parallelism=1, **batching)
+    app.start(labels=["gpu"])
+
+
 def command(run):
     batch = ["--batch", "3"] if run.queue_kind == "batched" else []
     script = f"'{sys.executable}' -S '{__file__}' {'lines' if batch else ''}"

@@ -10,7 +10,7 @@ Example:
 
 from typing import TYPE_CHECKING
 
-from ._core import Event, JobState, NewEvent, Receipt, Topic
+from ._core import Event, NewEvent, Receipt, Topic
 from .aio import (
     AsyncBusClient,
     AsyncConsumer,
@@ -39,7 +39,8 @@ from .errors import (
     UnknownOutcome,
 )
 from .event import Cause, EventOptions, JobOptions, JobOutcome, new_event
-from .handles import AsyncJobHandle, JobHandle, JobReport
+from .handles import AsyncJobHandle, JobHandle, JobReport, JobState
+from .history import History
 from .job import AsyncJobMessage, JobMessage, JobOver, NoJob, Retry
 from .joins import Join, JoinedJob
 from .listing import AsyncFailedJobs, FailedJobs, JobFilter, JobPage, ListedJob
@@ -61,6 +62,12 @@ from .streams import (
     StreamWriter,
 )
 from .sweep import AsyncSweep, Sweep, SweepPoint
+from .tasks.app import App
+from .tasks.calls import Call, TaskHandle
+from .tasks.handler import current_job
+from .tasks.mapping import TaskMap
+from .tasks.options import TaskOptions
+from .tasks.task import Task
 from .worker import Job, Replay, Worker
 
 if TYPE_CHECKING:
@@ -79,6 +86,7 @@ else:
 __all__ = [
     "AccessDenied",
     "Allowance",
+    "App",
     "AsyncBusClient",
     "AsyncConsumer",
     "AsyncFailedJobs",
@@ -94,6 +102,7 @@ __all__ = [
     "Budget",
     "BusClient",
     "BusError",
+    "Call",
     "Cause",
     "Change",
     "Closed",
@@ -106,6 +115,7 @@ __all__ = [
     "FireOptions",
     "Forked",
     "GroupConsumer",
+    "History",
     "Invalid",
     "Job",
     "JobFailed",
@@ -153,11 +163,16 @@ __all__ = [
     "SubscribeOptions",
     "Sweep",
     "SweepPoint",
+    "Task",
+    "TaskHandle",
+    "TaskMap",
+    "TaskOptions",
     "TimedOut",
     "Topic",
     "TopicRecreated",
     "Unavailable",
     "UnknownOutcome",
     "Worker",
+    "current_job",
     "new_event",
 ]

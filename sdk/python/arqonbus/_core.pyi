@@ -232,7 +232,9 @@ class NewEvent:
         commit: str | None = None,
         needs: Sequence[str] | None = None,
         fairness_key: str | None = None,
+        content: str | None = None,
     ) -> NewEvent: ...
+    def with_parent(self, job: Event) -> NewEvent: ...
     @property
     def payload(self) -> bytes: ...
     @property
@@ -572,10 +574,23 @@ class JobHandle:
     @property
     def location(self) -> tuple[str, int, int]: ...
     def log(self, follow: bool, replay_id: str) -> Pending[JobLog]: ...
-    def describe(self) -> Pending[JobState]: ...
+    def describe(self) -> Pending[_Fields]: ...
     def cancel(self, reason: str) -> Pending[bool]: ...
     def result(self) -> Pending[Event | str]:
-        """Waits for the result. Returns `settled` or `gone` if there is none."""
+        """Waits for the result, through any handovers. Returns `settled` or `gone` if there is none."""
+    def sweep_result(self) -> Pending[tuple[Event | str, str | None]]:
+        """The same, with the operator version of the job's own result."""
+    def follow(self, result: Event | None, timeout: float) -> Pending[tuple[JobHandle, Event | str | None]]:
+        """Follows the handovers of a job that has ended. Returns the last step, and how it ends within `timeout`."""
+
+@final
+class History:
+    """The jobs of one partition, with their results."""
+
+    @staticmethod
+    def open(client: Client, topic: str, partition: int, since_ms: int, until_ms: int | None) -> Pending[History]: ...
+    def next(self) -> Pending[dict[str, list[Any]] | None]:
+        """The next columns. An input or result is JSON text, or an `Event` that still has to be converted."""
 
 @final
 class JobLog:
@@ -583,7 +598,7 @@ class JobLog:
         """Returns the fields of the next `JobReport`."""
 
 _Fields: TypeAlias = dict[str, Any]
-"""The fields of a `ListedJob`, `Schedule` or `QueueSettings`, or of a filter or change."""
+"""The fields of a `JobState`, `ListedJob`, `Schedule` or `QueueSettings`, or of a filter or change."""
 
 def list_jobs(
     client: Client, topic: str, filter: _Fields, limit: int, cursor: str | None
@@ -634,9 +649,17 @@ class Submitter:
 
     def __new__(cls, client: Client, producer: Producer, mailbox: Mailbox) -> Submitter: ...
     def submit(self, number: int, job: NewEvent, retry_of: tuple[str, int, int] | None) -> None:
-        """The mailbox gets what `JobHandle.result` returns, and the run's partition and offset if it existed."""
+        """The mailbox gets what `JobHandle.sweep_result` returns, and the run's partition and offset if it existed."""
     def flush(self) -> None:
         """Passes the submitted jobs to the producer now, instead of within 5 ms."""
+    @property
+    def has_stored_only_new_jobs(self) -> bool:
+        """Whether all jobs so far are stored, and none was a duplicate."""
+    def stored(self, timeout: float) -> Pending[int]:
+        """Waits while jobs are being stored, up to `timeout` without progress. Returns how many are unconfirmed.
+
+        If none is, raises the error of a job that was rejected.
+        """
     def handles(self) -> Pending[list[JobHandle]]:
         """Waits until all jobs submitted so far are stored, and returns those that have not ended."""
 
@@ -672,6 +695,8 @@ class Shutdown:
     def exit_on(self, signals: Sequence[int]) -> None:
         """Names the signals that may force the process to exit: those without a handler of the application."""
     def begin(self) -> None: ...
+    def end_drain(self) -> None:
+        """Requeues the running jobs now."""
     @property
     def has_begun(self) -> bool: ...
     @property
@@ -706,45 +731,3 @@ class Topic:
     @property
     def format(self) -> int:
         """The cluster's format version, which determines the features that it supports."""
-
-@final
-class JobState:
-    @property
-    def state(self) -> str:
-        """`scheduled`, `waiting`, `running`, `retrying`, `ending`, `done`, or `gone` (no longer retained)."""
-    @property
-    def job_id(self) -> str: ...
-    @property
-    def priority(self) -> int: ...
-    @property
-    def due_ms(self) -> int: ...
-    @property
-    def expires_ms(self) -> int: ...
-    @property
-    def attempt(self) -> int: ...
-    @property
-    def worker(self) -> str: ...
-    @property
-    def reasons(self) -> list[str]: ...
-    @property
-    def progress(self) -> JobProgress | None:
-        """The latest report of the latest attempt, until the job ends."""
-    @property
-    def needs(self) -> list[str]:
-        """The labels that a worker must have."""
-    @property
-    def latest_run(self) -> int | None:
-        """The offset of its last retry in the same partition, if it was retried."""
-    @property
-    def retry_of(self) -> int | None:
-        """The offset of the run that it retries."""
-    @property
-    def wait_reason(self) -> str | None:
-        """Why the job is not running; `None` if it runs or has ended.
-
-        One of `delay`, `join`, `paused`, `no_workers`, `no_matching_worker`, `key_order`, `key_limit`, `queue_limit`,
-        `quota`, `retry_delay` and `workers_busy`.
-        """
-    @property
-    def wait_message(self) -> str | None:
-        """The same as a sentence."""

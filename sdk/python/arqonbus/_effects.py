@@ -6,15 +6,19 @@ import os
 from collections.abc import Callable
 from contextvars import ContextVar
 
+from ._core import Event
 from .errors import Invalid
 
 current_replay: ContextVar[tuple[str, str, bool] | None] = ContextVar("arqonbus_replay", default=None)
 """The replay whose job is handled in this context, as in `Replay`."""
 
-loop_replay: ContextVar[tuple[tuple[str, str, bool] | None, Callable[[], object]] | None] = ContextVar(
+loop_replay: ContextVar[tuple[tuple[str, str, bool] | None, Callable[[], object], Event] | None] = ContextVar(
     "arqonbus_loop_replay", default=None
 )
-"""The same for the body of `for job in worker`, with a weak reference to its iterator, which a `break` clears."""
+"""The same for the body of `for job in worker`, a weak reference to its iterator, which a `break` clears, and the job."""
+
+scoped_job: ContextVar[Event | None] = ContextVar("arqonbus_scoped_job", default=None)
+"""The job of `with job.scope():`."""
 
 _PROCESS_HAS_EFFECTS = os.environ.get("ARQON_JOB_EFFECTS") != "0"
 """`arqon work` sets the variable for its command."""

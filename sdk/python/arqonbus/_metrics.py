@@ -12,7 +12,7 @@ from prometheus_client.openmetrics.exposition import generate_latest
 from . import _core
 from .client import BusClient
 from .errors import BusError
-from .job import JobMessage, Retry, Task
+from .job import Execution, JobMessage, Retry
 from .operator import Handler
 from .pulse import DeviceUnavailable, PulseInterrupted, PulseRefused
 
@@ -93,7 +93,7 @@ class Metrics:
 
 def _end(job: JobMessage, returned: object) -> str:
     """The `end` label for what a handler has returned or raised."""
-    if isinstance(job._task, Task) and job._task.has_result:
+    if isinstance(job._execution, Execution) and job._execution.has_result:
         return "done"
     if job.is_lost:
         return "lost"
@@ -105,5 +105,5 @@ def _end(job: JobMessage, returned: object) -> str:
     elif isinstance(returned, dict):
         has_failed = bool(returned.get("error"))
     else:
-        has_failed = returned is None or isinstance(returned, BaseException)
+        has_failed = isinstance(returned, BaseException)
     return "failed" if has_failed else "done"

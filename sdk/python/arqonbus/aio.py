@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import os
+import sys
 import weakref
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Iterable, Sequence
@@ -23,17 +24,22 @@ from .dispatcher import Yielder, outcome
 from .errors import BusError
 from .event import EventOptions, JobOptions, Payload, Seconds, new_event, seconds, start_of
 from .handles import AsyncJobHandle
+from .history import HistoryMixin
 from .joins import AsyncJoinMixin
 from .listing import AsyncListingMixin, warn_of_fired
 from .operator import AsyncOperatorMixin
+from .parents import child, children
 from .process import guard_exit
+from .progress import Progress
 from .pulse import AsyncPulse, FireOptions
 from .queues import AsyncQueueMixin
 from .rigs import Budget, StopStatus, budget_of, stop_status_of
 from .schedules import AsyncScheduleMixin
 from .silence import SilenceHook, serve_hook
 from .streams import AsyncStreamWriter, StreamItem, StreamOptions, item_of
-from .sweep import AsyncSweep, Parameters, Progress, check_queue
+from .sweep import AsyncSweep
+from .sweep_base import Parameters, check_queue, finish_sweeps
+from .tables import Table
 from .worker import JobBase, labels_of
 
 
@@ -210,7 +216,7 @@ class AsyncWorker(AsyncSource[AsyncJob]):
     def __aiter__(self) -> AsyncIterator[AsyncJob]:
         async def jobs() -> AsyncIterator[AsyncJob]:
             while (job := await self.next()) is not None:
-                loop_replay.set((job.replay, reference))
+                loop_replay.set((job.replay, reference, job.event))
                 yield job
                 loop_replay.set(None)
                 del job
@@ -242,7 +248,9 @@ class AsyncWorker(AsyncSource[AsyncJob]):
         return self._core.close(0.0)
 
 
-class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, AsyncQueueMixin, AsyncScheduleMixin):
+class AsyncBusClient(
+    AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, AsyncQueueMixin, AsyncScheduleMixin, HistoryMixin
+):
     """The asyncio version of `BusClient`. Tasks may share it, even across event loops. Use asyncio's timeouts.
 
     Example:
@@ -318,16 +326,16 @@ class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, Asyn
     async def publish(self, topic: str, payload: Payload = b"", **options: Unpack[JobOptions]) -> Receipt:
         event = new_event(payload, **options)
         receipt = await self._publish_result(topic, event)
-        return receipt or await outcome((await self._producer(topic)).publish(event))
+        return receipt or await outcome((await self._producer(topic)).publish(child(self, topic, event)))
 
     async def publish_many(self, topic: str, events: Iterable[Payload | NewEvent]) -> list[Receipt]:
-        encoded_events = [event if isinstance(event, (bytes, NewEvent)) else new_event(event) for event in events]
+        encoded_events = children(self, topic, events)
         return await outcome((await self._producer(topic)).publish_many(encoded_events))
 
     async def send(self, topic: str, payload: Payload = b"", **options: Unpack[JobOptions]) -> AsyncDelivery:
         guard_exit()
         event = new_event(payload, **options)
-        return AsyncDelivery(await outcome((await self._producer(topic)).send(event)))
+        return AsyncDelivery(await outcome((await self._producer(topic)).send(child(self, topic, event))))
 
     async def flush(self) -> None:
         for producer in list(self._connection.producers.values()):
@@ -386,7 +394,7 @@ class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, Asyn
 
     async def submit(self, topic: str, payload: Payload = b"", **options: Unpack[JobOptions]) -> AsyncJobHandle:
         event = new_event(payload, **options)
-        return self.job(await outcome((await self._producer(topic)).submit(event)))
+        return self.job(await outcome((await self._producer(topic)).submit(child(self, topic, event))))
 
     def job(self, receipt: Receipt) -> AsyncJobHandle:
         core = self._core.job(receipt.topic, receipt.partition, receipt.offset, receipt.time_ms)
@@ -448,7 +456,7 @@ class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, Asyn
     async def map(
         self,
         topic: str,
-        parameters: Iterable[Parameters],
+        parameters: Iterable[Parameters] | Table,
         *,
         name: str | None = None,
         operator_version: str | None = None,
@@ -460,7 +468,7 @@ class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, Asyn
         queue = check_queue(await self.describe_topic(topic))
         producer = await self._producer(topic)
         sweep = AsyncSweep(
-            self._core, producer, queue, parameters, name, operator_version, under_way, progress, refire, options
+            self, producer, queue, parameters, name, operator_version, under_way, progress, refire, options
         )
         await sweep._start()
         return sweep
@@ -536,6 +544,12 @@ class AsyncBusClient(AsyncOperatorMixin, AsyncJoinMixin, AsyncListingMixin, Asyn
         await outcome(self._core.renew_token(token))
 
     async def close(self) -> None:
+        try:
+            await finish_sweeps(self._connection, sys.exception())
+        finally:
+            await self._close_connection()
+
+    async def _close_connection(self) -> None:
         steps = self._connection.close_operations(CLOSE_SECONDS)
         try:
             pending = next(steps)

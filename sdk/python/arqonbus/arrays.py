@@ -35,10 +35,31 @@ TYPESTR = re.compile(r"[<>|]([biufcSUV])([0-9]{1,9})")
 SHAPE = re.compile(r"([0-9]{1,18}(,[0-9]{1,18}){0,63})?")
 
 
+def class_of(module: str, name: str) -> Any:
+    """A class for `isinstance`, without importing its library. Until that is imported, nothing is an instance."""
+    return getattr(sys.modules.get(module), name, ())
+
+
+def is_array(value: object) -> bool:
+    return isinstance(value, (class_of("numpy", "ndarray"), class_of("torch", "Tensor")))
+
+
+def to_list(array: Any) -> Any:
+    """Like `tolist`, which gives bare integers for times in nanoseconds."""
+    dtype: Any = getattr(array, "dtype", None)
+    if isinstance(dtype, class_of("numpy", "dtype")) and dtype.kind in "Mm":
+        numpy, rounded = _numpy(), array.astype(f"{dtype.kind}8[us]")
+        if numpy.array_equal(rounded, array, equal_nan=True):
+            return (rounded if isinstance(numpy.ones((), dtype).item(), int) else array).tolist()
+        if dtype.kind == "m":
+            raise TypeError("a timedelta64 is finer than a microsecond; round it, or convert it to a number")
+        return numpy.where(numpy.isnat(array), None, numpy.datetime_as_string(array)).tolist()
+    return array.tolist()
+
+
 def from_tensor(value: Any) -> Any:
     """A torch tensor, on any device, as a numpy array. Other values are returned unchanged."""
-    tensor: Any = getattr(sys.modules.get("torch"), "Tensor", ())
-    if not isinstance(value, tensor):
+    if not isinstance(value, class_of("torch", "Tensor")):
         return value
     try:
         return value.numpy(force=True)

@@ -6,14 +6,14 @@ import asyncio
 import os
 from collections.abc import Iterable, Mapping, Sequence
 
-from . import _core
+from . import _core, tables
 from ._effects import current_replay
 from .connection import logger
-from .job import CANCEL_DELAY, LAST_REQUEST_SECONDS, AsyncJobMessage, JobMessage, Retry, Task, blocking, current
+from .job import CANCEL_DELAY, LAST_REQUEST_SECONDS, AsyncJobMessage, Execution, JobMessage, Retry, blocking, current
 from .process import exit_child
 from .running import Run, Subscription
 
-Ends = list[tuple[Task, object]]
+Ends = list[tuple[Execution, object]]
 """Jobs, each with what its handler returned or raised."""
 
 
@@ -75,60 +75,62 @@ class WorkerLoop:
                 async with run.slots:
                     ends = await self._attempt(jobs, singles)
             while singles and (run.is_stopping or run.shutdown.has_begun):
-                ends.append((Task(run, self._subscription, singles.pop()), Unstarted(LAST_REQUEST_SECONDS)))
+                ends.append((Execution(run, self._subscription, singles.pop()), Unstarted(LAST_REQUEST_SECONDS)))
             if self._is_blocking or len(ends) == 1:
-                for task, returned in ends:
-                    await task.end(returned)
+                for execution, returned in ends:
+                    await execution.end(returned)
             else:
-                await asyncio.gather(*(task.end(returned) for task, returned in ends))
+                await asyncio.gather(*(execution.end(returned) for execution, returned in ends))
             jobs = [singles.pop(0)] if singles else []
 
     async def _attempt(self, jobs: Sequence[_core.Job], singles: list[_core.Job]) -> Ends:
         """Calls the handler once. Adds to `singles` the jobs that must run alone, under the leases that they have."""
         subscription, batch_id = self._subscription, id(jobs) if len(jobs) > 1 else 0
-        tasks: list[Task] = []
+        executions: list[Execution] = []
         ends: Ends = []
         for job in jobs:
-            task = Task(self._run, subscription, job, batch_id)
-            if task.rejection or job.is_lost:
-                ends.append((task, None if task.rejection else Unstarted(0.0)))
+            execution = Execution(self._run, subscription, job, batch_id)
+            if execution.rejection or job.is_lost:
+                ends.append((execution, None if execution.rejection else Unstarted(0.0)))
             else:
-                tasks.append(task)
-        returned = await self._call(tasks) if tasks else []
+                executions.append(execution)
+        returned = await self._call(executions) if executions else []
         if os.getpid() != self._run.process:
             exit_child(returned)
         if isinstance(returned, list):
-            return [*ends, *zip(tasks, returned)]
-        is_retried = subscription.attempts_max > 1 and tasks[0].retries_on(returned)
-        if len(tasks) == 1 or is_retried or isinstance(returned, Stopped):
-            return ends + [(task, returned) for task in tasks]
+            return [*ends, *zip(executions, returned)]
+        is_retried = subscription.attempts_max > 1 and executions[0].retries_on(returned)
+        if len(executions) == 1 or is_retried or isinstance(returned, Stopped):
+            return ends + [(execution, returned) for execution in executions]
         # The message of the handler's own exception may contain job data.
         why = str(returned) if isinstance(returned, BatchResultError) else type(returned).__name__
         logger.warning("a batch of %s failed and its jobs are retried singly: %s", subscription.topic, why)
-        singles += [task.detach() for task in tasks if not task.has_result]
-        return ends + [(task, None) for task in tasks if task.has_result]
+        singles += [execution.detach() for execution in executions if not execution.has_result]
+        return ends + [(execution, None) for execution in executions if execution.has_result]
 
-    async def _call(self, tasks: Sequence[Task]) -> list[object] | BaseException:
+    async def _call(self, executions: Sequence[Execution]) -> list[object] | BaseException:
         """Returns one result per job, or what the handler raised."""
         subscription, kind = self._subscription, JobMessage if self._is_blocking else AsyncJobMessage
         given: object
         if subscription.batch_size:
-            bus, given = self._bus, [kind._of(task) for task in tasks]
+            bus, given = self._bus, [kind._of(execution) for execution in executions]
         else:
             # A copy of the client that is bound to the job. `copy.copy` takes ten times as long.
-            bus, given = object.__new__(type(self._bus)), kind._of(tasks[0])
-            bus.__dict__ = self._bus.__dict__ | {"_task": tasks[0]}
-        if replay := tasks[0].job.replay:
+            bus, given = object.__new__(type(self._bus)), kind._of(executions[0])
+            bus.__dict__ = self._bus.__dict__ | {"_execution": executions[0]}
+        if replay := executions[0].job.replay:
             bound = object.__new__(type(bus))
             bound.__dict__, bus = bus.__dict__ | {"_replay": replay}, bound
-        here, scope = current.set(tasks), current_replay.set(replay)
+        here, scope = current.set(executions), current_replay.set(replay)
         try:
             if self._is_blocking:
                 returned = subscription.handler(bus, given)
             else:
                 async with asyncio.timeout(subscription.job_timeout + CANCEL_DELAY):
                     returned = await subscription.handler(bus, given)
-            return _results(returned, len(tasks)) if subscription.batch_size else [returned]
+            for sweep in executions[0].sweeps:
+                await sweep._finish()
+            return results_of(returned, len(executions)) if subscription.batch_size else [returned]
         except asyncio.CancelledError as problem:
             return problem if self._is_blocking else Stopped(LAST_REQUEST_SECONDS, "its operator stopped")
         except BaseException as problem:  # noqa: BLE001 - user code may raise anything
@@ -153,11 +155,15 @@ class BatchResultError(ValueError):
     """A batched handler did not return one result per job."""
 
 
-def _results(returned: object, count: int) -> list[object]:
+def results_of(returned: object, count: int) -> list[object]:
     if returned is None:
         # The handler may have called `complete` on each job.
         return [None] * count
-    if isinstance(returned, str | bytes | Mapping) or not isinstance(returned, Iterable):
+    if tables.is_reordered(returned):
+        raise BatchResultError("the index of the returned rows is not in the order of the jobs; use sort_index()")
+    if (rows := tables.rows_of(returned, keeps_nan=True)) is not None:
+        returned = rows
+    if isinstance(returned, str | bytes | Mapping | set | frozenset) or not isinstance(returned, Iterable):
         raise BatchResultError(f"the handler returned {type(returned).__name__}, not a list with one result per job")
     results = list(returned)
     if len(results) != count:

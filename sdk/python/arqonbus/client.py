@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Iterable, Sequence
 from datetime import datetime
 from types import TracebackType
@@ -17,17 +18,22 @@ from .consumer import Consumer, GroupConsumer, OnChange
 from .errors import BusError
 from .event import JobOptions, Payload, Seconds, new_event, seconds, start_of
 from .handles import JobHandle
+from .history import HistoryMixin
 from .job import blocking, run_blocking
 from .joins import JoinMixin
 from .listing import ListingMixin, warn_of_fired
 from .operator import OperatorMixin
+from .parents import child, children
 from .process import guard_exit
+from .progress import Progress
 from .queues import QueueMixin
 from .rigs import Budget, StopStatus, budget_of, stop_status_of
 from .schedules import ScheduleMixin
 from .silence import SilenceHook, serve_hook
 from .streams import StreamOptions, StreamReader, StreamWriter
-from .sweep import Parameters, Progress, Sweep, check_queue
+from .sweep import Sweep
+from .sweep_base import Parameters, check_queue, finish_sweeps
+from .tables import Table
 from .worker import Worker, labels_of
 
 if TYPE_CHECKING:
@@ -48,7 +54,7 @@ class Delivery:
         return self._core.receipt().wait(timeout)
 
 
-class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixin):
+class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixin, HistoryMixin):
     """A thread-safe client. Call `close` when done, or use it as a context manager.
 
     Ctrl-C interrupts any blocking call immediately, and the client remains usable.
@@ -166,14 +172,14 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         In an operator's handler, an event published to the results topic becomes the job's result.
         """
         event = new_event(payload, **options)
-        return self._publish_result(topic, event) or self._producer(topic).publish(event).wait()
+        return self._publish_result(topic, event) or self._producer(topic).publish(child(self, topic, event)).wait()
 
     def publish_many(self, topic: str, events: Iterable[Payload | NewEvent]) -> list[Receipt]:
         """Publishes payloads, or events from `new_event`, in batches and waits for all of them.
 
         Once every write has finished, raises the error of the first one that failed.
         """
-        encoded_events = [event if isinstance(event, (bytes, NewEvent)) else new_event(event) for event in events]
+        encoded_events = children(self, topic, events)
         return self._producer(topic).publish_many(encoded_events).wait()
 
     def send(self, topic: str, payload: Payload = b"", **options: Unpack[JobOptions]) -> Delivery:
@@ -183,7 +189,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         killed process can do neither.
         """
         guard_exit()
-        return Delivery(self._producer(topic).send(new_event(payload, **options)).wait())
+        return Delivery(self._producer(topic).send(child(self, topic, new_event(payload, **options))).wait())
 
     def flush(self, timeout: float | None = None) -> None:
         """Waits until every sent event has succeeded or failed. Each `Delivery` reports its own outcome."""
@@ -258,7 +264,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
 
     def submit(self, topic: str, payload: Payload = b"", **options: Unpack[JobOptions]) -> JobHandle:
         """Submits a job and returns a handle to inspect it, cancel it or get its result. See `JobOptions`."""
-        receipt = self._producer(topic).submit(new_event(payload, **options)).wait()
+        receipt = self._producer(topic).submit(child(self, topic, new_event(payload, **options))).wait()
         return self.job(receipt)
 
     def job(self, receipt: Receipt) -> JobHandle:
@@ -340,7 +346,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
     def map(
         self,
         topic: str,
-        parameters: Iterable[Parameters],
+        parameters: Iterable[Parameters] | Table,
         *,
         name: str | None = None,
         operator_version: str | None = None,
@@ -349,11 +355,14 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         refire: bool = False,
         **options: Unpack[JobOptions],
     ) -> Sweep:
-        """Submits one job per parameter set (a dict or dataclass) and returns a `Sweep` of the results.
+        """Submits one job per parameter set (a dict, dataclass, model or DataFrame row) and returns a `Sweep` of the results.
 
         Rerunning a sweep with the same `name` runs only the jobs that are missing or whose latest run failed; the bus
         remembers its jobs for a day. At most `under_way` jobs are in flight. `progress` is `True` for a progress line
         on the terminal, `False`, or `tqdm`.
+
+        The rest of a sweep with a length is submitted when the client is closed, the program exits or the calling
+        handler returns, unless an exception causes that.
 
         A sweep warns if its results come from several operator versions. With `operator_version`, stored results of
         any other version are recomputed.
@@ -363,7 +372,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         """
         queue = check_queue(self.describe_topic(topic))
         sweep = Sweep(
-            self._core,
+            self,
             self._producer(topic),
             queue,
             parameters,
@@ -486,11 +495,14 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         self._core.renew_token(token).wait()
 
     def close(self) -> None:
-        """Flushes sent events, returns leased jobs to their queues, and closes everything opened from this client.
+        """Submits the rest of its sweeps, flushes sent events, returns leased jobs, and closes all that it has opened.
 
         Raises `UnknownOutcome` if an event is not written within 30 s.
         """
-        self._connection.end(CLOSE_SECONDS)
+        try:
+            run_blocking(finish_sweeps(self._connection, sys.exception()))
+        finally:
+            self._connection.end(CLOSE_SECONDS)
 
     def __enter__(self) -> Self:
         return self

@@ -185,6 +185,8 @@ class Connection:
 
 
 _open: weakref.WeakSet[Connection] = weakref.WeakSet()
+exit_hooks: list[Callable[[], None]] = []
+"""They run at exit, while the connections are still open."""
 
 
 # `atexit` functions run in reverse order, so these run after `close_all`, even if Ctrl-C interrupts that.
@@ -195,8 +197,13 @@ atexit.register(_core.silence_before_exit)
 @atexit.register
 def close_all() -> None:
     """Gives sent events time to be written at exit, even if the client was never closed."""
-    ends: list[Callable[[], None]] = [partial(connection.end, EXIT_SECONDS) for connection in list(_open)]
+    ends = exit_hooks.copy()
+    ends += [partial(connection.end, EXIT_SECONDS) for connection in list(_open)]
     ends.append(lambda: _core.settled().wait(EXIT_SECONDS))
+    run_at_exit(ends)
+
+
+def run_at_exit(ends: Iterable[Callable[[], None]]) -> None:
     for end in ends:
         try:
             end()

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
-import json
-import math
 import re
 from collections.abc import Mapping, Sequence
 from datetime import date, datetime, timedelta
 from datetime import time as time_of_day
+from decimal import Decimal
 from enum import Enum
+from numbers import Number
+from pathlib import PurePath
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypedDict, Unpack, cast
+from uuid import UUID
 
-from . import _core, arrays, typed
+from . import _core, arrays, tables, values
 from .errors import Invalid
 
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance
+    from pydantic import BaseModel
     from typing_extensions import Buffer
 
     class Array(Protocol):
@@ -28,8 +31,21 @@ if TYPE_CHECKING:
 
         def numpy(self, *, force: bool = ...) -> Any: ...
 
-    Payload = Buffer | Array | Tensor | str | Mapping[str, Any] | list[Any] | DataclassInstance | date
-    """Bytes-like objects are sent unchanged, text as UTF-8, and a dict, list, dataclass or datetime as JSON."""
+    Payload = (
+        Buffer
+        | Array
+        | Tensor
+        | str
+        | Mapping[str, Any]
+        | list[Any]
+        | DataclassInstance
+        | BaseModel
+        | date
+        | UUID
+        | PurePath
+        | Decimal
+    )
+    """Bytes-like objects are sent unchanged, text as UTF-8, and the others as JSON."""
 else:
     Payload = object
 
@@ -37,7 +53,7 @@ Seconds = float | timedelta
 
 JobOutcome = Literal["succeeded", "failed", "cancelled", "expired", "dead-lettered"]
 
-JSON_TYPES = (dict, list, tuple, date, Mapping)
+JSON_TYPES = (dict, list, tuple, date, time_of_day, timedelta, Mapping, set, frozenset, UUID, PurePath, Decimal, Enum)
 
 ADDRESSES = re.compile(r"[OPXz&]|Z(?![dfg])")
 """Matches objects and pointers in a buffer's format string. `Zd` is a complex number."""
@@ -114,13 +130,14 @@ def new_event(payload: Payload = b"", **options: Unpack[JobOptions]) -> _core.Ne
     """Builds an event or job for `publish_many`, or a result with options for a handler to return."""
     if type(payload) is dict and not options:
         # The usual job or result is no array, and needs none of the checks below.
-        return _core.NewEvent(json_of(payload))
+        return _core.NewEvent(values.dumps(payload))
     payload = arrays.from_tensor(payload)
     content = encoded(payload)
     is_encoded = isinstance(payload, str) or _is_json(payload)
     if headers := arrays.headers_for(payload, len(content), options.pop("headers", None), is_encoded):
         options["headers"] = headers
-    return _core.NewEvent(content, **(_plain(**options) if options else {}))
+    kind = "text" if isinstance(payload, str) else "bytes" if isinstance(payload, bytes | bytearray) else None
+    return _core.NewEvent(content, content=kind, **(_plain(**options) if options else {}))
 
 
 def _plain(
@@ -156,63 +173,32 @@ def _plain(
 
 
 def encoded(payload: Payload) -> bytes:
-    """Encodes a payload as bytes.
-
-    Raises `Invalid` for values that JSON cannot represent, such as NaN, and unsupported types, such as a number.
-    """
+    """Encodes a payload as bytes. Raises `Invalid` for unsupported types, such as a number."""
     if isinstance(payload, bytes):
         return payload
     if isinstance(payload, str):
         return payload.encode()
     if _is_json(payload):
-        return json_of(payload)
-    return _raw("payload", arrays.from_tensor(payload), "bytes, str, dict, list, a dataclass, or an array of numbers")
+        return values.dumps(payload)
+    return _raw(
+        "payload", arrays.from_tensor(payload), "bytes, str, dict, list, a dataclass or model, or an array of numbers"
+    )
 
 
 def _is_json(payload: object) -> bool:
-    return isinstance(payload, JSON_TYPES) or typed.is_instance(payload)
+    return isinstance(payload, JSON_TYPES) or values.is_record(payload) or tables.is_table(payload)
 
 
-def json_of(value: object) -> bytes:
-    """Encodes a value as JSON. Raises `Invalid` with the path of the part that cannot be encoded."""
-    try:
-        text = ENCODER.encode(value)
-    except (TypeError, ValueError) as problem:
-        try:
-            location = _find_unencodable(value, "")
-        except RecursionError:
-            location = None
-        at = f" at {location.removeprefix('.')}" if location else ""
-        raise Invalid(f"payload is not valid JSON{at}: {problem}", "INVALID", field="payload") from None
-    return text.encode()
-
-
-def _find_unencodable(value: Any, path: str) -> str | None:
-    """Returns the path of the first value that JSON cannot represent, such as `.x.y[3]`."""
-    if isinstance(value, float):
-        return None if math.isfinite(value) else path
-    if value is None or isinstance(value, str | int):
-        return None
-    if isinstance(value, Mapping):
-        parts = ((f"{path}.{name}", part) for name, part in value.items())
-    elif isinstance(value, list | tuple):
-        parts = ((f"{path}[{index}]", part) for index, part in enumerate(value))
-    else:
-        try:
-            return _find_unencodable(_plain_value(value), path)
-        except TypeError:
-            return path
-    return next((found for name, part in parts if (found := _find_unencodable(part, name)) is not None), None)
+def result_event(returned: Any) -> _core.NewEvent:
+    """Builds the result for what a handler has returned, which may also be a number or `None`."""
+    if type(returned) is dict or returned is None or isinstance(returned, Number) or _is_scalar(returned):
+        return _core.NewEvent(values.dumps(returned))
+    return new_event(returned)
 
 
 def _is_scalar(value: object) -> bool:
     """Whether the value is a numpy scalar. Arrays, records and text have a length."""
     return hasattr(value, "dtype") and hasattr(value, "item") and not hasattr(value, "__len__")
-
-
-def number_of(value: Any) -> Any:
-    """Converts a numpy scalar to a Python number. Other values are returned unchanged."""
-    return value.item() if _is_scalar(value) else value
 
 
 def _raw(field: str, value: object, kinds: str) -> bytes:
@@ -227,24 +213,6 @@ def _raw(field: str, value: object, kinds: str) -> bytes:
         message = f"{field} is {type(value).__name__} and contains objects, whose bytes are memory addresses"
         raise Invalid(f"{message}; pass numbers, or the result of `tolist()`", "INVALID", field=field)
     return view.tobytes()
-
-
-def _plain_value(value: Any) -> Any:
-    """JSON encoder fallback for the values that have an obvious JSON form. Dates and times are written in ISO 8601."""
-    if typed.is_instance(value):
-        return typed.fields_of(value)
-    if isinstance(value, date | time_of_day):
-        return value.isoformat()
-    if isinstance(value, Enum):
-        return value.value
-    if isinstance(value, Mapping):
-        return dict(value)
-    if callable(getattr(value, "tolist", None)):
-        return value.tolist()
-    raise TypeError(f"{type(value).__name__} is not JSON serializable")
-
-
-ENCODER = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":"), default=_plain_value)
 
 
 def seconds(time: Seconds) -> float:

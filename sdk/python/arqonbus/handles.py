@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from . import _core
@@ -10,6 +11,9 @@ from ._effects import require_effects
 from .dispatcher import outcome
 from .errors import JobFailed, NoResult
 from .reports import JobProgress
+
+HANDOVER_SCHEMA = "arqonbus.handover.v1"
+"""The schema of a result that refers to another job."""
 
 
 class JobReport(NamedTuple):
@@ -22,6 +26,41 @@ class JobReport(NamedTuple):
     worker: str
     group: str
     time_ms: int
+
+
+@dataclass(frozen=True)
+class JobState:
+    """The status of a job."""
+
+    state: str
+    """`scheduled`, `waiting`, `running`, `retrying`, `ending`, `done`, or `gone` (no longer retained)."""
+    job_id: str
+    priority: int
+    due_ms: int
+    expires_ms: int
+    attempt: int
+    worker: str
+    reasons: list[str]
+    progress: JobProgress | None
+    """The latest report of the latest attempt, until the job ends."""
+    needs: list[str]
+    """The labels that a worker must have."""
+    latest_run: int | None
+    """The offset of its last retry in the same partition, if it was retried."""
+    retry_of: int | None
+    """The offset of the run that it retries."""
+    wait_reason: str | None
+    """Why the job is not running; `None` if it runs or has ended.
+
+    One of `delay`, `join`, `paused`, `no_workers`, `no_matching_worker`, `key_order`, `key_limit`, `queue_limit`,
+    `quota`, `retry_delay` and `workers_busy`.
+    """
+    wait_message: str | None
+    """The same as a sentence."""
+
+    def __repr__(self) -> str:
+        wait = f", wait_message={self.wait_message!r}" if self.wait_message else ""
+        return f"JobState({self.state!r}, attempt={self.attempt}, reasons={self.reasons}{wait})"
 
 
 class HandleBase:
@@ -45,16 +84,16 @@ class JobHandle(HandleBase):
     """A handle to a submitted job: inspect it, wait for its result, or cancel it."""
 
     def result(self, timeout: float | None = None) -> _core.Event:
-        """Waits for the result, retrying through outages.
+        """Waits for the result, retrying through outages. If a task hands over, this is the result of the last step.
 
         Raises `JobFailed` (which carries the result) if the job failed, `NoResult` if it ended without a result, or
         `TimedOut`.
         """
         return result_of(self._core.result().wait(timeout))
 
-    def status(self) -> _core.JobState:
+    def status(self) -> JobState:
         """Returns the job's state, worker, progress and needs, why it waits, and the reasons for failed attempts."""
-        return self._core.describe().wait()
+        return JobState(**self._core.describe().wait())
 
     describe = status
 
@@ -79,8 +118,8 @@ class AsyncJobHandle(HandleBase):
     async def result(self) -> _core.Event:
         return result_of(await outcome(self._core.result()))
 
-    async def status(self) -> _core.JobState:
-        return await outcome(self._core.describe())
+    async def status(self) -> JobState:
+        return JobState(**await outcome(self._core.describe()))
 
     describe = status
 

@@ -13,10 +13,10 @@ from contextvars import ContextVar
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar, Unpack, cast, overload
 
-from . import _core, typed
+from . import _core, typed, values
 from .connection import logger
 from .errors import EXCEPTION_HEADER, TRACEBACK_HEADER, BusError, Invalid, LeaseLost
-from .event import EventOptions, JobOptions, Payload, Seconds, json_of, new_event, number_of, seconds
+from .event import EventOptions, JobOptions, Payload, Seconds, new_event, result_event, seconds
 from .offline import OfflineJob
 from .pulse import AsyncPulse, DeviceUnavailable, FireOptions, Pulse, PulseInterrupted, PulseRefused
 from .reports import JobProgress, Reporting
@@ -24,6 +24,7 @@ from .worker import Replay
 
 if TYPE_CHECKING:
     from .running import Run, Subscription
+    from .sweep_base import SweepBase
 
 T = TypeVar("T")
 
@@ -85,14 +86,19 @@ def run_blocking(steps: Coroutine[Any, Any, T]) -> T:
     raise RuntimeError("a blocking coroutine tried to suspend")
 
 
-def read(event: _core.Event, schema: str) -> dict[str, Any]:
+def read(event: _core.Event, schema: str, is_exclusive: bool = False) -> dict[str, Any]:
     """Decodes a job's payload. Raises `ValueError` for another schema, or if it is no JSON object or array."""
     if schema and event.schema and event.schema != schema:
         raise ValueError(f"the job has schema {event.schema}, but this operator expects {schema}")
     try:
         content = event.payload
         encoding = "utf-8" if content[:2] == b'{"' else json.detect_encoding(content)
-        payload = DECODER.decode(content.decode(encoding, "surrogatepass"))
+        decoder = DECODER
+        if values.has_tags(content):
+            decoder = json.JSONDecoder(
+                parse_constant=_reject_constant, object_hook=_finite if is_exclusive else values.untagged
+            )
+        payload = decoder.decode(content.decode(encoding, "surrogatepass"))
     except (ValueError, RecursionError) as problem:
         reason = f"JSON: {problem}"
     else:
@@ -106,6 +112,14 @@ def read(event: _core.Event, schema: str) -> dict[str, Any]:
 
 def _reject_constant(name: str) -> None:
     raise ValueError(f"{name} is not a valid JSON number")
+
+
+def _finite(members: dict[str, Any]) -> Any:
+    """NaN passes every range check, so it must not reach hardware."""
+    value = values.untagged(members)
+    if isinstance(value, float):
+        raise ValueError(f"{value} is not allowed on an exclusive queue")  # noqa: TRY004
+    return value
 
 
 DECODER = json.JSONDecoder(parse_constant=_reject_constant)
@@ -132,7 +146,7 @@ def _is_plain(job_id: str | float) -> bool:
         return False
 
 
-class Task:
+class Execution:
     """The state of one job while its handler runs."""
 
     def __init__(self, run: Run, subscription: Subscription, job: _core.Job, batch_id: int = 0) -> None:
@@ -146,13 +160,17 @@ class Task:
         self.rejection = ""
         """Why the job must not reach the handler, or empty."""
         try:
-            self.payload = read(job.event, subscription.schema)
+            self.payload = read(job.event, subscription.schema, subscription.is_exclusive)
         except ValueError as problem:
             self.rejection = str(problem)
         if not subscription.options.get("replay_safe", True) and job.replay and not Replay(*job.replay).effects:
             self.rejection = "the handler is not replay_safe, and the replay allows no effects"
         self.id = job_id_of(job.event, self.payload)
         self._receipt: _core.Receipt | None = None
+        self._has_published = False
+        """Whether the handler has tried to publish a result."""
+        self.sweeps: list[SweepBase] = []
+        """The sweeps that the handler has started."""
         self._deadline = time.monotonic() + subscription.job_timeout
         run.enter(self)
         self._job_result = subscription.result_publisher.begin(job, json.dumps(self.id), batch_id != 0)
@@ -172,7 +190,9 @@ class Task:
 
     def retries_on(self, problem: BaseException) -> bool:
         """Whether the exception fails only this attempt."""
-        return not self.has_timed_out and isinstance(problem, self.subscription.options.get("retry_on", ()))
+        options = self.subscription.options
+        has_retries = self.job.attempt <= options.get("retries", math.inf)
+        return has_retries and not self.has_timed_out and isinstance(problem, options.get("retry_on", ()))
 
     def detach(self) -> _core.Job:
         """Stops the timeout and returns the job, still leased, for another call of the handler."""
@@ -182,6 +202,7 @@ class Task:
 
     async def publish(self, result: _core.NewEvent) -> _core.Receipt:
         """Publishes the result. If an earlier result's outcome is still unknown, resends that one instead."""
+        self._has_published = True
         try:
             receipt: _core.Receipt = await self._wait(self._job_result.publish(result))
         except LeaseLost as problem:
@@ -269,18 +290,15 @@ class Task:
     def _result(self, returned: object) -> _core.NewEvent:
         if self.rejection:
             return self._failure(self.rejection)
-        if returned is None:
+        if returned is None and (self._has_published or self.job.is_lost):
             return self._failure("the handler returned nothing and published no result")
         try:
-            if type(returned) is dict:
-                return new_event(returned)
             if isinstance(returned, _core.NewEvent):
                 return returned
             if isinstance(returned, BaseException):
                 headers = _exception_headers(returned) if self.subscription.options.get("tracebacks", True) else None
                 return self._failure(f"{type(returned).__name__}: {returned}", headers)
-            number = number_of(returned)
-            return new_event(json_of(number) if isinstance(number, int | float) else cast(Payload, returned))
+            return result_event(returned)
         except Exception as problem:  # noqa: BLE001 - the handler may return anything
             return self._failure(f"the result was rejected: {problem}")
 
@@ -317,18 +335,21 @@ def _traceback_of(problem: BaseException) -> str:
 def _handler_frames(problem: BaseException) -> TracebackType | None:
     """Skips the SDK's call of the handler. An exception that a batched handler returns has no such frame."""
     frames = problem.__traceback__
-    return frames.tb_next if frames and frames.tb_frame.f_globals.get("__package__") == __package__ else frames
+    while frames and frames.tb_frame.f_globals.get("__name__", "").startswith(("arqonbus.", "concurrent.futures.")):
+        frames = frames.tb_next
+    return frames
 
 
-def _report(task: Task, problem: BaseException) -> None:
+def _report(execution: Execution, problem: BaseException) -> None:
     """Logs where a handler failed. The message may contain job data, so it is logged only at debug level."""
-    handler = _handler_frames(problem)
-    location = f" at {handler.tb_frame.f_code.co_filename}:{handler.tb_lineno}" if handler else ""
-    logger.warning("%s: its handler raised %s%s", task, type(problem).__name__, location)
-    logger.debug("%s", task, exc_info=problem)
+    frames = traceback.walk_tb(_handler_frames(problem))
+    lines = [f"{frame.f_code.co_filename}:{number}" for frame, number in frames]
+    location = f" at {lines[-1]}" + f", called from {lines[0]}" * (len(lines) > 1) if lines else ""
+    logger.warning("%s: its handler raised %s%s", execution, type(problem).__name__, location)
+    logger.debug("%s", execution, exc_info=problem)
 
 
-current: ContextVar[Sequence[Task]] = ContextVar("arqonbus_jobs", default=())
+current: ContextVar[Sequence[Execution]] = ContextVar("arqonbus_jobs", default=())
 """The jobs whose handler is running in this context: none, one, or a batch."""
 
 
@@ -337,7 +358,7 @@ class MessageBase(Reporting):
 
     payload: dict[str, Any]
     """The job: a JSON object."""
-    _task: Task | OfflineJob
+    _execution: Execution | OfflineJob
 
     def __init__(
         self,
@@ -361,13 +382,18 @@ class MessageBase(Reporting):
             self.payload = read(event, "")
         except ValueError as problem:
             raise Invalid(str(problem), "INVALID", field="payload") from None
-        self._task = OfflineJob(event, attempt, replay)
-        self._core, self._id = cast(_core.Job, self._task), job_id_of(event, self.payload)
+        self._execution = OfflineJob(event, attempt, replay)
+        self._core, self._id = cast(_core.Job, self._execution), job_id_of(event, self.payload)
 
     @classmethod
-    def _of(cls, task: Task) -> Self:
+    def _of(cls, execution: Execution) -> Self:
         message = object.__new__(cls)
-        message._task, message._core, message._id, message.payload = task, task.job, task.id, task.payload
+        message._execution, message._core, message._id, message.payload = (
+            execution,
+            execution.job,
+            execution.id,
+            execution.payload,
+        )
         return message
 
     @overload
@@ -377,12 +403,12 @@ class MessageBase(Reporting):
 
     def json(self, kind: Any = None, /) -> Any:
         """Returns the payload; with `kind`, as that type, such as a dataclass. See `Event.json`."""
-        return self.payload if kind is None else typed.restore(kind, self.payload)
+        return self.payload if kind is None else typed.decode(values.dumps(self.payload, form="exact"), kind)
 
     def _recorded(self, name: str) -> OfflineJob:
-        if not isinstance(self._task, OfflineJob):
+        if not isinstance(self._execution, OfflineJob):
             raise AttributeError(f"{name} is recorded only by a job that a test has constructed")  # noqa: TRY004
-        return self._task
+        return self._execution
 
     @property
     def progress_reports(self) -> list[JobProgress]:
@@ -431,7 +457,7 @@ class MessageBase(Reporting):
         return self._core.is_lost
 
     def __repr__(self) -> str:
-        return f"JobMessage({self._task}, attempt={self.attempt})"
+        return f"JobMessage({self._execution}, attempt={self.attempt})"
 
 
 class JobMessage(MessageBase):
@@ -447,7 +473,7 @@ class JobMessage(MessageBase):
 
     def complete(self, payload: Payload = b"", **options: Unpack[EventOptions]) -> _core.Receipt:
         """Publishes the result, from any thread, until the handler ends."""
-        return run_blocking(self._task.publish(new_event(payload, **options)))
+        return run_blocking(self._execution.publish(new_event(payload, **options)))
 
 
 class AsyncJobMessage(MessageBase):
@@ -459,4 +485,4 @@ class AsyncJobMessage(MessageBase):
 
     async def complete(self, payload: Payload = b"", **options: Unpack[EventOptions]) -> _core.Receipt:
         """Publishes the result, from any task of the loop, until the handler ends."""
-        return await self._task.publish(new_event(payload, **options))
+        return await self._execution.publish(new_event(payload, **options))

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import itertools
+import math
+import time
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
@@ -15,8 +17,10 @@ from .connection import Connection
 from .dispatcher import outcome
 from .errors import BusError, Invalid, JobFailed, NoResult
 from .event import JobOptions, Payload, Seconds, new_event, seconds
-from .handles import AsyncJobHandle, JobHandle, result_of
-from .job import MessageBase, Task, current
+from .handles import HANDOVER_SCHEMA, AsyncJobHandle, JobHandle, result_of
+from .job import Execution, MessageBase, Wait, blocking, current, run_blocking
+from .parents import child
+from .tables import rows_of
 from .worker import JobBase, Replay
 
 T = TypeVar("T")
@@ -24,7 +28,7 @@ Handle = TypeVar("Handle", JobHandle, AsyncJobHandle)
 
 JOINED_COUNT_MAX = 200_000
 
-_started: WeakKeyDictionary[Task, dict[str, Iterator[int]]] = WeakKeyDictionary()
+_started: WeakKeyDictionary[Execution, dict[str, Iterator[int]]] = WeakKeyDictionary()
 """Numbers the joins that one call of a handler starts between the same two topics."""
 
 
@@ -77,17 +81,17 @@ def _joined_job(handle: Handle, ended: _core.Event | str | None) -> JoinedJob[Ha
     return JoinedJob(handle, ended.outcome or "succeeded", ended, error)
 
 
-def _default_id(tasks: Sequence[Task], topic: str, then: str) -> str | None:
+def _default_id(executions: Sequence[Execution], topic: str, then: str) -> str | None:
     """An id that every attempt of the running job derives alike. `None` outside a handler."""
-    if not tasks:
+    if not executions:
         return None
-    task = tasks[0]
-    if task.subscription.batch_size:
+    execution = executions[0]
+    if execution.subscription.batch_size:
         message = "join_id is required in a batched handler; derive it from the job, such as job.event.id.hex()"
         raise Invalid(message, "INVALID", field="join_id")
-    event, replay_id = task.job.event, Replay(*task.job.replay).id if task.job.replay else ""
-    origin = f"{event.topic} {event.id.hex()} {task.subscription.group} {replay_id} {topic} {then}"
-    number = next(_started.setdefault(task, {}).setdefault(origin, itertools.count()))
+    event, replay_id = execution.job.event, Replay(*execution.job.replay).id if execution.job.replay else ""
+    origin = f"{event.topic} {event.id.hex()} {execution.subscription.group} {replay_id} {topic} {then}"
+    number = next(_started.setdefault(execution, {}).setdefault(origin, itertools.count()))
     return f"join-{sha256(origin.encode()).hexdigest()[:32]}-{number}"
 
 
@@ -95,7 +99,7 @@ class JoinBase:
     """Join support shared by the synchronous and asyncio clients."""
 
     _connection: Connection
-    _task: Task | None
+    _execution: Execution | None
 
     def _submitting_join(
         self,
@@ -107,26 +111,48 @@ class JoinBase:
         join_timeout: Seconds | None,
         options: JobOptions,
     ) -> _core.Pending[tuple[list[_core.JobHandle], _core.JobHandle]]:
-        tasks = current.get() if self._task is None else (self._task,)
+        executions = current.get() if self._execution is None else (self._execution,)
         require_effects("submit a join", self)
         for option in options.keys() & {"job_id", "event_id"}:
             raise Invalid(f"{option} identifies a single job; pass join_id instead", "INVALID", field=option)
         if isinstance(payloads, str | bytes | Mapping):
             message = f"payloads is {type(payloads).__name__}; expected a list with one payload per job"
             raise Invalid(message, "INVALID", field="payloads")
+        if (rows := rows_of(payloads)) is not None:
+            payloads = rows
         # Everything is encoded first, so that a payload that cannot be encoded leaves no jobs behind.
         jobs = [_event_of(payload, options) for payload in itertools.islice(payloads, JOINED_COUNT_MAX + 1)]
         if len(jobs) > JOINED_COUNT_MAX:
             raise Invalid(f"payloads of one join are limited to {JOINED_COUNT_MAX}", "INVALID", field="payloads")
         follow_up, timeout = _event_of(then_payload, {}), None if join_timeout is None else seconds(join_timeout)
         if join_id is None and follow_up.as_event(then).job_id is None:
-            join_id = _default_id(tasks, topic, then)
+            join_id = _default_id(executions, topic, then)
+        jobs, follow_up = [child(self, topic, job) for job in jobs], child(self, then, follow_up)
         return _core.submit_join(self._connection.core, topic, jobs, then, follow_up, join_id, timeout)
 
     def _outcomes(self, follow_up: MessageBase | JobBase | _core.Event) -> _core.JoinedOutcomes:
         event = follow_up if isinstance(follow_up, _core.Event) else follow_up.event
         replay = replay_of(self) if isinstance(follow_up, _core.Event) else follow_up.replay
         return _core.JoinedOutcomes(self._connection.core, event, replay is not None)
+
+
+async def next_joined(
+    wait: Wait, outcomes: _core.JoinedOutcomes, deadline: float
+) -> tuple[_core.JobHandle, _core.Event | str | None] | None:
+    """The next job and how it ended. If it has handed over, waits for its last step until `deadline`, in Unix time."""
+    joined = await wait(outcomes.next())
+    if joined is not None and isinstance(result := joined[1], _core.Event) and result.schema == HANDOVER_SCHEMA:
+        _, ended = await wait(joined[0].follow(result, max(0.0, deadline - time.time())))
+        return joined[0], ended
+    return joined
+
+
+def deadline_of(follow_up: MessageBase | JobBase | _core.Event) -> float:
+    """When the join times out, in Unix time."""
+    event = follow_up if isinstance(follow_up, _core.Event) else follow_up.event
+    # The event's time is when it became due. A UUIDv7 starts with the time of its submission.
+    submitted_ms = min(int.from_bytes(event.id[:6]), event.time_ms) if event.id[6] >> 4 == 7 else event.time_ms
+    return (submitted_ms + float(event.headers.get("arqonbus-after-timeout-ms", math.inf))) / 1_000
 
 
 def _event_of(payload: Payload | _core.NewEvent, options: JobOptions) -> _core.NewEvent:
@@ -163,10 +189,11 @@ class JoinMixin(JoinBase):
     def joined_jobs(self, follow_up: MessageBase | JobBase | _core.Event) -> Iterator[JoinedJob[JobHandle]]:
         """Yields the jobs that a follow-up job has waited for, in submission order, with their results.
 
-        A replayed follow-up sees them as they were when its live run started.
+        A replayed follow-up sees them as they were when its live run started. For a task that has handed over, this
+        waits for the last step, until the join times out.
         """
-        outcomes = self._outcomes(follow_up)
-        while (joined := outcomes.next().wait()) is not None:
+        outcomes, deadline = self._outcomes(follow_up), deadline_of(follow_up)
+        while (joined := run_blocking(next_joined(blocking, outcomes, deadline))) is not None:
             yield _joined_job(JobHandle(joined[0]), joined[1])
 
 
@@ -191,6 +218,6 @@ class AsyncJoinMixin(JoinBase):
     async def joined_jobs(
         self, follow_up: MessageBase | JobBase | _core.Event
     ) -> AsyncIterator[JoinedJob[AsyncJobHandle]]:
-        outcomes = self._outcomes(follow_up)
-        while (joined := await outcome(outcomes.next())) is not None:
+        outcomes, deadline = self._outcomes(follow_up), deadline_of(follow_up)
+        while (joined := await next_joined(outcome, outcomes, deadline)) is not None:
             yield _joined_job(AsyncJobHandle(joined[0]), joined[1])

@@ -141,13 +141,13 @@ def _plain(options: JobFilter) -> dict[str, Any]:
         "job_id": options.get("job_id"),
         "key": key.encode() if isinstance(key, str) else key,
         "worker": options.get("worker"),
-        "since_ms": _time_ms("since", options.get("since")),
-        "until_ms": _time_ms("until", options.get("until")),
+        "since_ms": time_ms("since", options.get("since")),
+        "until_ms": time_ms("until", options.get("until")),
         "expression": options.get("filter"),
     }
 
 
-def _time_ms(field: str, time: object) -> int | None:
+def time_ms(field: str, time: object) -> int | None:
     if isinstance(time, timedelta):
         return millis(datetime.now().astimezone() - time)
     if isinstance(time, datetime):

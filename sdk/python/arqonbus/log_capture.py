@@ -23,14 +23,14 @@ def capture_logging() -> None:
 
     def create_and_copy(*arguments: Any, **keywords: Any) -> logging.LogRecord:
         record = create(*arguments, **keywords)
-        tasks = current.get()
-        if tasks and tasks[0].subscription.captures_logging and record.name not in (None, "arqonbus"):
+        executions = current.get()
+        if executions and executions[0].subscription.captures_logging and record.name not in (None, "arqonbus"):
             # `logging` reports a malformed record itself, and a forked child has no job.
             with suppress(Exception):
                 # Formatting caches text in the record, which the application's formatters would then use.
                 line = encodable(FORMATTER.format(copy(record))) + "\n"
-                for task in tasks:
-                    task.job.log(line)
+                for execution in executions:
+                    execution.job.log(line)
         return record
 
     logging.setLogRecordFactory(create_and_copy)

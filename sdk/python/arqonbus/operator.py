@@ -18,7 +18,18 @@ from .batch import WorkerLoop
 from .connection import Connection, logger
 from .errors import BusError, Invalid
 from .event import Seconds, seconds
-from .job import BACKOFF, BACKOFF_MAX, AsyncJobMessage, JobMessage, NoJob, Task, Wait, blocking, current, run_blocking
+from .job import (
+    BACKOFF,
+    BACKOFF_MAX,
+    AsyncJobMessage,
+    Execution,
+    JobMessage,
+    NoJob,
+    Wait,
+    blocking,
+    current,
+    run_blocking,
+)
 from .log_capture import capture_logging
 from .running import Run, Subscription
 from .signals import is_main_task, stop_handlers
@@ -109,6 +120,8 @@ class SubscribeOptions(TypedDict, total=False):
     """
     retry_on: type[BaseException] | tuple[type[BaseException], ...]
     """Exceptions that fail only the attempt. The job is dead-lettered after the queue's last attempt. Default: none."""
+    retries: int
+    """After this many retries, such an exception fails the job instead. Default: only the queue's limit applies."""
     backoff: Seconds
     """The delay after the first such failure. It doubles each time, and jitter takes off up to half. Default: 1 s."""
     backoff_max: Seconds
@@ -126,7 +139,7 @@ class SubscribeOptions(TypedDict, total=False):
     """
 
 
-def _check_subscription(options: Mapping[str, Any]) -> None:
+def check_subscription(options: Mapping[str, Any]) -> None:
     retry_on = options.get("retry_on", ())
     kinds = retry_on if isinstance(retry_on, tuple) else (retry_on,)
     if not all(isinstance(kind, type) and issubclass(kind, BaseException) for kind in kinds):
@@ -136,6 +149,8 @@ def _check_subscription(options: Mapping[str, Any]) -> None:
         value = options.get(field, default)
         if not (isinstance(value, Real | timedelta) and 0 <= seconds(options.get(field, default)) <= limit):
             raise Invalid(f"{field} is {value!r}, it must be 0 to {limit:.0f} seconds", "INVALID", field=field)
+    if not (isinstance(retries := options.get("retries", 0), int) and retries >= 0):
+        raise Invalid(f"retries is {retries!r}, it must be 0 or more", "INVALID", field="retries")
     if "linger" in options and "batch_size" not in options:
         raise Invalid("linger: needs batch_size", "INVALID", field="linger")
     if (size := options.get("batch_size", 1)) not in range(1, BATCH_SIZE_MAX + 1):
@@ -176,7 +191,7 @@ class Operator:
 
     def subscribe(self, topic: str, handler: Callable[[Any, Any], Any], options: Mapping[str, Any]) -> None:
         """Sets the topic's handler, even if the operator is already running."""
-        _check_subscription(options)
+        check_subscription(options)
         # Not an error, because released versions accept any option.
         for name in sorted(options.keys() - SubscribeOptions.__optional_keys__ - {"batch_size", "linger"}):
             advice = "; use register_operator(resource_limits={'max_parallel_jobs': N})" * (name == "parallelism")
@@ -410,19 +425,19 @@ class OperatorBase:
     """Operator support shared by the synchronous and asyncio clients."""
 
     _connection: Connection
-    _task: Task | None = None
+    _execution: Execution | None = None
     """The job that this copy of the client is bound to."""
 
     @cached_property
     def _operator(self) -> Operator:
         return Operator(self._connection)
 
-    def _task_completed_by(self, topic: str) -> Task | None:
+    def _execution_completed_by(self, topic: str) -> Execution | None:
         """Returns the job that a publish to `topic` would complete, or `None` for an ordinary event."""
-        task, here = self._task, current.get()
-        if task is None and here and here[0].run is self._operator.run and not here[0].subscription.batch_size:
-            task = here[0]
-        return task if task is not None and task.subscription.results_topic == topic else None
+        execution, here = self._execution, current.get()
+        if execution is None and here and here[0].run is self._operator.run and not here[0].subscription.batch_size:
+            execution = here[0]
+        return execution if execution is not None and execution.subscription.results_topic == topic else None
 
     def _check_ordinary(self, topic: str) -> None:
         """Raises `NoJob` for this operator's results topics, where an ordinary event would complete no job."""
@@ -439,8 +454,8 @@ class OperatorMixin(OperatorBase):
 
     def _publish_result(self, topic: str, event: _core.NewEvent) -> _core.Receipt | None:
         """Publishes the event as the current job's result. Returns `None` if it is an ordinary event."""
-        task = self._task_completed_by(topic)
-        return None if task is None else run_blocking(task.publish(event))
+        execution = self._execution_completed_by(topic)
+        return None if execution is None else run_blocking(execution.publish(event))
 
     def register_operator(
         self, operator_id: str, operator_type: str = "generic", **options: Unpack[OperatorOptions]
@@ -572,8 +587,8 @@ class AsyncOperatorMixin(OperatorBase):
     _wait: ClassVar[Wait]
 
     async def _publish_result(self, topic: str, event: _core.NewEvent) -> _core.Receipt | None:
-        task = self._task_completed_by(topic)
-        return None if task is None else await task.publish(event)
+        execution = self._execution_completed_by(topic)
+        return None if execution is None else await execution.publish(event)
 
     async def register_operator(
         self, operator_id: str, operator_type: str = "generic", **options: Unpack[OperatorOptions]

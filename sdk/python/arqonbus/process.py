@@ -82,6 +82,12 @@ def _exit(status: int) -> NoReturn:
             from .connection import close_all
 
             close_all()
+        elif status == 0:
+            from .connection import exit_hooks, run_at_exit
+
+            # Hardware must not stay on while jobs are being submitted.
+            _core.silence_before_exit()
+            run_at_exit(exit_hooks)
         _core.silence_before_exit()
         _core.flush_before_exit(EXIT_SECONDS)
     finally:

@@ -66,6 +66,12 @@ def _plain(change: QueueChange) -> dict[str, Any]:
     return plain
 
 
+def normalized(change: QueueChange) -> dict[str, Any]:
+    """Validates a change, and writes its values as `QueueSettings` does."""
+    plain = _plain(change)
+    return {name: _rate_text(*plain[name]) if name in RATES and value else value for name, value in change.items()}
+
+
 def _parse_rate(field: str, rate: object) -> tuple[int, int]:
     if isinstance(rate, str) and (match := RATE.fullmatch(rate)):
         count, period_ms = int(match[1]), int(match[2] or 1) * UNITS_MS[match[3]]

@@ -22,7 +22,7 @@ from ._admin import Admin
 from .connection import logger
 from .errors import AccessDenied, BusError, Invalid, TimedOut
 from .event import Seconds, millis, seconds
-from .sweep import Progress, ProgressLine
+from .progress import Progress, ProgressLine
 
 if TYPE_CHECKING:
     from .client import BusClient

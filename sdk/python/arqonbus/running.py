@@ -13,7 +13,7 @@ from typing import Any
 from . import _core
 from .connection import logger
 from .errors import TimedOut
-from .job import Task, Wait, blocking
+from .job import Execution, Wait, blocking
 from .signals import is_main_thread, stop_handlers
 
 
@@ -99,33 +99,35 @@ class Run:
         """Whether `async` handlers are being cancelled, which can happen without a shutdown."""
         self._presence = presence
         self._wakeup = wakeup
-        self._tasks: set[Task] = set()
+        self._executions: set[Execution] = set()
         self._is_closed = False
         self._failure: BaseException | None = None
 
-    def enter(self, task: Task) -> None:
-        """Adds a task and updates the running job count reported to the bus."""
-        self._tasks.add(task)
+    def enter(self, execution: Execution) -> None:
+        """Adds an execution and updates the running job count reported to the bus."""
+        self._executions.add(execution)
         self._report_running()
 
-    def leave(self, task: Task) -> None:
-        self._tasks.discard(task)
+    def leave(self, execution: Execution) -> None:
+        self._executions.discard(execution)
         if not self._is_closed:
             self._report_running()
-        if task.has_timed_out:
+        if execution.has_timed_out:
             self._wakeup.set()
 
     def _report_running(self) -> None:
         # Repeats if another thread has changed the count. A contended lock would force a thread switch for every job.
         reported = -1
-        while (count := len(self._tasks)) != reported:
+        while (count := len(self._executions)) != reported:
             self._presence.set_running(count)
             reported = count
 
     @property
     def timed_out_count(self) -> int:
         """The number of handlers still running past their timeout. A batch counts once."""
-        return len({task.batch_id or task for task in self._tasks.copy() if task.has_timed_out})
+        return len(
+            {execution.batch_id or execution for execution in self._executions.copy() if execution.has_timed_out}
+        )
 
     @property
     def is_stuck(self) -> bool:

@@ -1,139 +1,174 @@
-"""Restores dataclasses, datetimes and other typed values from JSON."""
+"""Reads JSON into annotated types with pydantic, which is imported on first use."""
 
 from __future__ import annotations
 
 import dataclasses
+import importlib
+import json
 import reprlib
-import sys
 from collections import abc
+from contextlib import suppress
 from datetime import date, time
-from enum import Enum
-from functools import lru_cache
-from types import NoneType, UnionType
-from typing import Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints, is_typeddict
+from functools import lru_cache, partial
+from types import UnionType
+from typing import Annotated, Any, Literal, NewType, NotRequired, Required, Union, get_args, get_origin, get_type_hints
 
+from . import values
+from .arrays import class_of
 from .errors import Invalid
 
-LISTS = (list, abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable)
-DICTS = (dict, abc.Mapping, abc.MutableMapping)
+CONFIG: Any = {"strict": True, "arbitrary_types_allowed": True}
 
 
-def is_instance(value: object) -> bool:
-    """Whether the value is a dataclass object, as opposed to the class."""
-    return hasattr(type(value), "__dataclass_fields__")
-
-
-def fields_of(value: Any) -> dict[str, Any]:
-    """The fields of a dataclass object. Unlike `dataclasses.asdict`, it copies none of them."""
-    return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
-
-
-def restore(kind: Any, value: Any, path: str = "payload") -> Any:
-    """Converts parsed JSON to the type `kind`. Raises `Invalid`, whose `field` is the path of the mismatch."""
-    if kind in (str, int, bool, NoneType):
-        return _expect(kind, value, path, kind)
-    if kind is float:
-        return float(_expect(kind, value, path, float, int))
-    if kind is Any or kind is object or isinstance(kind, TypeVar):
-        return value
-    if (alias := getattr(kind, "__supertype__", None) or getattr(kind, "__value__", None)) is not None:
-        return restore(alias, value, path)
-    origin, arguments = get_origin(kind) or kind, get_args(kind)
-    if origin in (Union, UnionType):
-        return _union(kind, value, path)
-    if origin is Literal:
-        if any(type(value) is type(allowed) and value == allowed for allowed in arguments):
-            return value
-        raise _mismatch(kind, value, path)
-    if dataclasses.is_dataclass(origin):
-        return _dataclass(origin, _expect(origin, value, path, dict), path)
-    if origin is tuple and arguments and arguments[-1] is not ...:
-        if len(_expect(kind, value, path, list)) != len(arguments):
-            raise _mismatch(kind, value, path)
-        return tuple(restore(part, value[index], f"{path}[{index}]") for index, part in enumerate(arguments))
-    if origin is tuple or origin in LISTS:
-        element, given = arguments[0] if arguments else Any, _expect(kind, value, path, list)
-        items = [restore(element, item, f"{path}[{index}]") for index, item in enumerate(given)]
-        return tuple(items) if origin is tuple else items
-    if origin in DICTS or is_typeddict(origin):
-        key, element = arguments if len(arguments) == 2 else (str, Any)
-        pairs = _expect(kind, value, path, dict).items()
-        return {_key(key, name, path): restore(element, item, f"{path}.{name}") for name, item in pairs}
-    return _scalar_or_array(origin, arguments, value, path)
-
-
-def _scalar_or_array(kind: Any, arguments: tuple[Any, ...], value: Any, path: str) -> Any:
-    try:
-        if isinstance(kind, type) and issubclass(kind, date | time):
-            return kind.fromisoformat(value)
-        if isinstance(kind, type) and issubclass(kind, Enum):
-            return kind(value)
-        if (numpy := sys.modules.get("numpy")) is not None and kind is numpy.ndarray:
-            # `NDArray[float32]` is `ndarray[shape, dtype[float32]]`.
-            dtype = next(iter(get_args(arguments[-1])), None) if arguments else None
-            is_concrete = dtype in numpy.sctypeDict.values()
-            return numpy.array(_expect(kind, value, path, list), dtype if is_concrete else None)
-    except (TypeError, ValueError, OverflowError):
-        raise _mismatch(kind, value, path) from None
-    raise Invalid(f"{path} has the type {_name(kind)}, which cannot be read from JSON", "INVALID", field=path)
-
-
-def _union(kind: Any, value: Any, path: str) -> Any:
-    """Returns the first alternative that fits."""
-    if value is None and NoneType in get_args(kind):
-        return None
-    alternatives = [alternative for alternative in get_args(kind) if alternative is not NoneType]
-    if len(alternatives) == 1:
-        return restore(alternatives[0], value, path)
-    for alternative in alternatives:
-        try:
-            return restore(alternative, value, path)
-        except Invalid:
-            continue
-    raise _mismatch(kind, value, path)
-
-
-def _dataclass(kind: Any, value: dict[str, Any], path: str) -> Any:
-    """Ignores unknown fields, so that a submitter can add one before the workers know it."""
-    arguments = {}
-    for name, field_kind, is_required in _fields(kind):
-        if name in value:
-            arguments[name] = restore(field_kind, value[name], f"{path}.{name}")
-        elif is_required:
-            raise Invalid(f"{path}.{name} is missing, and {_name(kind)} requires it", "INVALID", field=f"{path}.{name}")
-    return kind(**arguments)
+def decode(payload: bytes, kind: Any) -> Any:
+    """Implements `Event.json`."""
+    if kind is None:
+        return values.loads(payload)
+    # `Literal[1] | str` equals `str | Literal[1]`, but the order decides.
+    return _cached_reader(kind, repr(kind)).read(payload)
 
 
 @lru_cache(maxsize=256)
-def _fields(kind: Any) -> list[tuple[str, Any, bool]]:
-    """The name and type of each constructor argument, and whether it is required."""
+def _cached_reader(kind: Any, _: str) -> Reader:
+    return Reader(kind, "payload")
+
+
+class Reader:
+    """Validates values of one type. It raises `Invalid`, whose `field` is the path of the mismatch below `root`."""
+
+    def __init__(self, kind: Any, root: str) -> None:
+        self._validator, self._root = _validator(kind), root
+
+    def read(self, payload: bytes) -> Any:
+        """Reads JSON in pydantic's strict mode, in which a text is no number. A model keeps its own mode."""
+        if values.has_tags(payload):
+            return self.convert(values.loads(payload))
+        try:
+            return self._validator.validate_json(payload, by_name=True)
+        except ValueError as problem:
+            errors = _errors(problem)
+        # Python's parser also accepts a byte order mark, UTF-16 and deeper nesting.
+        value = json.loads(payload)
+        if errors[0]["type"] in ("json_invalid", "needs_python_object"):
+            return self.convert(value)
+        raise self._invalid(errors[0], value)
+
+    def convert(self, value: Any) -> Any:
+        """Converts parsed JSON in lax mode, because the strict mode accepts no text for a date here."""
+        try:
+            return self._validator.validate_python(value, strict=False, by_name=True)
+        except ValueError as problem:
+            raise self._invalid(_errors(problem)[0], value) from None
+
+    def _invalid(self, error: dict[str, Any], value: Any) -> Invalid:
+        path, is_missing = self._root, error["type"] == "missing"
+        # The location also has the names of a union's members, which are no part of the value.
+        for part in error["loc"]:
+            with suppress(LookupError, TypeError):
+                value, path = value[part], path + (f"[{part}]" if isinstance(part, int) else f".{part}")
+        path = (f"{path}.{error['loc'][-1]}" if is_missing else path).removeprefix(".")
+        reason = error["msg"].replace("Input should be", "expected").removeprefix("Value error, ")
+        problem = "missing" if is_missing else f"{reprlib.repr(error['input'])}, {reason[:1].lower()}{reason[1:]}"
+        return Invalid(f"{path} is {problem}", "INVALID", field=path)
+
+
+def _errors(problem: Any) -> list[dict[str, Any]]:
+    return list(problem.errors(include_url=False))
+
+
+def _validator(kind: Any) -> Any:
+    from pydantic import PydanticUserError, TypeAdapter
+
     try:
-        hints = get_type_hints(kind)
-    except NameError as problem:
-        message = f"cannot resolve the field types of {_name(kind)}: {problem}; define them at module level"
+        # `TypeAdapter` takes no configuration for a bare dataclass.
+        wrapped: Any = partial(NewType, "Value")(_supported(kind, ()))
+        adapter = TypeAdapter[Any](wrapped, config=CONFIG)
+        adapter.rebuild()
+    except (NameError, PydanticUserError) as problem:
+        message = f"cannot use the type {kind}: {str(problem).splitlines()[0]}; define its parts at module level"
         raise Invalid(message, "INVALID", field="kind") from None
-    return [
-        (field.name, hints[field.name], field.default is field.default_factory is dataclasses.MISSING)
-        for field in dataclasses.fields(kind)
-        if field.init
-    ]
+    return adapter.validator
 
 
-def _key(kind: Any, name: str, path: str) -> Any:
-    """JSON writes integer keys as text."""
-    is_integer = kind is int and name.removeprefix("-").isdecimal()
-    return restore(kind, int(name) if is_integer else name, f"{path}.{name}")
+def object_type(name: str, fields: dict[str, Any], required: abc.Container[str], **config: Any) -> Any:
+    """A TypedDict with these fields and this pydantic configuration."""
+    marked = {field: (Required if field in required else NotRequired)[kind] for field, kind in fields.items()}
+    kind = importlib.import_module("typing_extensions").TypedDict(name, marked)
+    kind.__pydantic_config__ = CONFIG | config
+    return kind
 
 
-def _expect(kind: Any, value: Any, path: str, *json_types: type) -> Any:
-    if type(value) not in json_types:
-        raise _mismatch(kind, value, path)
-    return value
+def _supported(kind: Any, enclosing: tuple[Any, ...]) -> Any:
+    """Adds validators for the parts of a type that pydantic does not know, at any depth outside its own models."""
+    from pydantic import AfterValidator, PlainValidator
+
+    origin, arguments = get_origin(kind) or kind, get_args(kind)
+    if origin in enclosing:
+        return Annotated[Any, PlainValidator(lambda value: _cached_reader(kind, "").convert(value))]
+    if hasattr(origin, "__value__") or hasattr(origin, "__supertype__"):
+        alias = getattr(origin, "__supertype__", None) or origin.__value__
+        return _supported(alias[arguments] if arguments else alias, (*enclosing, origin))
+    if origin is Literal or hasattr(origin, "__pydantic_fields__") or hasattr(origin, "__get_pydantic_core_schema__"):
+        return kind
+    if (constructor := _constructor(origin, arguments)) is not None:
+        return Annotated[Any, PlainValidator(partial(_construct, kind, constructor))]
+    if (is_dict := hasattr(origin, "__required_keys__")) or dataclasses.is_dataclass(origin):
+        hints = get_type_hints(origin, include_extras=True)
+        fields = {name: _supported(hint, (*enclosing, origin)) for name, hint in hints.items()}
+        if is_dict:
+            return _typed_dict(origin, hints, fields)
+        if fields == hints:
+            return kind
+        given = [field for field in dataclasses.fields(origin) if field.init]
+        required = {field.name for field in given if field.default is field.default_factory}
+        members = object_type(origin.__name__, {field.name: fields[field.name] for field in given}, required)
+        return Annotated[members, AfterValidator(lambda members: origin(**members))]
+    if origin is Annotated:
+        return Annotated[(_supported(arguments[0], enclosing), *arguments[1:])]
+    parts = tuple(_supported(argument, enclosing) for argument in arguments)
+    if origin in (Required, NotRequired):
+        return parts[0]
+    if origin in (abc.Collection, abc.Iterable):
+        return list.__class_getitem__(parts or Any)
+    return kind if parts == arguments else (Union if origin is UnionType else origin)[parts]
 
 
-def _mismatch(kind: Any, value: Any, path: str) -> Invalid:
-    return Invalid(f"{path} is {reprlib.repr(value)}, expected {_name(kind)}", "INVALID", field=path)
+def _typed_dict(kind: Any, hints: dict[str, Any], fields: dict[str, Any]) -> Any:
+    """A copy of a TypedDict that keeps unknown keys. pydantic refuses those of `typing` before Python 3.12."""
+    # Python does not see these marks in annotations that are strings.
+    optional = {name for name, hint in hints.items() if get_origin(hint) is NotRequired}
+    config = getattr(kind, "__pydantic_config__", {"extra": "allow"})
+    return object_type(kind.__name__, fields, kind.__required_keys__ - optional, **config)
 
 
-def _name(kind: Any) -> str:
-    return kind.__name__ if isinstance(kind, type) else str(kind).replace("typing.", "")
+def _constructor(kind: Any, arguments: tuple[Any, ...]) -> abc.Callable[[Any], Any] | None:
+    if not isinstance(kind, type):
+        return None
+    if issubclass(kind, class_of("numpy", "ndarray")):
+        numpy = importlib.import_module("numpy")
+        # `NDArray[float32]` is `ndarray[shape, dtype[float32]]`.
+        dtype = next(iter(get_args(arguments[-1])), None) if arguments else None
+        return partial(_array, numpy, dtype if dtype in numpy.sctypeDict.values() else None)
+    if issubclass(kind, class_of("torch", "Tensor")):
+        return partial(importlib.import_module("torch").as_tensor)
+    pandas_kinds = tuple(class_of("pandas", name) for name in ("Series", "DataFrame", "Timestamp", "Timedelta"))
+    if issubclass(kind, (class_of("numpy", "generic"), pandas_kinds)):
+        return lambda value: value if isinstance(value, kind) else kind(value)
+    # pydantic would read "20261224" as a number of seconds.
+    return kind.fromisoformat if issubclass(kind, date | time) else None
+
+
+def _array(numpy: Any, dtype: Any, value: Any) -> Any:
+    if not isinstance(value, list | numpy.ndarray):
+        raise TypeError
+    array = numpy.asarray(value, dtype)
+    if dtype is not None and array.dtype.kind in "biu" and not numpy.array_equal(array, value):
+        raise ValueError
+    return array
+
+
+def _construct(kind: Any, constructor: abc.Callable[[Any], Any], value: Any) -> Any:
+    with suppress(TypeError, ValueError, OverflowError, RuntimeError):
+        if value is not None:
+            return constructor(value)
+    raise ValueError(f"expected {kind.__name__}" + "".join(f" of {dtype}" for dtype in get_args(kind)[1:]))

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from typing import Any, NamedTuple, TypeVar, Unpack, overload
 
 from . import _core
-from ._effects import current_replay, loop_replay
+from ._effects import current_replay, loop_replay, scoped_job
 from .connection import Connection
 from .consumer import Remaining, Source
 from .errors import Invalid
@@ -77,13 +77,14 @@ class JobBase(Reporting):
 
     @contextmanager
     def scope(self) -> Iterator[None]:
-        """In `with job.scope():`, writes to the bus raise `Invalid` unless the job `has_effects`, as in a handler."""
-        scope, loop = current_replay.set(self._core.replay), loop_replay.set(None)
+        """Runs a block as this job's handler: new jobs get it as their parent, and writes need `has_effects`."""
+        scope, loop, job = current_replay.set(self._core.replay), loop_replay.set(None), scoped_job.set(self.event)
         try:
             yield
         finally:
             current_replay.reset(scope)
             loop_replay.reset(loop)
+            scoped_job.reset(job)
 
     @property
     def is_lost(self) -> bool:
@@ -160,7 +161,7 @@ class Worker(Source[Job]):
 
         def jobs() -> Iterator[Job]:
             while (job := self.next()) is not None:
-                loop_replay.set((job.replay, reference))
+                loop_replay.set((job.replay, reference, job.event))
                 yield job
                 loop_replay.set(None)
                 del job

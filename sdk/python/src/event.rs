@@ -5,8 +5,8 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use arqon_proto::OUTCOME_HEADER;
-use arqon_sdk::{CALIBRATION_HEADER, COMMIT_HEADER, EventType, INSTRUMENT_HEADER, Outcome, wire};
+use arqon_proto::{OUTCOME_HEADER, limits::HEADER_COUNT_MAX};
+use arqon_sdk::{CALIBRATION_HEADER, COMMIT_HEADER, EventType, INSTRUMENT_HEADER, Outcome, Parent, wire};
 use bytes::Bytes;
 use prost::Message;
 use pyo3::{
@@ -18,6 +18,8 @@ use pyo3::{
 
 use crate::{artifacts::artifact_of, error, finalization::call_python, pending::seconds_of};
 
+/// Marks a result as `text` or `bytes`, which may look like JSON or like each other.
+pub const CONTENT_HEADER: &str = "arqonbus-content";
 const TYPE_PREFIX: &str = "EVENT_TYPE_";
 
 /// Calibration, instrument and commit.
@@ -31,11 +33,25 @@ pub fn provenance_headers((calibration, instrument, commit): Provenance) -> Vec<
 
 /// An event to publish. The producer validates it.
 #[pyclass(frozen, module = "arqonbus._core")]
-pub struct NewEvent(arqon_sdk::NewEvent);
+pub struct NewEvent {
+    event: arqon_sdk::NewEvent,
+    /// The value of [`CONTENT_HEADER`].
+    content: Option<String>,
+}
 
 impl NewEvent {
     pub fn event(&self) -> &arqon_sdk::NewEvent {
-        &self.0
+        &self.event
+    }
+
+    /// The event as a job's result.
+    pub fn result(&self) -> arqon_sdk::NewEvent {
+        let mut result = self.event.clone();
+        result.headers.retain(|(name, _)| name != CONTENT_HEADER);
+        // One header is left for the trace context.
+        let content = self.content.clone().filter(|_| result.headers.len() + 1 < HEADER_COUNT_MAX);
+        result.headers.extend(content.map(|content| (CONTENT_HEADER.to_owned(), content)));
+        result
     }
 }
 
@@ -46,7 +62,7 @@ impl NewEvent {
         payload, *, schema = None, key = None, headers = None, event_type = None, traceparent = None, event_id = None,
         delay = None, due_ms = None, time_to_live = None, expires_ms = None, priority = None, job_id = None, in_order = false,
         artifacts = Vec::new(), outcome = None, calibration = None, instrument = None, commit = None, needs = None,
-        fairness_key = None
+        fairness_key = None, content = None
     ))]
     #[expect(clippy::too_many_arguments, reason = "Python passes them as keyword arguments")]
     fn new(
@@ -71,6 +87,7 @@ impl NewEvent {
         commit: Option<String>,
         needs: Option<Vec<String>>,
         fairness_key: Option<String>,
+        content: Option<String>,
     ) -> PyResult<Self> {
         let mut event = arqon_sdk::NewEvent::new(Bytes::copy_from_slice(payload));
         event.schema = schema.unwrap_or_default();
@@ -130,27 +147,31 @@ impl NewEvent {
         for name in artifacts {
             event = event.artifact(&artifact_of(&name)?);
         }
-        Ok(Self(event))
+        Ok(Self { event, content })
+    }
+
+    fn with_parent(&self, job: &Event) -> Self {
+        Self { event: self.event.clone().parent(&Parent::new(&job.event)), content: None }
     }
 
     #[getter]
     fn payload(&self) -> &[u8] {
-        &self.0.payload
+        &self.event.payload
     }
 
     #[getter]
     fn schema(&self) -> &str {
-        &self.0.schema
+        &self.event.schema
     }
 
     #[getter]
     fn key(&self) -> &[u8] {
-        &self.0.key
+        &self.event.key
     }
 
     /// The event as a consumer of `topic` would read it, for tests without a bus.
     fn as_event(&self, topic: String) -> PyResult<Event> {
-        let new = self.0.clone();
+        let new = self.event.clone();
         let event = wire::Event {
             id: new.id.unwrap_or_else(|| uuid::Uuid::now_v7().into_bytes()).to_vec().into(),
             r#type: new.event_type.into(),
@@ -345,12 +366,9 @@ impl Event {
 
     #[pyo3(signature = (kind = None, /))]
     fn json(&self, py: Python<'_>, kind: Option<&Bound<'_, PyAny>>) -> PyResult<Py<PyAny>> {
-        static LOADS: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-        let loads = LOADS.get_or_try_init(py, || py.import("json")?.getattr("loads").map(Bound::unbind))?;
+        static DECODE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
         call_python(|| {
-            let value = loads.call1(py, (self.payload(py),))?;
-            let Some(kind) = kind else { return Ok(value) };
-            py.import("arqonbus.typed")?.call_method1("restore", (kind, value)).map(Bound::unbind)
+            DECODE.import(py, "arqonbus.typed", "decode")?.call1((self.payload(py), kind)).map(Bound::unbind)
         })
     }
 

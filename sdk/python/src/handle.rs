@@ -2,11 +2,17 @@
 
 use std::sync::Arc;
 
-use arqon_sdk::{JobOutcome, wire};
+use arqon_sdk::{Error, JobOutcome, wire};
 use pyo3::prelude::*;
 use tokio::sync::Mutex;
 
-use crate::{error, event::Event, finalization::call_python, pending::Pending, process::ProcessLocal};
+use crate::{
+    error,
+    event::Event,
+    finalization::call_python,
+    pending::{Pending, seconds_of, within},
+    process::ProcessLocal,
+};
 
 #[pyclass(frozen, module = "arqonbus._core")]
 pub struct JobHandle(ProcessLocal<arqon_sdk::JobHandle>);
@@ -81,8 +87,40 @@ impl JobHandle {
 
     fn result(&self) -> PyResult<Pending> {
         let job = self.0.get()?.clone();
-        Ok(Pending::new(async move { job.result().await.map(Ended::from) }))
+        Ok(Pending::new(async move { Ok(final_outcome(&job).await?.0) }))
     }
+
+    fn sweep_result(&self) -> PyResult<Pending> {
+        let job = self.0.get()?.clone();
+        Ok(Pending::new(async move { final_outcome(&job).await }))
+    }
+
+    fn follow(&self, result: Option<&Event>, timeout: f64) -> PyResult<Pending> {
+        let (job, timeout) = (self.0.get()?.clone(), seconds_of("timeout", timeout)?);
+        let known = result.map(|result| JobOutcome::Result(result.inner().clone().into()));
+        Ok(Pending::new(async move {
+            let own = match known {
+                Some(own) => own,
+                None => job.result().await?,
+            };
+            let waited = if timeout.is_zero() { None } else { within(timeout, job.follow(own.clone(), true)).await };
+            let (step, outcome) = match waited {
+                Some(followed) => followed?,
+                None => job.follow(own, false).await?,
+            };
+            Ok((Self::from(step), outcome.map(Ended::from)))
+        }))
+    }
+}
+
+/// How a job ended after any handovers, and the operator version of its own result.
+pub async fn final_outcome(job: &arqon_sdk::JobHandle) -> Result<(Ended, Option<String>), Error> {
+    let mut outcome = job.result().await?;
+    let version = outcome.result().and_then(|result| result.operator_version()).map(str::to_owned);
+    if outcome.result().is_some_and(|result| result.handover().is_some()) {
+        outcome = Box::pin(job.follow(outcome, true)).await?.1.unwrap_or(JobOutcome::Gone);
+    }
+    Ok((outcome.into(), version))
 }
 
 #[pyclass(frozen, module = "arqonbus._core")]
@@ -115,9 +153,9 @@ impl<'py> IntoPyObject<'py> for Progress {
     }
 }
 
-/// The status of a job.
-#[pyclass(frozen, get_all, module = "arqonbus._core")]
-pub struct JobState {
+/// The fields of Python's `JobState`.
+#[derive(IntoPyObject)]
+struct JobState {
     state: String,
     job_id: String,
     priority: i32,
@@ -157,13 +195,5 @@ impl From<wire::JobDescription> for JobState {
             latest_run: known.latest_run,
             retry_of: known.retry_of,
         }
-    }
-}
-
-#[pymethods]
-impl JobState {
-    fn __repr__(&self) -> String {
-        let wait = self.wait_message.as_ref().map(|message| format!(", wait_message={message:?}")).unwrap_or_default();
-        format!("JobState({:?}, attempt={}, reasons={:?}{wait})", self.state, self.attempt, self.reasons)
     }
 }

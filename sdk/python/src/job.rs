@@ -183,7 +183,7 @@ impl Job {
 
     #[pyo3(signature = (result, results_topic = None))]
     fn complete(&self, result: &NewEvent, results_topic: Option<String>) -> PyResult<Pending> {
-        let (topic, result) = (results_topic.unwrap_or_else(|| self.results_topic.to_string()), result.event().clone());
+        let (topic, result) = (results_topic.unwrap_or_else(|| self.results_topic.to_string()), result.result());
         if topic.is_empty() {
             return Err(error::invalid("results_topic", "is required, because the job's topic has no results topic"));
         }

@@ -22,6 +22,7 @@ mod finalization;
 mod gateway;
 mod group;
 mod handle;
+mod history;
 mod job;
 mod join;
 mod listing;
@@ -69,7 +70,8 @@ mod _core {
         finalization::prepare_finalization,
         gateway::{silence_before_exit, silence_on_signals},
         group::GroupConsumer,
-        handle::{JobHandle, JobLog, JobState},
+        handle::{JobHandle, JobLog},
+        history::History,
         job::{Job, ack_all},
         join::{JoinedOutcomes, submit_join},
         listing::{FailedJobs, failed_jobs, job_by_id, list_jobs, may_have_fired},

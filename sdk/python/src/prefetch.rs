@@ -6,7 +6,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -18,7 +18,9 @@ use crate::{process::Process, worker::Shared};
 
 /// How much handler time to prefetch.
 const PREFETCH_TIME: Duration = Duration::from_millis(20);
-const PREFETCH_COUNT_MAX: usize = 256;
+const PREFETCH_COUNT_MAX: usize = 1_000;
+/// Limits the prefetched payloads, in bytes, assuming that they resemble recent ones.
+const PREFETCH_SIZE_MAX: usize = 32 << 20;
 /// Prefetched jobs are returned if no handler takes a job for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(25);
 /// The same while a handler waits for a job: a slow commit is no reason to lease fewer jobs per commit.
@@ -31,6 +33,8 @@ pub struct Prefetch {
     handler_count: usize,
     /// The moving average of a handler's run time, in microseconds.
     handler_us: AtomicU64,
+    /// The largest recent payload in bytes. It decays with each smaller one.
+    payload_size: AtomicUsize,
     taken_count: AtomicU64,
     is_watched: AtomicBool,
 }
@@ -39,7 +43,11 @@ impl Prefetch {
     pub fn new(slots: Slots) -> Self {
         let handler_us = AtomicU64::new(PREFETCH_TIME.as_micros() as u64);
         let (taken_count, is_watched) = (AtomicU64::new(0), AtomicBool::new(false));
-        Self { handler_count: slots.count(), slots, handler_us, taken_count, is_watched }
+        Self { handler_count: slots.count(), slots, handler_us, payload_size: 0.into(), taken_count, is_watched }
+    }
+
+    pub fn handler_count(&self) -> usize {
+        self.handler_count
     }
 
     /// Prefetches a fixed number of jobs, unless the queue has limits or is fair.
@@ -47,14 +55,18 @@ impl Prefetch {
         self.slots.set(self.handler_count + count);
     }
 
-    /// Records that a handler took a job.
-    pub fn took(&self) {
+    /// Records that a handler took a job with a payload of `size` bytes.
+    pub fn took(&self, size: usize) {
+        let before = self.payload_size.load(Ordering::Relaxed);
+        self.payload_size.store(size.max(before - before / 64), Ordering::Relaxed);
         self.taken_count.fetch_add(1, Ordering::Relaxed);
     }
 
     fn prefetch_count(&self) -> usize {
         let time = PREFETCH_TIME.as_micros() as usize * self.handler_count;
-        (time / self.handler_us.load(Ordering::Relaxed).max(1) as usize).saturating_sub(self.handler_count)
+        let by_time = time / self.handler_us.load(Ordering::Relaxed).max(1) as usize;
+        let by_size = PREFETCH_SIZE_MAX / self.payload_size.load(Ordering::Relaxed).max(1);
+        by_time.saturating_sub(self.handler_count).min(by_size).min(PREFETCH_COUNT_MAX)
     }
 
     /// Records a handler's run time, and adjusts the number of slots.
@@ -63,7 +75,7 @@ impl Prefetch {
         let time_us = time.min(Duration::from_secs(1)).as_micros() as u64;
         // Concurrent updates may overwrite each other, which is harmless.
         self.handler_us.store((before * 7 + time_us) / 8, Ordering::Relaxed);
-        let count = self.handler_count + self.prefetch_count().min(PREFETCH_COUNT_MAX);
+        let count = self.handler_count + self.prefetch_count();
         if count == self.handler_count && self.slots.count() == count {
             return;
         }

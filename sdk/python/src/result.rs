@@ -10,6 +10,7 @@
 //! A returned result is published in the background while the handler runs the next job.
 
 use std::{
+    future::pending,
     sync::{
         Arc, Mutex as StdMutex, MutexGuard, PoisonError, Weak,
         atomic::{AtomicBool, Ordering},
@@ -18,11 +19,11 @@ use std::{
 };
 
 use arqon_sdk::{COMMIT_HEADER, Completed, Error, EventType, NewEvent, Outcome, wire::ErrorCode};
-use futures_util::{StreamExt, stream::FuturesUnordered};
+use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use pyo3::prelude::*;
 use tokio::{
     sync::{Mutex, Notify, mpsc, watch},
-    task::AbortHandle,
+    task::{AbortHandle, coop::unconstrained},
     time::{Instant, sleep, sleep_until, timeout_at},
 };
 
@@ -156,7 +157,8 @@ impl Shared {
     }
 
     async fn publish(&self, result: NewEvent) -> Result<Receipt, Error> {
-        let mut state = self.state.lock().await;
+        // One task publishes hundreds of results at a time, which exceeds its budget.
+        let mut state = unconstrained(self.state.lock()).await;
         let job =
             self.held.job().clone().filter(|_| !self.has_ended.load(Ordering::Relaxed)).ok_or(Error::LeaseLost)?;
         let topic = &self.subscription.topic;
@@ -299,17 +301,28 @@ async fn fail_timed_out(job_result: Arc<Shared>) {
 }
 
 /// Publishes the results that handlers return, until the subscription is dropped.
-async fn write_results(mut queued: mpsc::UnboundedReceiver<(Arc<Shared>, NewEvent)>, flush: Arc<Flush>) {
+///
+/// A flush waits while the results in flight are as many as the handlers, which takes prefetching. Each flush costs two
+/// log entries and frees few slots, so the next lease would be small too and end in another flush.
+async fn write_results(
+    mut queued: mpsc::UnboundedReceiver<(Arc<Shared>, NewEvent)>,
+    flush: Arc<Flush>,
+    handler_count: usize,
+) {
     let (mut received, mut in_flight) = (Vec::<(Arc<Shared>, NewEvent)>::new(), FuturesUnordered::new());
     let (mut is_open, mut due) = (true, Instant::now());
     while is_open || !in_flight.is_empty() {
+        let may_flush = in_flight.len() < handler_count;
+        let flushed = async { if may_flush { flush.requested.notified().await } else { pending().await } };
         tokio::select! {
             first = queued.recv(), if is_open && received.is_empty() => {
                 (is_open, due) = (first.is_some(), Instant::now() + LINGER);
                 received.extend(first);
             }
             Some(()) = in_flight.next() => {}
-            _ = timeout_at(due, flush.requested.notified()), if !received.is_empty() => {
+            _ = timeout_at(due, flushed), if !received.is_empty() => {
+                // A flush that had to wait is served now too.
+                flush.requested.notified().now_or_never();
                 flush.has_results.store(false, Ordering::SeqCst);
                 // There is at most one result per slot.
                 received.extend(std::iter::from_fn(|| queued.try_recv().ok()));
@@ -353,7 +366,7 @@ impl ResultPublisher {
         });
         let runtime = &Process::current().runtime;
         runtime.spawn(enforce_timeouts(Arc::downgrade(&subscription), opened));
-        runtime.spawn(write_results(queued, subscription.flush.clone()));
+        runtime.spawn(write_results(queued, subscription.flush.clone(), subscription.worker.prefetch.handler_count()));
         Ok(Self(ProcessLocal::new(subscription)))
     }
 
@@ -385,7 +398,7 @@ impl ResultPublisher {
 #[pymethods]
 impl JobResult {
     fn publish(&self, result: &event::NewEvent) -> PyResult<Pending> {
-        let (shared, result) = (self.0.get()?.clone(), result.event().clone());
+        let (shared, result) = (self.0.get()?.clone(), result.result());
         Ok(Pending::uncancellable(async move { shared.publish(result).await }))
     }
 
@@ -396,7 +409,7 @@ impl JobResult {
 
     fn conclude(&self, result: &event::NewEvent) -> PyResult<()> {
         let shared = self.0.get()?;
-        if let Err(unsent) = shared.subscription.results.send((shared.clone(), result.event().clone())) {
+        if let Err(unsent) = shared.subscription.results.send((shared.clone(), result.result())) {
             // The runtime is shutting down, so nothing can be published.
             unsent.0.0.end();
         }

@@ -197,6 +197,11 @@ impl Shutdown {
         Ok(())
     }
 
+    fn end_drain(&self) -> PyResult<()> {
+        self.shared.get()?.workers.iter().for_each(|worker| _ = worker.is_overdue.send_replace(true));
+        Ok(())
+    }
+
     #[getter]
     fn has_begun(&self) -> PyResult<bool> {
         Ok(*self.shared.get()?.begun.borrow())

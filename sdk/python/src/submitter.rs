@@ -15,16 +15,16 @@ use futures_util::{
 };
 use pyo3::prelude::*;
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{mpsc, oneshot, watch},
     time::sleep,
 };
 
 use crate::{
     client::Client,
     event,
-    handle::{Ended, JobHandle},
+    handle::{JobHandle, final_outcome},
     mailbox::{Mailbox, Poster},
-    pending::{Pending, outcome_for_python, within},
+    pending::{Pending, outcome_for_python, seconds_of, within},
     process::{Process, ProcessLocal},
     producer::{DROP_FLUSH_TIMEOUT, Producer},
 };
@@ -46,6 +46,30 @@ struct Shared {
     upload: Arc<tokio::sync::Mutex<()>>,
     /// The sweep limits the number of jobs, and so the length of this queue.
     requests: mpsc::UnboundedSender<Request>,
+    writes: watch::Sender<Writes>,
+}
+
+/// What has become of the submitted jobs.
+#[derive(Default)]
+struct Writes {
+    unconfirmed_count: usize,
+    has_duplicates: bool,
+    /// Why a job was not stored. An invalid job counts least, since it says nothing about the others.
+    error: Option<Error>,
+}
+
+impl Writes {
+    /// Returns whether it was the last unconfirmed job.
+    fn confirm(&mut self, receipt: &Result<Receipt, Error>) -> bool {
+        self.unconfirmed_count -= 1;
+        self.has_duplicates |= receipt.as_ref().is_ok_and(Receipt::is_duplicate);
+        if let Err(error) = receipt
+            && self.error.as_ref().is_none_or(|known| matches!(known.code_name(), "INVALID" | "VALIDATION_ERROR"))
+        {
+            self.error = Some(error.clone());
+        }
+        self.unconfirmed_count == 0
+    }
 }
 
 enum Request {
@@ -59,11 +83,16 @@ impl Shared {
         let _runtime = Process::current().runtime.enter();
         let mut unsent = self.unsent.lock().unwrap_or_else(PoisonError::into_inner);
         let start = |(number, job)| {
-            let mut storing =
-                store(self.producer.clone(), self.upload.clone(), job).map(move |receipt| (number, receipt)).boxed();
+            let writes = self.writes.clone();
+            let confirm = move |receipt| {
+                writes.send_if_modified(|writes| writes.confirm(&receipt));
+                (number, receipt)
+            };
+            let mut storing = store(self.producer.clone(), self.upload.clone(), job).map(confirm).boxed();
             (&mut storing).now_or_never().map_or(storing, |done| ready(done).boxed())
         };
         if !unsent.is_empty() {
+            self.writes.send_modify(|writes| writes.unconfirmed_count += unsent.len());
             self.request(Request::Await(unsent.drain(..).map(start).collect()));
         }
     }
@@ -80,8 +109,13 @@ impl Submitter {
     fn new(client: &Client, producer: &Producer, mailbox: &Mailbox) -> PyResult<Self> {
         let (requests, queue) = mpsc::unbounded_channel();
         Process::current().runtime.spawn(await_results(client.inner()?.clone(), mailbox.poster()?, queue));
-        let shared =
-            Shared { producer: producer.inner()?.clone(), unsent: Mutex::default(), upload: Arc::default(), requests };
+        let shared = Shared {
+            producer: producer.inner()?.clone(),
+            unsent: Mutex::default(),
+            upload: Arc::default(),
+            requests,
+            writes: Default::default(),
+        };
         Ok(Self(ProcessLocal::new(Arc::new(shared))))
     }
 
@@ -106,6 +140,30 @@ impl Submitter {
     fn flush(&self) -> PyResult<()> {
         self.0.get()?.flush();
         Ok(())
+    }
+
+    #[getter]
+    fn has_stored_only_new_jobs(&self) -> PyResult<bool> {
+        let shared = self.0.get()?;
+        shared.flush();
+        let writes = shared.writes.borrow();
+        Ok(writes.unconfirmed_count == 0 && !writes.has_duplicates && writes.error.is_none())
+    }
+
+    fn stored(&self, timeout: f64) -> PyResult<Pending> {
+        let (shared, timeout) = (self.0.get()?, seconds_of("timeout", timeout)?);
+        shared.flush();
+        let mut writes = shared.writes.subscribe();
+        Ok(Pending::new(async move {
+            loop {
+                let before = writes.borrow().unconfirmed_count;
+                within(timeout, writes.wait_for(|writes| writes.unconfirmed_count == 0).map(drop)).await;
+                let Writes { unconfirmed_count, ref error, .. } = *writes.borrow();
+                if unconfirmed_count == 0 || unconfirmed_count == before {
+                    return error.clone().filter(|_| unconfirmed_count == 0).map_or(Ok(unconfirmed_count), Err);
+                }
+            }
+        }))
     }
 
     fn handles(&self) -> PyResult<Pending> {
@@ -156,8 +214,7 @@ async fn await_results(client: arqon_sdk::Client, mailbox: Poster, mut requests:
                     let job = client.job(&receipt);
                     let earlier_run = receipt.is_duplicate().then_some((receipt.partition, receipt.offset));
                     handles.insert(number, job.clone());
-                    let outcome = move |ended| (Ended::from(ended), earlier_run);
-                    awaiting.push(async move { (number, job.result().await.map(outcome)) });
+                    awaiting.push(async move { (number, final_outcome(&job).await.map(|ended| (ended, earlier_run))) });
                     None
                 }
                 Err(error) => Some((number, Err(error))),

@@ -35,6 +35,8 @@ pub struct Shared {
     stores_reports: bool,
     /// Has one receiver for each job that Python holds.
     running: watch::Sender<()>,
+    /// Set to end the grace period of `close` early.
+    pub is_overdue: watch::Sender<bool>,
     approval: arqon_sdk::Approval,
     pub prefetch: Prefetch,
     /// Set for an exclusive queue.
@@ -56,8 +58,10 @@ impl Shared {
         self.taking.close();
         let mut taking = self.taking.enter().await;
         taking.stop().await;
+        let mut is_overdue = self.is_overdue.subscribe();
         tokio::select! {
             _ = within(grace, self.running.closed()) => {}
+            _ = is_overdue.wait_for(|is_overdue| *is_overdue) => deadline = Instant::now(),
             () = Process::current().gateways.exiting(), if self.gateway.is_some() => deadline = Instant::now(),
         }
         let remaining = deadline.saturating_duration_since(Instant::now());
@@ -125,6 +129,7 @@ impl Worker {
         let stores_reports = queue.format >= FORMAT_SCHEDULES;
         let shared = Arc::new(Shared {
             taking,
+            is_overdue: watch::Sender::new(false),
             results_topic,
             keeps_slots,
             stores_reports,
@@ -164,8 +169,8 @@ impl Worker {
                 taking.worker.try_next().map_err(|failed| error::exception_for(py, &failed))?
             }
         };
-        if next.is_some() {
-            shared.prefetch.took();
+        if let Some(job) = &next {
+            shared.prefetch.took(job.event.payload.len());
         }
         next.map(|job| shared.hold(py, job)).transpose()
     }

@@ -1,33 +1,104 @@
 """The examples in the docs run in order, print the documented output, and pass type checks."""
 
 import re
-from collections.abc import Callable
+import subprocess
+import sys
+from collections.abc import Iterator
 from pathlib import Path
-from subprocess import Popen
 
 import pytest
 from mypy import api
 
+from arqonbus import LocalBus
+
 ROOT = Path(__file__).parents[3]
+FIRST_PAGES = ["README.md", "docs/guides/python.md"]
+"""Their first example is `tasks.py`, which a worker runs."""
+PAGES = [
+    f"docs/guides/python-{name}.md"
+    for name in ("celery", "client", "events", "hardware", "history", "jobs", "values", "workflows")
+]
 
 
 def blocks(page: str, kind: str) -> list[str]:
     return re.findall(rf"^```{kind}\n(.*?)^```", (ROOT / page).read_text(), re.DOTALL | re.MULTILINE)
 
 
-def test_the_examples_print_what_the_page_says(start: Callable[..., "Popen[str]"]) -> None:
-    out, errors = start("\n".join(blocks("docs/guides/python.md", "python"))).communicate(timeout=60)
-    assert (out, errors) == ("".join(blocks("docs/guides/python.md", "text")), "")
+def write_examples(page: str, directory: Path) -> Path:
+    examples, program = blocks(page, "python"), directory / f"{Path(page).stem.replace('-', '_')}_examples.py"
+    if page in FIRST_PAGES:
+        (directory / "tasks.py").write_text(examples.pop(0))
+    program.write_text("\n".join(examples))
+    return program
 
 
-def test_readme_example_runs(start: Callable[..., "Popen[str]"]) -> None:
-    (program,) = blocks("README.md", "python")
-    assert start(program).communicate(timeout=60) == ("{'brewed': 2}\n", "")
+def run(program: Path, local: LocalBus) -> tuple[str, str]:
+    ran = subprocess.run(
+        [sys.executable, program], env=local.environment, capture_output=True, text=True, timeout=120, check=False
+    )
+    return ran.stdout, re.sub(r"fit\.jobs/0/2: its handler raised .*\n", "", ran.stderr)
 
 
-@pytest.mark.parametrize("page", ["docs/guides/python.md", "README.md"])
-def test_examples_type_check(tmp_path: Path, page: str) -> None:
-    program = tmp_path / "examples.py"
-    program.write_text("\n".join(blocks(page, "python")))
-    output, errors, code = api.run(["--strict", "--cache-dir", str(tmp_path / "cache"), str(program)])
+@pytest.fixture(scope="module")
+def own_bus() -> Iterator[LocalBus]:
+    """Other tests use some of the same names."""
+    with LocalBus() as local:
+        yield local
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_the_examples_print_what_the_page_says(own_bus: LocalBus, tmp_path: Path, page: str) -> None:
+    assert run(write_examples(page, tmp_path), own_bus) == ("".join(blocks(page, "text")), "")
+
+
+def test_the_first_task_runs_on_a_worker(tmp_path: Path) -> None:
+    assert blocks(FIRST_PAGES[0], "python") == blocks(FIRST_PAGES[1], "python")[:2]
+    program, command = (
+        write_examples(FIRST_PAGES[1], tmp_path),
+        [sys.executable, "-m", "arqonbus", "worker", "tasks:app"],
+    )
+    with LocalBus() as local, subprocess.Popen(command, cwd=tmp_path, env=local.environment) as worker:
+        try:
+            assert run(program, local) == ("".join(blocks(FIRST_PAGES[1], "text")), "")
+        finally:
+            worker.terminate()
+    assert worker.returncode == 0
+
+
+TYPES = """
+from typing import assert_type
+from arqonbus import Call
+from tasks import app, count
+
+@app.task
+async def later(text: str) -> int | Call[int]:
+    return count.call(text) if text else 0
+
+@app.task
+async def always(text: str) -> Call[int]:
+    return count.call(text)
+
+@app.task(retries=1)
+def first(texts: list[str]) -> str | None:
+    return None
+
+@app.task(batch_size=8)
+def sizes(text: list[str]) -> list[int]:
+    return []
+
+assert_type(count("a"), int)
+assert_type(count.options(delay=1).submit("a").result(), int)
+assert_type(count.map(["a"]).results(), list[int])
+assert_type(later.submit("a").result(), int)
+assert_type(always.submit("a").result(), int)
+assert_type(first.submit([]).result(), str | None)
+assert_type(sizes.submit("a").result(), int)
+count.submit(1)  # type: ignore[arg-type]
+"""
+
+
+def test_examples_type_check(tmp_path: Path) -> None:
+    programs = [write_examples(page, tmp_path) for page in FIRST_PAGES + PAGES] + [tmp_path / "task_types.py"]
+    programs[-1].write_text(TYPES)
+    output, errors, code = api.run(["--strict", "--cache-dir", str(tmp_path / "cache"), *map(str, programs)])
     assert code == 0, output + errors

@@ -43,9 +43,9 @@ def test_a_payload_is_written_as_a_reader_expects(bus: BusClient, topic: str, pa
 @pytest.mark.parametrize(
     "payload",
     [
-        {"a": float("nan")},
-        [numpy.array([1.0, numpy.inf])],
-        {"a": {1, 2}},
+        {"a": object()},
+        {"a": iter([1])},
+        {(1, 2): 3},
         17,
         None,
         numpy.float64(1.5),
@@ -62,9 +62,9 @@ def test_unsupported_payload_is_rejected(bus: BusClient, topic: str, payload: An
     assert read(bus, topic) == []
 
 
-def test_nan_error_names_its_path() -> None:
+def test_encoding_error_names_its_path() -> None:
     with pytest.raises(Invalid, match=r"at x\.y\[3\]: "):
-        new_event({"w": 1.0, "x": {"y": numpy.array([0.0, 1.0, 2.0, numpy.nan])}})
+        new_event({"w": 1.0, "x": {"y": numpy.array([0.0, 1.0, 2.0, object()])}})
 
 
 @pytest.mark.parametrize("key", [17, 0, numpy.int64(17), 1.5, ["ada"]])

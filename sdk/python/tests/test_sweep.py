@@ -47,7 +47,7 @@ def numbers(count: int) -> list[dict[str, Any]]:
 
 
 def test_results_come_in_the_order_of_their_parameters_and_as_a_table(bus: BusClient, jobs: str) -> None:
-    parameters = [*numbers(20), {"number": float("nan")}]
+    parameters = [*numbers(20), {"number": object()}]
     with squares(bus, jobs, bad=3):
         sweep = bus.map(jobs, iter(parameters), under_way=7)
         points = list(sweep)
@@ -156,16 +156,56 @@ def test_thousands_of_jobs_in_flight_each_get_their_result(bus: BusClient, jobs:
         assert [point.json()["square"] for point in points] == [number**2 for number in range(1_500)]
 
 
-def test_jobs_are_written_if_the_program_exits_without_waiting(start: Start, bus: BusClient, jobs: str) -> None:
+@pytest.mark.parametrize(
+    ("statements", "count", "warning"),
+    [
+        ("with BusClient.connect() as bus: bus.map(jobs, points, under_way=20)", 50, ""),
+        ("BusClient.connect().map(jobs, points, under_way=20)", 50, ""),
+        ("import os; BusClient.connect().map(jobs, points, under_way=20); os._exit(0)", 50, ""),
+        ("asyncio.run(main(closes=True))", 50, ""),
+        ("asyncio.run(main(closes=False))", 50, ""),
+        ("BusClient.connect().map(jobs, points, under_way=20).cancel()", 20, ""),
+        ("BusClient.connect().map(jobs, iter(points), under_way=20)", 20, "with its iterator unfinished"),
+        ("BusClient.connect().map(jobs, points, under_way=20); 1 / 0", 20, "30 jobs of a sweep"),
+        ("with BusClient.connect() as bus: bus.map(jobs, points, under_way=20); 1 / 0", 20, "30 jobs of a sweep"),
+        ("BusClient.connect().map(jobs, [*points, {'x': object()}])", 50, "were refused"),
+    ],
+)
+def test_a_normal_end_submits_the_rest(
+    start: Start, bus: BusClient, jobs: str, statements: str, count: int, warning: str
+) -> None:
     program = f"""
-from arqonbus import BusClient
-with BusClient.connect() as bus:
-    bus.map({jobs!r}, [{{"number": number}} for number in range(50)])
+import asyncio
+from arqonbus import AsyncBusClient, BusClient
+jobs, points = {jobs!r}, {numbers(50)}
+async def main(closes):
+    bus = await AsyncBusClient.connect()
+    await bus.map(jobs, points, under_way=20)
+    if closes:
+        await bus.close()
+{statements}
 """
-    with start(program) as process:
-        assert process.wait(30) == 0
+    _, errors = start(program).communicate(timeout=60)
+    assert warning in errors and bool(warning) == bool(errors), errors
     with bus.consume(jobs, start="earliest", stop_at_end=True) as stored:
-        assert [job.json() for job in stored] == numbers(50)
+        assert [job.json() for job in stored] == numbers(count)
+
+
+def test_a_rerun_that_does_not_wait_retries_the_failed_points(local_bus: LocalBus, bus: BusClient, jobs: str) -> None:
+    with squares(bus, jobs, bad=3):
+        bus.map(jobs, numbers(5), name="squares").rows()
+    with local_bus.connect() as other:
+        other.map(jobs, numbers(6), name="squares", under_way=2)
+    assert [job.retry_of for job in bus.list_jobs(jobs, state="open")] == [3, None]
+
+
+def test_a_handlers_sweep_is_submitted_before_its_result(bus: BusClient, jobs: str) -> None:
+    following = bus.create_topic(f"next-{jobs}").name
+    bus.register_operator("fan-out")
+    bus.subscribe(jobs, lambda own, _: own.map(following, numbers(9), under_way=2) and None)
+    bus.start()
+    bus.submit(jobs, {}).result(30)
+    assert bus.offset_at(following, 0, "latest") == 9
 
 
 def test_a_blocked_generator_does_not_hold_back_earlier_jobs(bus: BusClient, jobs: str) -> None:

@@ -1,10 +1,11 @@
 """Dataclasses and datetimes as payloads and results, and jobs that tests construct without a bus."""
 
 import asyncio
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
 from enum import Enum
-from typing import Any
+from typing import Any, TypedDict, cast
 
 import numpy
 import pytest
@@ -57,10 +58,10 @@ def test_a_dataclass_is_plain_json_and_is_restored_by_type(bus: BusClient, jobs:
     ("change", "error"),
     [
         ({"placed": "soon"}, "payload.placed is 'soon', expected datetime"),
-        ({"items": [{}]}, "payload.items[0].due is missing, and Item requires it"),
-        ({"items": [{"due": "2026-12-24", "size": 3}]}, "payload.items[0].size is 3, expected Size"),
-        ({"prices": {"1": True}}, "payload.prices.1 is True, expected float"),
-        ({"note": 5}, "payload.note is 5, expected str"),
+        ({"items": [{}]}, "payload.items[0].due is missing"),
+        ({"items": [{"due": "2026-12-24", "size": 3}]}, "payload.items[0].size is 3, expected 'small'"),
+        ({"prices": {"1": True}}, "payload.prices.1 is True, expected a valid number"),
+        ({"note": 5}, "payload.note is 5, expected a valid string"),
     ],
 )
 def test_a_mismatch_names_the_field(change: dict[str, Any], error: str) -> None:
@@ -71,7 +72,7 @@ def test_a_mismatch_names_the_field(change: dict[str, Any], error: str) -> None:
 
 def test_an_unencodable_field_is_named() -> None:
     with pytest.raises(Invalid, match=r"at \[0\]\.prices\.1:"):
-        new_event([Order(ORDER.placed, [], {1: float("nan")})])
+        new_event([Order(ORDER.placed, [], {1: cast(float, object())})])
 
 
 def test_an_array_field_gets_its_declared_dtype() -> None:
@@ -94,3 +95,21 @@ def test_a_constructed_job_records_what_the_handler_does() -> None:
         job.progress(-1)
     with pytest.raises(Invalid, match="not a JSON object"):
         JobMessage([1])
+
+
+class Options(TypedDict):
+    until: date
+
+
+@dataclass
+class Tree:
+    weights: NDArray[numpy.uint8]
+    branches: "Iterable[Tree]"
+    options: Options | None = None
+
+
+def test_types_that_pydantic_does_not_know_are_restored_at_any_depth() -> None:
+    leaf = {"weights": [2], "branches": [], "options": {"until": "20261224", "other": 1}}
+    [branch] = JobMessage({"weights": [1], "branches": [leaf]}).json(Tree).branches
+    assert (branch.weights.dtype.name, branch.branches) == ("uint8", [])
+    assert dict(branch.options or {}) == {"until": date(2026, 12, 24), "other": 1}

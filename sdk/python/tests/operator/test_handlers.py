@@ -64,12 +64,12 @@ def test_non_object_payload_fails_without_reaching_the_handler(bus: BusClient, j
     assert seen == [payload]
 
 
-def test_nan_in_a_result_is_rejected(bus: BusClient, jobs: str, serve: Serve) -> None:
+def test_an_unencodable_result_is_rejected(bus: BusClient, jobs: str, serve: Serve) -> None:
     def handle(own: BusClient, job: JobMessage) -> object:
         if job.payload["publishes"]:
             with pytest.raises(Invalid, match="payload"):
-                own.publish(jobs.replace(".jobs", ".results"), {"x": float("nan")})
-        return {"x": float("nan")}
+                own.publish(jobs.replace(".jobs", ".results"), {"x": object()})
+        return {"x": object()}
 
     serve(handle)
     for publishes in (True, False):
@@ -129,13 +129,13 @@ def test_return_value_is_the_result_if_none_was_published(bus: BusClient, jobs: 
     for name, payload in {"dict": b'{"x":1}', "text": b"text", "bytes": b"\x00\xff", "list": b"[1,2]"}.items():
         result = bus.submit(jobs, {"value": name}).result()
         assert (result.payload, result.schema) == (payload, "arqonbus.generic.result.v1")
-    assert error_of(bus, jobs, {"value": "none"}) == "the handler returned nothing and published no result"
+    assert bus.submit(jobs, {"value": "none"}).result().payload == b"null"
     assert "the result was rejected" in error_of(bus, jobs, {"value": "odd"})
 
 
 def test_returned_number_is_encoded_as_json(bus: BusClient, jobs: str, serve: Serve) -> None:
     values = [1.5, 7, True, numpy.float64(1.5), numpy.int64(7), numpy.bool_(True)]
-    unencodable = [float("nan"), numpy.float32("inf"), numpy.array([None])]
+    unencodable = [numpy.array([None])]
     serve(lambda _, job: [*values, *unencodable][job.payload["value"]])
     points = bus.map(jobs, [{"value": value} for value in range(len(values))])
     assert [point.json() for point in points] == [1.5, 7, True] * 2
@@ -346,3 +346,23 @@ def test_an_unknown_option_is_reported(local_bus: LocalBus, jobs: str, caplog: p
     misspelled, misplaced = caplog.messages
     assert misspelled == "subscribe: unknown option job_timout is ignored"
     assert "max_parallel_jobs" in misplaced
+
+
+def test_the_log_names_the_line_that_raised(
+    bus: BusClient, jobs: str, serve: Serve, caplog: pytest.LogCaptureFixture
+) -> None:
+    def helper() -> None:
+        raise ValueError
+
+    serve(lambda *_: helper())
+    error_of(bus, jobs, {})
+    assert f"raised ValueError at {__file__}:{helper.__code__.co_firstlineno + 1}, called from" in caplog.text
+
+
+def test_none_is_no_success_after_a_rejected_result(bus: BusClient, jobs: str, serve: Serve) -> None:
+    def handle(_: BusClient, job: JobMessage) -> None:
+        with pytest.raises(Invalid):
+            job.complete(bytes(2 << 20))
+
+    serve(handle)
+    assert error_of(bus, jobs, {}) == "the handler returned nothing and published no result"

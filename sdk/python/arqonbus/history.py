@@ -1,0 +1,119 @@
+"""The jobs of a queue with their results, as Arrow record batches."""
+
+from __future__ import annotations
+
+import importlib
+import os
+from collections.abc import Iterator
+from datetime import datetime, timedelta
+from pathlib import Path
+from typing import Any
+from uuid import uuid4
+
+from . import _core, values
+from .connection import Connection
+from .listing import time_ms
+from .sweep_base import check_queue
+
+CONVERTED_SIZE_MAX = 32 << 20
+"""A batch ends once its large or binary payloads have this many characters."""
+PAYLOADS = ("input", "result")
+
+
+class History:
+    """One row per job. Iterating yields `pyarrow.RecordBatch`es; DuckDB, Polars and pyarrow read it directly.
+
+    Each use reads the queue again. Rows come by partition, and roughly in the order of their offsets.
+    """
+
+    def __init__(self, connection: Connection, topic: str, since_ms: int, until_ms: int | None) -> None:
+        """Use `BusClient.history`."""
+        try:
+            self._arrow = arrow = importlib.import_module("pyarrow")
+        except ImportError:
+            raise ImportError("history needs pyarrow: pip install pyarrow") from None
+        self._connection, self._times = connection, (since_ms, until_ms)
+        self._queue = check_queue(connection.core.describe_topic(topic).wait())
+        text, integer = arrow.large_string(), arrow.int64()
+        self.schema = arrow.schema(
+            {
+                "partition": integer,
+                "offset": integer,
+                "job_id": text,
+                "submitted": arrow.timestamp("ms", "UTC"),
+                "input": text,
+                "result": text,
+                "outcome": text,
+                "error": text,
+                "version": text,
+                "attempts": integer,
+                "wait_seconds": arrow.float64(),
+                "run_seconds": arrow.float64(),
+                "sweep": text,
+                "parent": text,
+                "handed_to": text,
+                "retry_of": integer,
+            }
+        )
+
+    def __iter__(self) -> Iterator[Any]:
+        for partition in range(self._queue.partition_count):
+            reader = _core.History.open(self._connection.core, self._queue.name, partition, *self._times).wait()
+            while (columns := reader.next().wait()) is not None:
+                yield from self._batches(columns)
+
+    def _batches(self, columns: dict[str, list[Any]]) -> Iterator[Any]:
+        """Converts the payloads that are not JSON yet, and splits the rows where those are large."""
+        payloads = [columns[name] for name in PAYLOADS]
+        while columns["offset"]:
+            count = size = 0
+            while count < len(payloads[0]) and size < CONVERTED_SIZE_MAX:
+                for column in payloads:
+                    if type(column[count]) is _core.Event:
+                        event = _core.resolve_payload(self._connection.core, column[count]).wait()
+                        column[count] = values.dumps(values.value_of(event), form="exact").decode()
+                        size += len(column[count])
+                count += 1
+            yield self._arrow.RecordBatch.from_pydict(
+                {name: cells[:count] for name, cells in columns.items()}, self.schema
+            )
+            for cells in columns.values():
+                del cells[:count]
+
+    def __arrow_c_stream__(self, requested_schema: object = None) -> object:
+        return self._arrow.RecordBatchReader.from_batches(self.schema, self).__arrow_c_stream__(requested_schema)
+
+    def to_pandas(self) -> Any:
+        """Returns all rows as a DataFrame, with `input` and `result` as Python values instead of JSON text."""
+        table = self._arrow.Table.from_batches(self, self.schema)
+        frame, pandas = table.to_pandas(), importlib.import_module("pandas")
+        for name in PAYLOADS:
+            cells = [None if text is None else values.loads(text.encode()) for text in table[name].to_pylist()]
+            frame[name] = pandas.Series(cells, dtype=object)
+        return frame.sort_values(["partition", "offset"], ignore_index=True)
+
+    def to_parquet(self, file: str | os.PathLike[str]) -> None:
+        """Writes all rows, one batch at a time. The file is replaced only when that is complete."""
+        partial = Path(f"{os.fspath(file)}.{uuid4().hex[:8]}.partial")
+        try:
+            with importlib.import_module("pyarrow.parquet").ParquetWriter(partial, self.schema) as writer:
+                for batch in self:
+                    writer.write_batch(batch)
+            partial.replace(file)
+        finally:
+            partial.unlink(missing_ok=True)
+
+
+class HistoryMixin:
+    """The `history` method of both clients. It blocks, so with asyncio use it in a thread."""
+
+    _connection: Connection
+
+    def history(
+        self, topic: str, *, since: datetime | timedelta | None = None, until: datetime | timedelta | None = None
+    ) -> History:
+        """Returns the retained and archived jobs of a queue with their results. See `History`. Requires pyarrow.
+
+        `since` and `until` select by submission time; a `timedelta` means that long ago.
+        """
+        return History(self._connection, topic, time_ms("since", since) or 0, time_ms("until", until))

@@ -1,0 +1,180 @@
+"""`Task.map`: a sweep that is submitted at once, and that other processes can attach to."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from uuid import uuid4
+
+from .. import _core, tables
+from ..connection import logger
+from ..errors import AccessDenied, BusError, Invalid, NotFound
+from ..event import JobOptions, new_event
+from ..job import run_blocking
+from ..listing import JobFilter, Pager
+from ..progress import Progress
+from ..sweep import Sweep, SweepPoint
+from ..sweep_base import SWEEP_HEADER, SweepJob
+from .calls import Call, Origin
+
+if TYPE_CHECKING:
+    from .task import Task
+
+R_co = TypeVar("R_co", covariant=True)
+
+POINT_HEADER = "arqonbus-sweep-point"
+"""`INDEX/COUNT`: a job's position among the inputs of its map."""
+
+
+class EagerSweep(Sweep):
+    """A sweep of calls that are already encoded. An interrupt only ends the wait."""
+
+    name: str
+    calls: Sequence[Call[Any]]
+
+    def _event(self, job: SweepJob, options: JobOptions) -> _core.NewEvent:
+        call = self.calls[job.number]
+        own, point = call.task._job_options, f"{job.number}/{len(self.calls)}"
+        headers = {**own.get("headers", {}), **options.get("headers", {}), SWEEP_HEADER: self.name, POINT_HEADER: point}
+        if not own and not options:
+            return _core.NewEvent(call.payload, headers=headers)
+        return new_event(call.payload, **own | options | {"headers": headers})
+
+    async def _cancel_and_report(self) -> None:
+        self._line.clear()
+        print(f"{self.topic}: the jobs keep running; use attach({self.name!r}) to wait or cancel", file=sys.stderr)
+
+
+class TaskMap(Generic[R_co]):
+    """The jobs of `Task.map`. Iterating yields their values in input order, and raises at a job that failed."""
+
+    def __init__(self, task: Task[..., R_co, Any], sweep: EagerSweep, index: Any = None) -> None:
+        """Use `Task.map` or `Task.attach`."""
+        self._task, self._sweep, self._index = task, sweep, index
+        self.name = sweep.name
+        """For `Task.attach`, and the console's search."""
+
+    def __len__(self) -> int:
+        return len(self._sweep._points)
+
+    def __iter__(self) -> Iterator[R_co]:
+        return map(self._value, self._sweep)
+
+    def results(self) -> list[R_co]:
+        return list(self)
+
+    def as_completed(self) -> Iterator[tuple[int, R_co]]:
+        """Yields the index of each input with its value, as the jobs end."""
+        return ((point.number, self._value(point)) for point in self._sweep.as_completed())
+
+    def _value(self, point: SweepPoint) -> R_co:
+        if point.error is not None:
+            raise point.error
+        return cast(R_co, self._task._signature.decode_result(cast(_core.Event, point.result)))
+
+    def rows(self) -> list[dict[str, Any]]:
+        """Waits for all jobs, and returns the arguments, result and `error` of each. A failure does not raise."""
+        return run_blocking(self._sweep._rows(self._task._signature.decode_result))
+
+    def to_pandas(self) -> Any:
+        """Returns the rows as a DataFrame, with the index of the input if that was one."""
+        return tables.frame_of(self.rows(), self._index)
+
+    def cancel(self) -> int:
+        """Cancels the jobs that have not started, and returns their count."""
+        return self._sweep.cancel()
+
+    def __repr__(self) -> str:
+        return f"TaskMap({self.name!r}, {len(self)} jobs)"
+
+
+def _named(name: str) -> JobFilter:
+    header = f'"{SWEEP_HEADER}"'
+    return {"filter": f"{header} in event.headers && event.headers[{header}] == {json.dumps(name, ensure_ascii=False)}"}
+
+
+def submit(
+    task: Task[..., Any, Any], calls: Sequence[Call[Any]], name: str | None, version: str | None, progress: Progress
+) -> EagerSweep:
+    """Stores a job for each call. With a name, only for those without a successful result, of `version` if given."""
+    bus, queue, may_exist = task.app.bus, task._queue(), name is not None
+    if name is None and (origin := Origin.of_caller(bus)):
+        name, may_exist = origin.next_id(task.topic), origin.is_repeated
+    for option in {option for call in calls for option in call.task._job_options} & {"job_id", "event_id"}:
+        raise Invalid(f"{option} identifies a single job; give the map a name instead", "INVALID", field=option)
+    arguments = [call.arguments for call in calls]
+    sweep = EagerSweep(bus, bus._producer(queue.name), queue, arguments, name, version, 1, progress, False, {})
+    sweep.name, sweep.calls = name or f"{task.name}-{uuid4().hex[:12]}", calls
+    if may_exist:
+        sweep._expected_version = version or task.version
+        sweep._awaits_listed, sweep._listing = True, Pager(queue.name, None, _named(sweep.name))
+        try:
+            run_blocking(sweep._list_back_to(None))
+        except AccessDenied:
+            # A filter needs permission to read the jobs.
+            sweep._listing = Pager(queue.name, None, {})
+            run_blocking(sweep._list_back_to(None))
+    try:
+        if refusal := run_blocking(sweep._submit_rest()):
+            raise refusal
+    except BaseException as problem:
+        problem.add_note(
+            f"The jobs of {sweep.name!r} that were stored will run. A map with a name can be repeated safely."
+        )
+        raise
+    finally:
+        sweep._line.clear()
+    return sweep
+
+
+def attach(task: Task[..., Any, Any], name: str, progress: Progress) -> EagerSweep:
+    bus, topic = task.app.bus, task.topic
+    jobs = {(job.partition, job.offset): job for job in bus.list_jobs(topic, **_named(name)) if job.retry_of is None}
+    if not jobs:
+        raise NotFound(f"{topic} has no jobs of a map named {name!r}", "TARGET_NOT_FOUND", field="name")
+    found, expected_count = [], len(jobs)
+    for event in _read(task, sorted(jobs)):
+        index, count = map(int, event.headers.get(POINT_HEADER, "0/0").split("/"))
+        found.append((index, event.time_ms, (event.partition, event.offset), _arguments(task, event)))
+        expected_count = max(expected_count, count)
+    if len(found) < expected_count:
+        reason = "it is still being submitted, was interrupted, or is past the queue's retention"
+        raise BusError(
+            f"{name!r} has only {len(found)} of its {expected_count} jobs: {reason}", "INCOMPLETE", True, "name"
+        )
+    found.sort(key=lambda job: job[:3])
+    if any(job[0] != number for number, job in enumerate(found)):
+        logger.warning("%r was not submitted from one list of inputs, so its order is unknown; use rows()", name)
+    producer, arguments = bus._core.producer(topic).wait(), [job[3] for job in found]
+    sweep = EagerSweep(bus, producer, bus.describe_topic(topic), arguments, None, None, 1, progress, False, {})
+    sweep.name, sweep._parameters, sweep._points = name, None, [None] * len(found)
+    for number, (_, time_ms, (partition, offset), given) in enumerate(found):
+        run = partition, jobs[partition, offset].latest_run or offset
+        sweep._listed_ms[run] = time_ms
+        sweep._await(SweepJob(number, given, None), run)
+    return sweep
+
+
+def _read(task: Task[..., Any, Any], positions: list[tuple[int, int]]) -> Iterator[_core.Event]:
+    """The jobs at these sorted partitions and offsets."""
+    bus, wanted, lasts = task.app.bus, set(positions), dict(positions)
+    for partition, first in dict(reversed(positions)).items():
+        with bus.consume(
+            task.topic, start=first, partitions=[partition], stop_at_end=True, payload_references=True
+        ) as events:
+            for event in events:
+                if (partition, event.offset) in wanted:
+                    yield event if event.payload else bus.resolve_payload(event)
+                if event.offset >= lasts[partition]:
+                    break
+
+
+def _arguments(task: Task[..., Any, Any], job: _core.Event) -> dict[str, Any]:
+    parsed: dict[str, Any] = job.json()
+    try:
+        return task._signature.decode(job.payload, parsed)
+    except Invalid:
+        # The function has changed since.
+        return parsed

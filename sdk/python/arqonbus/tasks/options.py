@@ -1,0 +1,168 @@
+"""The options of a task, and how they are applied to its queue."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Literal, cast
+
+from .._core import Topic
+from ..client import BusClient
+from ..connection import logger
+from ..errors import AccessDenied, BusError, Invalid, NotFound
+from ..event import JobOptions, Seconds, new_event
+from ..operator import check_subscription
+from ..queues import QueueChange, normalized
+from ..schedules import CatchUp, Overlap
+
+ATTEMPTS_MIN = 5
+"""A job also uses an attempt when its worker dies, so a queue allows more than `retries` may need."""
+
+
+class TaskOptions(QueueChange, total=False):
+    """Options of `App.task`. Those of `QueueChange`, such as `rate` and `concurrency`, apply across all workers."""
+
+    name: str
+    """The operator type. Jobs go to `NAME.jobs`. Default: the function's name."""
+    version: str
+    """Recorded on every result, and selects the workers of a replay. Default: `1`."""
+    needs: Sequence[str]
+    """Only a worker with all these labels runs the task."""
+    priority: int
+    ttl: Seconds
+    retries: int
+    """How often a job runs again after an exception. Default: 0, or 3 with `retry_on`."""
+    retry_on: type[BaseException] | tuple[type[BaseException], ...]
+    """The exceptions to retry. Default: `Exception`."""
+    backoff: Seconds
+    backoff_max: Seconds
+    timeout: Seconds
+    """The job fails if the function takes longer. Default: 1 hour."""
+    lease: Seconds
+    linger: Seconds
+    """How long a batch waits for more jobs. Default: 10 ms."""
+    parallelism: int
+    """Concurrent calls in one process. Default: 32 if `async`, 1 if batched or with several processes, else 4."""
+    partitions: int
+    """For a new queue. Default: 1."""
+    schedule: str
+    """A cron expression. The job has the default arguments."""
+    zone: str
+    overlap: Overlap
+    catch_up: CatchUp
+    replays: Literal["no", "also", "only"]
+    replay_safe: bool
+    tracebacks: bool
+    capture_logging: bool
+
+
+def _pick(options: Mapping[str, Any], *names: str) -> Any:
+    return {name: options[name] for name in names if name in options}
+
+
+def job_options(options: TaskOptions) -> JobOptions:
+    return cast(JobOptions, _pick(options, "needs", "priority", "ttl"))
+
+
+def subscribe_options(options: TaskOptions) -> dict[str, Any]:
+    same = (
+        "backoff",
+        "backoff_max",
+        "lease",
+        "batch_size",
+        "linger",
+        "replays",
+        "replay_safe",
+        "tracebacks",
+        "capture_logging",
+    )
+    retrying = {"retries": _retries(options), "retry_on": options.get("retry_on", Exception)}
+    return {"job_timeout": options.get("timeout", 3_600.0), **retrying, **_pick(options, *same)}
+
+
+def _retries(options: TaskOptions) -> int:
+    return options.get("retries", 3 if "retry_on" in options else 0)
+
+
+def check(options: TaskOptions) -> None:
+    """Raises `Invalid` for the mistakes that can be found without a bus."""
+    known = sorted({*TaskOptions.__annotations__, "batch_size"})
+    for name in options.keys() - known:
+        raise Invalid(f"{name} is not a task option; expected one of {', '.join(known)}", "INVALID", field=name)
+    for name, text in _pick(options, "name", "version", "schedule").items():
+        if not isinstance(text, str):
+            raise Invalid(f"{name} is {text!r}, it must be a string", "INVALID", field=name)
+    for name in () if "schedule" in options else _pick(options, "zone", "overlap", "catch_up"):
+        raise Invalid(f"{name}: needs schedule", "INVALID", field=name)
+    check_subscription(subscribe_options(options))
+    normalized(_pick(options, *QueueChange.__annotations__))
+    new_event(**job_options(options))
+
+
+def open_queue(bus: BusClient, topic: str, options: TaskOptions) -> Topic:
+    """Returns the task's queue, and creates it if it is missing."""
+    with suppress(NotFound):
+        return bus.describe_topic(topic)
+    attempts_max = max(ATTEMPTS_MIN, _retries(options) + 1)
+    try:
+        queue = bus.create_topic(topic, partitions=options.get("partitions", 1), attempts_max=attempts_max)
+    except AccessDenied as problem:
+        command = (
+            f"arqon topic create {topic} --attempts-max {attempts_max} && arqon queue set {topic} --large-payloads"
+        )
+        message = f"{topic} does not exist, and cannot be created ({problem}); ask an administrator to run `{command}`"
+        raise NotFound(message, "TARGET_NOT_FOUND", field="topic") from None
+    bus.configure_queue(topic, **{"large_payloads": True} | _pick(options, *QueueChange.__annotations__))
+    return queue
+
+
+def apply(bus: BusClient, name: str, queue: Topic, options: TaskOptions) -> None:
+    """Sets the limits and the schedule that a task declares. Without permission, they must be set already."""
+    topic, needed = queue.name, _retries(options) + 1
+    if queue.attempts_max < needed:
+        advice = f"run `arqon topic alter {topic} --attempts-max {needed}`"
+        raise Invalid(
+            f"retries: {topic} allows only {queue.attempts_max} attempts; {advice}", "INVALID", field="retries"
+        )
+    settings, declared = bus.queue_settings(topic), normalized(_pick(options, *QueueChange.__annotations__))
+    if change := {field: value for field, value in declared.items() if getattr(settings, field) != value}:
+        try:
+            bus.configure_queue(topic, **change)
+        except AccessDenied as problem:
+            raise _unapplied(name, str(change), f"arqon queue set {topic}", problem) from None
+        logger.info("%s: set %s", topic, change)
+    if "schedule" in options:
+        _set_schedule(bus, name, topic, options)
+        return
+    with suppress(BusError):
+        if any((it.name, it.topic, it.paused) == (name, topic, False) for it in bus.schedules()):
+            logger.warning(
+                "%s declares no schedule, but one still runs; end it with `arqon schedule delete %s`", name, name
+            )
+
+
+def _set_schedule(bus: BusClient, name: str, topic: str, options: TaskOptions) -> None:
+    timing = {"cron": options["schedule"], **_pick(options, "zone", "overlap", "catch_up")}
+    try:
+        known = next((schedule for schedule in bus.schedules() if schedule.name == name), None)
+    except AccessDenied as problem:
+        advice = "connect to a node, or replace the option with `arqon schedule set`"
+        raise Invalid(
+            f"schedule: cannot check that of {name} ({problem}); {advice}", "INVALID", field="schedule"
+        ) from None
+    if known is not None and known.topic != topic:
+        raise Invalid(f"schedule: the name {name} is taken by a schedule of {known.topic}", "INVALID", field="schedule")
+    try:
+        bus.set_schedule(name, topic, **timing, **job_options(options))
+    except AccessDenied as problem:
+        if any(getattr(known, field, None) != value for field, value in timing.items()):
+            flags = " ".join(f"--{field.replace('_', '-')} {shlex.quote(value)}" for field, value in timing.items())
+            raise _unapplied(
+                name, str(timing), f"arqon schedule set {name} --topic {topic} {flags} --payload '{{}}'", problem
+            ) from None
+
+
+def _unapplied(name: str, declared: str, command: str, problem: AccessDenied) -> AccessDenied:
+    message = f"{name} declares {declared}, which cannot be set ({problem}); ask an administrator to use `{command}`"
+    return AccessDenied(message, problem.code, field=problem.field)

@@ -1,0 +1,94 @@
+"""One process of the `worker` command."""
+
+from __future__ import annotations
+
+import importlib
+import logging
+import math
+import select
+import socket
+import sys
+import threading
+import time
+from argparse import Namespace
+from collections.abc import Sequence
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+from ..connection import logger
+from ..errors import Invalid
+from ..event import seconds
+from ..job import blocking, run_blocking
+from ..running import Run
+from ..signals import stop_handlers
+from .app import THREAD_COUNT, App
+from .options import subscribe_options
+
+# A process sends these to its supervisor, which closes the socket to stop it.
+READY, RETIRING = b"R", b"X"
+POLL_SECONDS = 0.1
+
+
+def load(target: str) -> App:
+    """Imports `MODULE:NAME` or `FILE.py:NAME`. The name defaults to `app`."""
+    module, _, name = target.partition(":")
+    if module.endswith(".py"):
+        sys.path.insert(0, str(Path(module).resolve().parent))
+        module = Path(module).stem
+    try:
+        app = getattr(importlib.import_module(module), name or "app", None)
+    except ModuleNotFoundError as problem:
+        if not f"{module}.".startswith(f"{problem.name}."):
+            raise
+        raise Invalid(f"cannot import {module} from {sys.path[0]}", "INVALID", field="app") from None
+    if not isinstance(app, App):
+        raise Invalid(f"{module} has no App named {name or 'app'}", "INVALID", field="app")
+    return app
+
+
+def serve(arguments: Namespace, supervisor: socket.socket) -> None:
+    app = load(arguments.app)
+    # After the import, so that the application's own configuration wins.
+    logging.basicConfig(level=arguments.log_level.upper(), format="%(asctime)s %(levelname)s [%(process)d] %(message)s")
+    thread_count = THREAD_COUNT if arguments.processes == 1 else 1
+    operators = app._operators(arguments.task, arguments.label, arguments.replays, thread_count)
+    runs, threads = [], []
+    with ExitStack() as signals:
+        for task, operator in operators.items():
+            # If one call hangs, the others may still take their time. `_watch` applies the drain time of a stop.
+            drain = seconds(subscribe_options(task._options)["job_timeout"]) + arguments.drain
+            runs.append(run := run_blocking(operator._operator.open(blocking, drain)))
+            threads.append(threading.Thread(target=operator._serve, args=(run, False, None), daemon=True))
+            signals.enter_context(run.signals(True, 0))
+        logger.info("running %s", ", ".join(f"{task.name}@{task.version}" for task in operators))
+        # Before any job runs, since one that crashes the process is no failure to start.
+        _notify(supervisor, READY)
+        for thread in threads:
+            thread.start()
+        _watch(runs, threads, supervisor, arguments.drain)
+    for run in runs:
+        if not run.is_stuck:
+            run.check()
+
+
+def _notify(supervisor: socket.socket, message: bytes) -> None:
+    with suppress(OSError):
+        supervisor.send(message)
+
+
+def _watch(runs: Sequence[Run], threads: Sequence[threading.Thread], supervisor: socket.socket, drain: float) -> None:
+    """Ends all runs once one ends or a stop is requested, and waits for them."""
+    deadline, is_retiring = math.inf, False
+    while running := [thread for thread in threads if thread.is_alive()]:
+        running[0].join(POLL_SECONDS)
+        if stop_handlers.total or select.select([supervisor], [], [], 0)[0]:
+            deadline = min(deadline, time.monotonic() + drain)
+        if deadline < math.inf or any(run.shutdown.has_begun for run in runs):
+            for run in runs:
+                run.shutdown.begin()
+        if not is_retiring and (is_retiring := any(run.is_stuck for run in runs)):
+            logger.error("a task still runs after its timeout; this process finishes its other jobs and is replaced")
+            _notify(supervisor, RETIRING)
+        if time.monotonic() > deadline:
+            for run in runs:
+                run.shutdown.end_drain()

@@ -1,0 +1,209 @@
+"""A task's arguments and result as JSON. A value that would not arrive as it was sent is refused."""
+
+from __future__ import annotations
+
+import inspect
+import json
+import math
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from datetime import date
+from inspect import Parameter
+from types import UnionType
+from typing import Any, Union, get_args, get_origin, get_type_hints
+
+from .. import _core, arrays, tables, values
+from ..errors import Invalid
+from ..event import new_event
+from ..typed import Reader, object_type
+from .calls import Call
+from .equality import check_equal
+
+Arguments = dict[str, Any]
+"""By parameter name. `*args` is one list, and `**kwargs` are spread."""
+
+
+class Signature:
+    """The types of one job. A batched function has a list of each."""
+
+    def __init__(self, name: str, function: Callable[..., Any], is_batched: bool) -> None:
+        self._name, self._signature = name, inspect.signature(function)
+        try:
+            hints = get_type_hints(function, include_extras=True)
+        except NameError as problem:
+            message = f"cannot resolve the annotations of {name}: {problem}; import or define it at module level"
+            raise Invalid(message, "INVALID", field=name) from None
+        if is_batched:
+            hints = {field: _element(f"{name}: {field}", hint) for field, hint in hints.items()}
+        every = self._signature.parameters.values()
+        self._parameters = {it.name: it for it in every if it.kind is not Parameter.VAR_KEYWORD}
+        self._keywords = next((it.name for it in every if it.kind is Parameter.VAR_KEYWORD), None)
+        self._variadic = next((it.name for it in every if it.kind is Parameter.VAR_POSITIONAL), None)
+        self._has_positional = any(it.kind in (it.POSITIONAL_ONLY, it.VAR_POSITIONAL) for it in every)
+        self.names = list(self._parameters)
+        if is_batched and (self._keywords or self._variadic or not self.names):
+            raise Invalid(f"{name} is batched, so it needs named parameters only", "INVALID", field="batch_size")
+        self._required = [
+            it.name for it in self._parameters.values() if it.default is it.empty and it.name != self._variadic
+        ]
+        kinds = {field: hints.get(field, Any) for field in self.names}
+        self.is_first_untyped = next(iter(kinds.values()), None) in (Any, list, list[Any])
+        if self._variadic:
+            kinds[self._variadic] = list.__class_getitem__(kinds[self._variadic])
+        self._arguments = Reader(object_type(name, kinds, ()), "")
+        self._others = Reader(dict.__class_getitem__((str, hints.get(self._keywords or "", Any))), "")
+        self._result = Reader(_final(hints.get("return", Any)), "result")
+
+    # Arguments
+
+    def bind(self, positional: Sequence[Any], keywords: Mapping[str, Any]) -> Arguments:
+        if len(positional) == 1 and not keywords and self.names and self.names[0] != self._variadic:
+            return {self.names[0]: positional[0]}
+        self._check_known(keywords)
+        try:
+            arguments = dict(self._signature.bind_partial(*positional, **keywords).arguments)
+        except TypeError as problem:
+            raise Invalid(f"{self._name}: {problem}", "INVALID", field="arguments") from None
+        others: Arguments = arguments.pop(self._keywords or "", {})
+        return arguments | others
+
+    def bind_item(self, item: Any) -> Arguments:
+        """The arguments for an item of `map`: a dict of them, a tuple of them, or the first one."""
+        if isinstance(item, Mapping):
+            is_only = len(self.names) == 1 and not self._keywords
+            if list(item) == self.names if is_only else not self.names or item.keys() & self.names:
+                return self.bind_row(item)
+        elif (
+            isinstance(item, tuple)
+            and len(self.names) > 1
+            and set(fields := getattr(item, "_fields", ())) & set(self.names)
+        ):
+            # `DataFrame.itertuples` adds the index.
+            return self.bind_row({name: cell for name, cell in zip(fields, item) if name != "Index"})
+        elif isinstance(item, tuple) and (len(self._required) > 1 or self._variadic):
+            return self.bind(item, {})
+        return self.bind((item,), {})
+
+    def bind_row(self, row: Mapping[str, Any]) -> Arguments:
+        """Converts the cells of a table, whose integers may have become floats or text."""
+        arguments = {}
+        for name, cell in row.items():
+            if name not in self._parameters:
+                arguments[name] = cell
+            elif tables.is_blank(cell) or (isinstance(cell, str) and not cell):
+                arguments |= self._blank(name, cell)
+            else:
+                arguments |= self._cell(name, cell)
+        return arguments
+
+    def _cell(self, name: str, cell: Any) -> Arguments:
+        # pandas reads dates as timestamps.
+        if isinstance(cell, arrays.class_of("pandas", "Timestamp")) and cell == cell.normalize():
+            with suppress(Invalid):
+                if type(day := self._arguments.convert({name: cell.date().isoformat()})[name]) is date:
+                    return {name: day}
+        return self._arguments.convert({name: cell}) if type(cell) in (str, float) else {name: cell}
+
+    def _blank(self, name: str, cell: Any) -> Arguments:
+        """The first that the parameter allows: the cell, `None`, NaN, its default or the empty text."""
+        is_required = name in self._required
+        for value in [None if tables.is_missing(cell) else cell, None, math.nan] + [""] * is_required:
+            with suppress(Invalid):
+                # `Path("")` is no blank.
+                if isinstance(converted := self._arguments.convert({name: value})[name], type(value)):
+                    return {name: converted}
+        if is_required:
+            raise Invalid(f"{name} is blank; give the parameter a default, or allow None", "INVALID", field=name)
+        return {}
+
+    def encode(self, arguments: Arguments, joined: str | None = None) -> bytes:
+        """The payload of a job. The parameter `joined` gets its value later."""
+        self._check_known(arguments)
+        self.check_complete(arguments if joined is None else arguments | {joined: None})
+        # The members of a union may differ only in their unset fields.
+        with suppress(Invalid):
+            return self._encode(arguments, "sparse")
+        return self._encode(arguments, "exact")
+
+    def _encode(self, arguments: Arguments, form: values.Form) -> bytes:
+        payload = values.dumps(arguments, form=form, root="")
+        try:
+            received = self.decode(payload, values.loads(payload) if self._keywords else {})
+        except (TypeError, AttributeError) as problem:
+            names = ", ".join(arguments)
+            raise Invalid(
+                f"{names}: a validator does not accept its own output: {problem}", "INVALID", field=names
+            ) from problem
+        check_equal(arguments, received, "")
+        return payload
+
+    def decode(self, payload: bytes | None, parsed: Mapping[str, Any]) -> Arguments:
+        """Validates the arguments that a job has. `payload` is their JSON, if they came in that form."""
+        arguments: Arguments = self._arguments.convert(parsed) if payload is None else self._arguments.read(payload)
+        if others := {name: value for name, value in parsed.items() if name not in self._parameters}:
+            if self._keywords:
+                arguments |= self._others.convert(others)
+            # Any job may have this field.
+            others.pop("job_id", None)
+            self._check_known(others)
+        return arguments
+
+    def _check_known(self, arguments: Mapping[str, Any]) -> None:
+        for name in () if self._keywords else arguments.keys() - self._parameters.keys():
+            message = f"{name} is not a parameter of {self._name}({', '.join(self.names)})"
+            raise Invalid(message, "INVALID", field=str(name))
+
+    def check_complete(self, arguments: Arguments) -> None:
+        for name in self._required:
+            if name not in arguments:
+                raise Invalid(f"{name} is missing, and {self._name} requires it", "INVALID", field=name)
+
+    def columns(self, batch: Sequence[Arguments]) -> Arguments:
+        """The arguments of a batched function. A default is written for a batch of one, such as `(2,)`."""
+        defaults = {name: it.default for name, it in self._parameters.items()}
+        defaults |= {name: it[0] for name, it in defaults.items() if isinstance(it, list | tuple) and len(it) == 1}
+        return {name: [job.get(name, default) for job in batch] for name, default in defaults.items()}
+
+    def call(self, function: Callable[..., Any], arguments: Arguments) -> Any:
+        if not self._has_positional:
+            return function(**arguments)
+        bound = self._signature.bind_partial()
+        bound.arguments.update({name: arguments.pop(name) for name in self.names if name in arguments})
+        bound.apply_defaults()
+        return function(*bound.args, **bound.kwargs, **arguments)
+
+    # Results
+
+    def encode_result(self, value: Any) -> _core.NewEvent:
+        if arrays.is_array(value) and arrays.from_tensor(value).dtype.kind in "biufcV" and not hasattr(value, "mask"):
+            event = new_event(value, outcome="succeeded")
+            check_equal(value, self._result.convert(arrays.from_tensor(value)), "result")
+            return event
+        payload = values.dumps(value, form="exact", root="result")
+        check_equal(value, self._result.read(payload), "result")
+        return _core.NewEvent(payload, outcome="succeeded")
+
+    def decode_result(self, result: _core.Event) -> Any:
+        if result.headers.keys().isdisjoint((arrays.DTYPE_HEADER, values.CONTENT_HEADER)):
+            # A worker in another language may answer with plain text.
+            with suppress(json.JSONDecodeError, UnicodeDecodeError):
+                return self._result.read(result.payload)
+        return self._result.convert(values.value_of(result))
+
+
+def _element(field: str, kind: Any) -> Any:
+    """The type of one job's part of a batch."""
+    origin, is_result = get_origin(kind) or kind, field.endswith(" return")
+    if origin in (list, Sequence):
+        return next(iter(get_args(kind)), Any)
+    if is_result or kind is Any:
+        return Any
+    raise Invalid(f"{field} must be a list, with one item for each job of the batch", "INVALID", field="batch_size")
+
+
+def _final(kind: Any) -> Any:
+    """The type of a result, after any handover. An exception in a batch's results fails its job."""
+    members = get_args(kind) if get_origin(kind) in (Union, UnionType) else (kind,)
+    members = tuple(it for it in members if not (isinstance(it, type) and issubclass(it, BaseException)))
+    results = tuple(next(iter(get_args(it)), Any) if (get_origin(it) or it) is Call else it for it in members)
+    return Union[results or Any]  # noqa: UP007 - the members are known only at run time

@@ -1,0 +1,169 @@
+"""A function that `App.task` has decorated."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, Unpack
+
+from .. import tables
+from .._core import Topic
+from ..arrays import class_of
+from ..errors import Invalid
+from ..event import JobOptions, new_event
+from ..progress import Progress
+from . import mapping
+from .calls import Call, TaskHandle
+from .mapping import TaskMap
+from .options import TaskOptions, check, job_options, open_queue
+from .signature import Arguments, Signature
+
+if TYPE_CHECKING:
+    from .app import App
+
+P = ParamSpec("P")
+R_co = TypeVar("R_co", covariant=True)
+"""The value of a job."""
+Direct_co = TypeVar("Direct_co", covariant=True)
+"""What the function itself returns: that value, a coroutine, a `Call`, or a batch's list."""
+
+NAME = re.compile(r"[\w-]+(\.[\w-]+)*", re.ASCII)
+
+
+class Task(Generic[P, R_co, Direct_co]):
+    """A function whose calls can run as jobs. Calling it directly needs no bus."""
+
+    def __init__(self, app: App, function: Callable[P, Direct_co], options: TaskOptions) -> None:
+        """Use `App.task`."""
+        check(options)
+        functools.update_wrapper(self, function, updated=())
+        self.app, self.function, self._options = app, function, options
+        self.name, self.version = options.get("name") or function.__name__, options.get("version", "1")
+        self.topic, self._job_options = f"{self.name}.jobs", job_options(options)
+        if not NAME.fullmatch(self.name):
+            raise Invalid(
+                f"name is {self.name!r}; pass name= with ASCII letters, digits, '.', '-' and '_'",
+                "INVALID",
+                field="name",
+            )
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise Invalid(
+                f"{self.name} is a generator, but a job has one result; return a list", "INVALID", field=self.name
+            )
+
+    @functools.cached_property
+    def _signature(self) -> Signature:
+        """Built on first use, because an annotation may name a class that is defined later."""
+        return Signature(self.name, self.function, "batch_size" in self._options)
+
+    def _queue(self) -> Topic:
+        bus, queues = self.app.bus, self.app._queues
+        if self.topic not in queues:
+            queues[self.topic] = open_queue(bus, self.topic, self._options)
+        return queues[self.topic]
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Direct_co:
+        return self.function(*args, **kwargs)
+
+    def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskHandle[R_co]:
+        """Submits a job, and returns once it is fsynced on a quorum. Raises `Invalid`, naming a wrong argument."""
+        return self.call(*args, **kwargs).submit()
+
+    async def submit_async(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskHandle[R_co]:
+        return await self.call(*args, **kwargs).submit_async()
+
+    def options(self, **options: Unpack[JobOptions]) -> Self:
+        """Returns the task with these `JobOptions`, as in `count.options(delay=60).submit("a b")`."""
+        new_event(**options)
+        changed = object.__new__(type(self))
+        vars(changed).update(vars(self), _signature=self._signature, _job_options=self._job_options | options)
+        return changed
+
+    def call(self, /, *args: P.args, **kwargs: P.kwargs) -> Call[R_co]:
+        """Checks the arguments, and returns a job to hand over to, join or submit later."""
+        return self._call(self._signature.bind(args, kwargs))
+
+    def _call(self, arguments: Arguments) -> Call[R_co]:
+        return Call(self, arguments, self._signature.encode(arguments))
+
+    def join(self, calls: Iterable[Call[Any]], /, *args: Any, **kwargs: Any) -> Call[R_co]:
+        """Like `call`, but the first argument is the list of the results of `calls`, which are all of one task.
+
+        It runs once all have ended, and fails if one of them did.
+        """
+        members, arguments = list(calls), self._signature.bind((None, *args), kwargs)
+        if not all(
+            isinstance(it, Call) and it.members is None and it.task.topic == members[0].task.topic for it in members
+        ):
+            advice = "to mix tasks or joins, call a task that hands over to them"
+            raise Invalid(f"calls must all come from `call` of one task; {advice}", "INVALID", field="calls")
+        first = self._signature.names[0]
+        del arguments[first]
+        return Call(self, arguments, self._signature.encode(arguments, first), members)
+
+    def map(
+        self,
+        items: Iterable[Any] | tables.Table,
+        /,
+        *more: Iterable[Any],
+        name: str | None = None,
+        operator_version: str | None = None,
+        progress: Progress = True,
+    ) -> TaskMap[R_co]:
+        """Checks all items, submits a job for each, and returns once they are stored.
+
+        An item is the first argument, a tuple or dict of the arguments, a `Call`, or a DataFrame's row. Several
+        iterables give one argument each. Repeating a map with a `name` runs only what is new or has failed, and with
+        `operator_version` also what another version has answered.
+        """
+        if isinstance(items, str | bytes | Mapping):
+            raise Invalid(
+                f"items is {type(items).__name__}; expected a list with one item per job", "INVALID", field="items"
+            )
+        calls: list[Call[R_co]] = []
+        try:
+            for call in self._calls(items, more):
+                calls.append(call)  # noqa: PERF402 - an error reports the count
+        except Invalid as problem:
+            raise Invalid(
+                f"item {len(calls)}: {problem}; nothing was submitted", "INVALID", field=problem.field
+            ) from None
+        index = getattr(items, "index", None) if tables.is_pandas(items) else None
+        return TaskMap(self, mapping.submit(self, calls, name, operator_version, progress), index)
+
+    def _calls(self, items: Any, more: tuple[Iterable[Any], ...]) -> Iterator[Call[R_co]]:
+        signature, columns = self._signature, (items, *more)
+        rows: Iterable[Arguments] | None = None if more else tables.rows_of(items)
+        if any(isinstance(column, (class_of("pandas", "Series"), class_of("polars", "Series"))) for column in columns):
+            cells = ([None if tables.is_blank(cell) else cell for cell in row] for row in zip(*columns, strict=True))
+            rows = (signature.bind(row, {}) for row in cells)
+        if rows is not None:
+            yield from (self._call(signature.bind_row(row)) for row in rows)
+        elif more:
+            yield from (self._call(signature.bind(row, {})) for row in zip(*columns, strict=True))
+        else:
+            for item in items:
+                is_own = isinstance(item, Call) and item.task.topic == self.topic and item.members is None
+                yield item if is_own else self._call(signature.bind_item(item))
+
+    def attach(self, name: str, *, progress: Progress = True) -> TaskMap[R_co]:
+        """Returns the jobs that any process has submitted with `map` under this name. Submits nothing."""
+        return TaskMap(self, mapping.attach(self, name, progress))
+
+    def job(self, reference: str) -> TaskHandle[R_co]:
+        """Returns the latest run of the job with this `TaskHandle.reference` or `job_id`."""
+        bus = self.app.bus
+        if match := re.fullmatch(rf"{re.escape(self.topic)}/(\d{{1,9}})/(\d{{1,18}})", reference):
+            partition, offset = map(int, match.groups())
+            latest = bus.job_at(self.topic, partition, offset).status().latest_run
+            return TaskHandle(self, bus.job_at(self.topic, partition, latest or offset))
+        return TaskHandle(self, bus.job_by_id(self.topic, reference))
+
+    def __reduce__(self) -> str:
+        """Like a function, it is passed to a process pool by name."""
+        return self.function.__qualname__
+
+    def __repr__(self) -> str:
+        return f"Task({self.name}@{self.version})"

@@ -1,0 +1,146 @@
+//! One job with its result, and the columns that Python turns into an Arrow batch.
+
+use arqon_proto::{
+    JOB_ID_HEADER, Outcome, payload_error,
+    provenance::{HANDOVER_HEADER, HANDOVER_SCHEMA, JobLink, PARENT_HEADER},
+};
+use pyo3::{IntoPyObjectExt, prelude::*};
+use serde::de::IgnoredAny;
+
+use super::Stored;
+use crate::event::{CONTENT_HEADER, Event};
+
+const SWEEP_HEADER: &str = "arqonbus-sweep";
+const DTYPE_HEADER: &str = "arqonbus-dtype";
+
+/// JSON text, or an event whose payload Python must load or convert.
+enum Payload {
+    Json(String),
+    Other(Box<arqon_sdk::Event>),
+}
+
+impl Payload {
+    fn new(Stored { log, offset, record, .. }: &Stored<'_>) -> Self {
+        if let Ok(text) = str::from_utf8(record.payload)
+            && record.header(DTYPE_HEADER).is_none()
+            && (text.starts_with('{') || record.header(CONTENT_HEADER).is_none())
+            && serde_json::from_str::<IgnoredAny>(text).is_ok()
+        {
+            return Self::Json(text.to_owned());
+        }
+        Self::Other(Box::new(arqon_sdk::Event {
+            topic: log.topic.topic.as_str().into(),
+            partition: log.partition,
+            offset: *offset,
+            payload: record.payload.to_vec().into(),
+            headers: record.headers().map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+            ..Default::default()
+        }))
+    }
+}
+
+impl<'py> IntoPyObject<'py> for Payload {
+    type Target = PyAny;
+    type Output = Bound<'py, PyAny>;
+    type Error = PyErr;
+
+    fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
+        match self {
+            Self::Json(text) => text.into_bound_py_any(py),
+            Self::Other(event) => Event::from(*event).into_bound_py_any(py),
+        }
+    }
+}
+
+/// Defines `Row` and `Columns` from one list of fields. `history.py` describes them.
+macro_rules! columns {
+    ($($visibility:vis $name:ident: $kind:ty,)*) => {
+        #[derive(Default)]
+        pub(super) struct Row {
+            /// Whether it waits at this offset, and is appended again when it is due.
+            pub is_scheduled: bool,
+            $($visibility $name: $kind,)*
+        }
+
+        #[derive(Default, IntoPyObject)]
+        pub(super) struct Columns {
+            $($name: Vec<$kind>,)*
+        }
+
+        impl FromIterator<Row> for Columns {
+            fn from_iter<I: IntoIterator<Item = Row>>(rows: I) -> Self {
+                let mut columns = Self::default();
+                for row in rows {
+                    $(columns.$name.push(row.$name);)*
+                }
+                columns
+            }
+        }
+    };
+}
+
+columns! {
+    partition: u32,
+    pub offset: u64,
+    job_id: Option<String>,
+    submitted: u64,
+    input: Option<Payload>,
+    result: Option<Payload>,
+    outcome: &'static str,
+    error: Option<String>,
+    version: Option<String>,
+    attempts: u32,
+    wait_seconds: Option<f64>,
+    run_seconds: Option<f64>,
+    sweep: Option<String>,
+    parent: Option<String>,
+    handed_to: Option<String>,
+    retry_of: Option<u64>,
+}
+
+impl Row {
+    pub(super) fn new(job: &Stored<'_>) -> Self {
+        let (stamp, header) = (job.stamp.and_then(|stamp| stamp.job), |name| job.record.header(name));
+        // An edge copies the parent of its source.
+        let is_derived = job.stamp.is_some_and(|stamp| stamp.source.edge_id != 0);
+        Self {
+            is_scheduled: stamp.is_some_and(|stamp| stamp.due_ms > 0),
+            partition: job.log.partition,
+            offset: stamp.and_then(|stamp| stamp.origin).map_or(job.offset, |origin| origin.first),
+            job_id: header(JOB_ID_HEADER).map(str::to_owned),
+            submitted: job.time_ms,
+            input: Some(Payload::new(job)),
+            sweep: header(SWEEP_HEADER).map(str::to_owned),
+            parent: header(PARENT_HEADER).filter(|_| !is_derived).and_then(position),
+            retry_of: stamp.and_then(|stamp| stamp.retry_of),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn with_result(self, result: &Stored<'_>) -> Self {
+        let Stored { record, stamp, .. } = result;
+        let outcome = Outcome::of(stamp.map(|stamp| stamp.outcome).unwrap_or_default(), record.schema, record.payload);
+        let handed_to = record.header(HANDOVER_HEADER).filter(|_| record.schema == HANDOVER_SCHEMA).and_then(position);
+        let run_seconds = result.run_us.map(|run_us| run_us as f64 / 1e6);
+        let total_seconds = result.time_ms.saturating_sub(self.submitted) as f64 / 1e3;
+        Self {
+            result: (outcome.is_success() && handed_to.is_none()).then(|| Payload::new(result)),
+            outcome: if handed_to.is_some() { "handed-over" } else { outcome.as_str() },
+            error: (!outcome.is_success()).then(|| payload_error(record.payload)).flatten(),
+            version: stamp.map(|stamp| stamp.source.operator_version.clone()).filter(|version| !version.is_empty()),
+            attempts: stamp.map_or(0, |stamp| stamp.attempt),
+            wait_seconds: run_seconds.map(|run_seconds| (total_seconds - run_seconds).max(0.0)),
+            run_seconds,
+            handed_to,
+            ..self
+        }
+    }
+
+    pub(super) fn without_result(self, has_ended: bool, attempts: u32) -> Self {
+        Self { outcome: if has_ended { "unknown" } else { "unfinished" }, attempts, ..self }
+    }
+}
+
+fn position(link: &str) -> Option<String> {
+    JobLink::parse(link).map(|JobLink { topic, partition, offset, .. }| format!("{topic}/{partition}/{offset}"))
+}

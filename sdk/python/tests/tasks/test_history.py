@@ -1,0 +1,57 @@
+"""`bus.history`. The feature matrix also checks it on every path, including the archive."""
+
+import json
+from datetime import UTC, datetime
+from itertools import islice
+
+import duckdb
+import polars
+import pyarrow
+
+
+def test_each_job_has_one_row_however_it_ended(bus, jobs, tmp_path):
+    assert pyarrow.table(bus.history(jobs)).num_rows == 0
+    for name in "good", "good", "bad", "acked":
+        bus.submit(jobs, {"name": name}, job_id=name)
+    bus.submit(jobs, {"name": "cancelled"}, delay=600).cancel()
+    bus.submit(jobs, {"name": "scheduled"}, delay=600)
+    bus.submit(jobs, {"name": "delayed"}, delay=0.01)
+    bus.register_operator("historian", version="4")
+    for group in "first", "second":
+        with bus.worker(jobs, group=group, operator_id="historian") as worker:
+            for job in islice(worker, 4):
+                name = job.json()["name"]
+                job.ack() if name == "acked" else job.complete({"error" if name == "bad" else "by": group})
+    bus.failed_jobs(jobs).retry()
+    history = bus.history(jobs)
+    table = history.to_pandas()
+    assert [(row.offset, row.input["name"], row.outcome, row.result) for row in table.itertuples()] == [
+        (0, "good", "succeeded", {"by": "first"}),
+        (2, "bad", "failed", None),
+        (3, "acked", "unknown", None),
+        (4, "cancelled", "cancelled", None),
+        (5, "scheduled", "unfinished", None),
+        (6, "delayed", "succeeded", {"by": "first"}),
+        (8, "bad", "unfinished", None),
+    ]
+    assert (table.error[1], table.attempts[0], table.retry_of[6], table.version[0]) == ("first", 1, 2, "4")
+    assert table.run_seconds[0] > 0 and table.wait_seconds[0] > 0
+    history.to_parquet(tmp_path / "jobs.parquet")
+    assert polars.read_parquet(tmp_path / "jobs.parquet").equals(polars.DataFrame(history))
+    assert duckdb.sql("select count(*) from history").fetchall() == [(7,)]
+    retried = datetime.fromtimestamp(next(bus.list_jobs(jobs)).time_ms / 1_000, UTC)
+    assert [len(bus.history(jobs, **{bound: retried}).to_pandas()) for bound in ("since", "until")] == [1, 6]
+
+
+def test_results_in_reverse_order_find_their_jobs_in_bounded_batches(bus, jobs):
+    padding = "x" * 900_000
+    bus.publish_many(jobs, [{"n": n, "padding": padding * (n < 20)} for n in range(45)])
+    with bus.worker(jobs, parallelism=45) as worker:
+        for job in reversed(list(islice(worker, 45))):
+            job.complete({"n": job.event.offset, "padding": padding * (job.event.offset >= 20)})
+    batches = list(bus.history(jobs))
+    rows = [row for batch in batches for row in batch.to_pylist()]
+    assert sorted((json.loads(row["input"])["n"], json.loads(row["result"])["n"]) for row in rows) == [
+        (n, n) for n in range(45)
+    ]
+    assert max(batch.nbytes for batch in batches) < 20 << 20
