@@ -80,7 +80,7 @@ pub struct RunArgs {
     #[arg(long, value_name = "TIME", default_value = "60s")]
     #[arg(default_value_if("quick", "true", "5s"), value_parser = parse_seconds)]
     time: u64,
-    /// How long the load runs before it is measured; three times as long on Kafka
+    /// How long the load runs before it is measured; Kafka first gets eight times as long
     #[arg(long, value_name = "TIME", default_value = "8s")]
     #[arg(default_value_if("quick", "true", "1s"), value_parser = parse_time)]
     warm_up: Duration,
@@ -90,7 +90,7 @@ pub struct RunArgs {
     /// Start on an empty topic, and measure 5 s after 1 s by default; this is not a steady state
     #[arg(long)]
     quick: bool,
-    /// Memory limit of each server in MiB, including its page cache; also the retention size of a topic
+    /// Memory limit of each server in MiB, including its page cache; a topic retains half as much
     #[arg(long, value_name = "N", default_value_t = 2_048)]
     #[arg(value_parser = clap::value_parser!(u64).range(512..=1 << 19))]
     memory_mib: u64,

@@ -7,6 +7,8 @@
 //! | `work` | leasing and acknowledging jobs, compared with a nats-py pull consumer |
 //! | `handler` | an operator's CPU time per job with a trivial handler |
 //! | `map` | `bus.map` of trivial jobs, with a Python operator in another process, compared with `batches` |
+//! | `task` | the same jobs as a typed task with `python -m arqonbus worker`, compared with `map` |
+//! | `history` | writing the history of finished jobs to a Parquet file, which needs pyarrow |
 
 use std::{
     path::{Path, PathBuf},
@@ -31,15 +33,15 @@ use crate::{
 const PROGRAM: &str = include_str!("python/client.py");
 const BATCH: u64 = 1_000;
 const SIZE: usize = 1_024;
-const CASES: [&str; 5] = ["batches", "send", "work", "handler", "map"];
+const CASES: [&str; 7] = ["batches", "send", "work", "handler", "map", "task", "history"];
 
 /// Arguments of `python`.
 #[derive(Clone, Debug, clap::Args)]
-#[command(after_help = "Example:\n  python3 -m venv venv && venv/bin/pip install ./sdk/python nats-py\n  \
+#[command(after_help = "Example:\n  python3 -m venv venv && venv/bin/pip install ./sdk/python nats-py pyarrow\n  \
     arqon-bench python --python venv/bin/python\n\n\
     docs/bench/method.md explains the results.")]
 pub struct PythonArgs {
-    /// Run only these cases: batches, send, work, handler, map
+    /// Run only these cases: batches, send, work, handler, map, task, history
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', value_parser = CASES)]
     cases: Vec<String>,
     /// Events or jobs per round and client, in thousands
@@ -115,6 +117,12 @@ pub async fn run(args: PythonArgs) -> Result<Table, String> {
     if wants("map") {
         bench.map().await?;
     }
+    if wants("task") {
+        bench.task().await?;
+    }
+    if wants("history") {
+        bench.history().await?;
+    }
     Ok(Table::new(bench.lines.into_lines()))
 }
 
@@ -135,7 +143,7 @@ impl Bench<'_> {
                 own.push(self.python("batches", round).await?);
             }
         }
-        self.compare("batches", "Rust SDK", Target::AtLeast(0.8), &own, &others);
+        self.compare("batches", "Rust SDK", Some(Target::AtLeast(0.8)), &own, &others);
         Ok(())
     }
 
@@ -151,7 +159,7 @@ impl Bench<'_> {
                 own.push(self.python(case, round).await?);
             }
         }
-        self.compare(case, "nats-py, no fsync", Target::AtLeast(5.0), &own, &others);
+        self.compare(case, "nats-py, no fsync", Some(Target::AtLeast(5.0)), &own, &others);
         Ok(())
     }
 
@@ -195,14 +203,35 @@ impl Bench<'_> {
         Ok(())
     }
 
+    async fn task(&mut self) -> Result<(), String> {
+        let (mut own, mut others) = (Vec::new(), Vec::new());
+        for round in 0..self.args.rounds {
+            for is_own in [round % 2 == 0, round % 2 == 1] {
+                match is_own {
+                    true => own.push(self.python("task", round).await?),
+                    false => others.push(self.python_figures::<3>("map", self.args.rounds + round).await?[0]),
+                }
+            }
+        }
+        self.compare("task", "plain handler", None, &own, &others);
+        Ok(())
+    }
+
+    async fn history(&mut self) -> Result<(), String> {
+        let [seconds, size] = self.python_figures("history", 0).await?;
+        self.lines.push(Line::new("history", "time", seconds, "s"));
+        self.lines.push(Line::new("history", "peak memory", size / f64::from(1 << 20), "MiB").remark("whole process"));
+        Ok(())
+    }
+
     /// Reports both rates and the median per-round ratio, which is less noisy than the ratio of the medians.
-    fn compare(&mut self, case: &str, other: &str, target: Target, own: &[f64], others: &[f64]) {
+    fn compare(&mut self, case: &str, other: &str, target: Option<Target>, own: &[f64], others: &[f64]) {
         let rate = |seconds: &[f64]| self.count as f64 / median(seconds);
         let ratios: Vec<f64> = own.iter().zip(others).map(|(own, other)| other / own).collect();
         let lines = vec![
             Line::new(case, "Python SDK", rate(own), "1/s"),
             Line::new(case, other, rate(others), "1/s"),
-            Line::new(case, "ratio", median(&ratios), "x").target(target),
+            target.into_iter().fold(Line::new(case, "ratio", median(&ratios), "x"), Line::target),
         ];
         self.lines.extend(lines);
     }
@@ -215,7 +244,7 @@ impl Bench<'_> {
     /// Runs one case of the Python script and returns the numbers that it prints.
     async fn python_figures<const N: usize>(&self, case: &str, round: u32) -> Result<[f64; N], String> {
         let topic = match case {
-            "work" | "handler" | "map" => format!("{case}{round}.jobs"),
+            "work" | "handler" | "map" | "task" | "history" => format!("{case}{round}.jobs"),
             "batches" | "send" => format!("{case}{round}.events"),
             _ => format!("{case}{round}"),
         };

@@ -124,6 +124,14 @@ impl Case {
         matches!(self.work, Work::Load(_))
     }
 
+    /// Whether `next` can run on this case's servers and topic, which saves filling another one.
+    pub fn shares_servers(&self, next: &Self) -> bool {
+        let setup = |case: &Self| {
+            (case.nodes, case.partitions, case.size, case.json.is_some(), case.is_websocket, case.round_trip)
+        };
+        setup(self) == setup(next) && !self.is_queue() && !next.is_queue()
+    }
+
     pub fn is_queue(&self) -> bool {
         matches!(self.work, Work::Jobs(_) | Work::LimitedJobs)
     }

@@ -3,7 +3,9 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::{
-    Build, Comparison, RunArgs, cases, delay, page,
+    Build, Comparison, RunArgs,
+    cases::{self, Case},
+    delay, page,
     report::{CONTROL, Report},
     side::System,
     text,
@@ -58,18 +60,21 @@ pub async fn run(comparison: Comparison) -> Result<String, String> {
     }
 
     let mut order: Vec<&System> = systems.iter().collect();
-    for group in chosen.chunk_by(|_, next| next.is_load()) {
+    for group in chosen.chunk_by(Case::shares_servers) {
         for _ in 0..args.rounds {
-            for &system in order.iter().filter(|system| system.runs(&group[0], has_peers)) {
+            for &system in &order {
+                let cases: Vec<_> = group.iter().copied().filter(|case| system.runs(case, has_peers)).collect();
+                if cases.is_empty() {
+                    continue;
+                }
                 disk.measure()?;
-                let cases = group.iter().copied().filter(|case| system.runs(case, has_peers)).collect();
                 let limits_memory = report.memory_limit_mib.is_some();
-                let turn = Turn { args: args.clone(), system: system.clone(), cases, limits_memory };
+                let turn = Turn { args: args.clone(), system: system.clone(), cases: cases.clone(), limits_memory };
                 match turn.run().await {
                     Ok(rounds) => {
-                        group.iter().zip(rounds).for_each(|(case, round)| report.add(*case, system.name(), round))
+                        cases.iter().zip(rounds).for_each(|(case, round)| report.add(*case, system.name(), round))
                     }
-                    Err(error) => report.fail(format!("{} on {}: {error}", group[0].name, system.name())),
+                    Err(error) => report.fail(format!("{} on {}: {error}", cases[0].name, system.name())),
                 }
             }
             order.reverse();

@@ -22,9 +22,11 @@ use crate::{
 };
 
 /// One trial of a client setting, or one step of filling the topic.
-const STEP: Schedule = Schedule { warm_up: Duration::ZERO, seconds: 2, rate: None };
+const STEP: Schedule = Schedule { warm_up: Duration::ZERO, seconds: 3, rate: None };
 /// A slow side is measured before its topic is full.
-const FILL_TIME_MAX: Duration = Duration::from_secs(30);
+const FILL_TIME_MAX: Duration = Duration::from_secs(180);
+/// Kafka's topic is filled for at least this many warm-up times, while the JVMs compile their code.
+const JVM_WARM_UP_COUNT: u32 = 8;
 /// Small, because jobs fill a queue slowly. Two segments, so that the jobs in flight never block retention.
 const QUEUE_RETENTION_SIZE: u64 = 128 << 20;
 /// A device may still be discarding blocks after the file system has been synced.
@@ -51,7 +53,7 @@ pub fn cgroup(args: &RunArgs, server: usize) -> Result<Cgroup, String> {
 pub struct Turn {
     pub args: RunArgs,
     pub system: System,
-    /// A case, and the loads that follow it.
+    /// They run in order, on the same servers and topic.
     pub cases: Vec<Case>,
     pub limits_memory: bool,
 }
@@ -95,18 +97,18 @@ impl Turn {
 
     async fn measure(&self, dir: &Path, cgroups: &[Cgroup]) -> Result<Vec<Round>, String> {
         let (args, first) = (&self.args, self.cases[0]);
-        let retention_size = if first.is_queue() { QUEUE_RETENTION_SIZE } else { args.memory_mib << 20 };
+        let retention_size = if first.is_queue() { QUEUE_RETENTION_SIZE } else { (args.memory_mib << 20) / 2 };
         let side = Side::start(self.system.clone(), first, dir, retention_size).await?;
         let pids = side.pids();
         for (cgroup, pid) in cgroups.iter().zip(&pids) {
             cgroup.add(*pid)?;
         }
-        let (setting, timed_out) = self.prepare(&side, first, if args.quick { 0 } else { retention_size }).await?;
-        let is_underfilled = args.quick || timed_out;
-        // The JVMs compile their code meanwhile.
-        let warm_up = args.warm_up * if matches!(self.system, System::Kafka(..)) { 3 } else { 1 };
-        let mut rounds: Vec<Round> = Vec::new();
+        let is_underfilled = args.quick || !self.fill(&side, first, retention_size).await?;
+        let (mut rounds, mut setting) = (Vec::<Round>::new(), Setting::Sdk);
         for case in &self.cases {
+            if !case.is_load() {
+                setting = self.fastest_setting(&side, *case).await?;
+            }
             let (setting, schedule) = match case.work {
                 Work::Load(percent) => {
                     let rate = Some((rounds[0].timeline.msgs_per_s() as u64 * percent / 100).max(1));
@@ -115,7 +117,7 @@ impl Turn {
                         Schedule { warm_up: args.warm_up / 2, seconds: args.time.div_ceil(3), rate },
                     )
                 }
-                _ => (setting, Schedule { warm_up, seconds: args.time, rate: None }),
+                _ => (setting, Schedule { warm_up: args.warm_up, seconds: args.time, rate: None }),
             };
             eprintln!("{} on {}: running, server pids {pids:?}", case.name, self.system.name());
             let (timeline, usage) =
@@ -129,28 +131,30 @@ impl Turn {
         Ok(rounds)
     }
 
-    /// Writes `fill_size` bytes while trying the client's settings in rotation, and returns the fastest setting and
-    /// whether time ran out first.
-    async fn prepare(&self, side: &Side, case: Case, fill_size: u64) -> Result<(Setting, bool), String> {
-        let is_tuned = case.work == Work::Publish;
-        let filling = match case.work {
-            Work::Publish => case,
-            _ if case.is_queue() => Case { window: case.window.max(1_000), ..case },
-            _ => Case { work: Work::Publish, window: PUBLISH.window, ..case },
+    /// Writes `fill_size` bytes as fast as possible. Returns `false` if time ran out first.
+    async fn fill(&self, side: &Side, case: Case, fill_size: u64) -> Result<bool, String> {
+        let filling = match case.is_queue() {
+            true => Case { window: case.window.max(1_000), ..case },
+            // Uncompressed, because retention counts compressed bytes.
+            false => Case { work: Work::Publish, window: case.window.max(PUBLISH.window), json: None, ..case },
         };
-        let settings = self.system.settings(&filling);
-        // The first pass runs on cold servers.
-        let trial_count = if is_tuned && settings.len() > 1 { 2 * settings.len() } else { 0 };
-        let (begin, mut step, mut size, mut counts) = (Instant::now(), 0, 0, vec![0; settings.len()]);
-        // Retention counts compressed bytes.
-        let fill_size = fill_size * if case.compression() == arqon_sdk::Compression::None { 1 } else { 4 };
-        while step < trial_count || (size < fill_size && begin.elapsed() < FILL_TIME_MAX) {
-            let index = step % settings.len();
-            counts[index] = side.run(filling, settings[index], STEP).await?.messages();
-            size += counts[index] * case.size as u64;
-            step += 1;
+        // The last setting has the largest batches.
+        let setting = *self.system.settings(&filling).last().expect("there is at least one setting");
+        let time_min = self.args.warm_up * if matches!(self.system, System::Kafka(..)) { JVM_WARM_UP_COUNT } else { 0 };
+        let (begin, mut size) = (Instant::now(), 0);
+        while begin.elapsed() < if size < fill_size { FILL_TIME_MAX } else { time_min } {
+            size += side.run(filling, setting, STEP).await?.messages() * case.size as u64;
         }
-        let best = settings.into_iter().zip(counts).max_by_key(|(_, count)| *count).filter(|_| is_tuned);
-        Ok((best.map_or(self.system.settings(&case)[0], |(setting, _)| setting), size < fill_size))
+        Ok(size >= fill_size)
+    }
+
+    async fn fastest_setting(&self, side: &Side, case: Case) -> Result<Setting, String> {
+        let settings = self.system.settings(&case);
+        let mut best = (settings[0], 0);
+        for &setting in settings.iter().filter(|_| settings.len() > 1) {
+            let count = side.run(case, setting, STEP).await?.messages();
+            best = if count > best.1 { (setting, count) } else { best };
+        }
+        Ok(best.0)
     }
 }

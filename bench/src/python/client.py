@@ -4,6 +4,7 @@ Reads the ArqonBus address and token from ARQON_SERVER and ARQON_TOKEN, and the 
 """
 
 import asyncio
+import importlib
 import itertools
 import os
 import subprocess
@@ -127,6 +128,47 @@ def sweep(count: int, topic: str) -> str:
     return " ".join(map(str, figures))
 
 
+TASKS = """
+from arqonbus import App
+
+app = App()
+
+@app.task(name={name!r})
+def double(x: int) -> dict[str, int]:
+    return dict(y=2 * x)
+"""
+
+
+def task(count: int, topic: str) -> float:
+    name = topic.removesuffix(".jobs")
+    module = Path(__file__).with_name(f"{name}.py")
+    module.write_text(TASKS.format(name=name))
+    double = importlib.import_module(name).double
+    with subprocess.Popen([sys.executable, "-m", "arqonbus", "worker", module]) as worker:
+        try:
+            double.submit(0).result(IDLE_TIMEOUT)
+            began = time.perf_counter()
+            for number, value in enumerate(double.map(range(count), progress=False)):
+                assert value == {"y": 2 * number}
+            return time.perf_counter() - began
+        finally:
+            worker.terminate()
+
+
+def history(count: int, topic: str) -> str:
+    """Return the elapsed seconds and the peak resident bytes. Another process runs the jobs first."""
+    from arqonbus import BusClient
+    from pyarrow import parquet
+
+    subprocess.run([sys.executable, __file__, "handler", str(count), topic], check=True, stdout=subprocess.DEVNULL)
+    with BusClient.connect() as bus:
+        file, began = Path(__file__).with_name("history.parquet"), time.perf_counter()
+        bus.history(topic).to_parquet(file)
+        figures = f"{time.perf_counter() - began} {getrusage(RUSAGE_SELF).ru_maxrss * 1_024}"
+    assert parquet.read_table(file, columns=["outcome"])["outcome"].to_pylist() == ["succeeded"] * count
+    return figures
+
+
 async def nats_send(count: int, stream: str) -> float:
     import nats
 
@@ -174,6 +216,8 @@ CASES = {
     "work": work,
     "handler": handler,
     "map": sweep,
+    "task": task,
+    "history": history,
     "doubler": doubler,
     "nats-send": lambda count, name: asyncio.run(nats_send(count, name)),
     "nats-work": lambda count, name: asyncio.run(nats_work(count, name)),
