@@ -7936,7 +7936,6 @@ pub struct FindResultsRequest {
     pub restores: u32,
     #[prost(uint64, tag = "13")]
     pub from: u64,
-    /// only the results of this group
     #[prost(string, optional, tag = "14")]
     pub worker_group: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -7967,7 +7966,6 @@ pub struct FoundResults {
     pub contested: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, tag = "5")]
     pub job_end: u64,
-    /// with `jobs`: `worker_group` was applied, which an older node does not do
     #[prost(bool, tag = "6")]
     pub of_worker_group: bool,
 }
