@@ -136,6 +136,18 @@ pub const CONSUMER_SESSION_MS_MIN: u32 = 1_000;
 pub const CONSUMER_SESSION_MS_MAX: u32 = 1_800_000;
 /// An empty consumer group expires after this time, in milliseconds.
 pub const CONSUMER_GROUP_EXPIRY_MS: u64 = 7 * 24 * 3_600_000;
+/// One request to the Kafka listener.
+pub const KAFKA_REQUEST_SIZE_MAX: usize = 16 << 20;
+/// The records of one Kafka produce request after decompression.
+pub const KAFKA_PRODUCE_SIZE_MAX: usize = 64 << 20;
+/// The name of a Kafka consumer group, or of a static member.
+pub const KAFKA_NAME_SIZE_MAX: usize = 1 << 10;
+/// A Kafka consumer group with the subscriptions and assignments of all members, or one offset commit.
+pub const KAFKA_GROUP_SIZE_MAX: usize = 2 << 20;
+/// Kafka consumer groups coordinated by one partition of the consumer group topic, together.
+pub const KAFKA_GROUP_SIZE_TOTAL: usize = 32 << 20;
+/// Members of the share groups that one node coordinates, per tenant.
+pub const KAFKA_SHARE_MEMBER_COUNT_MAX: usize = 10_000;
 /// Policies of one tenant.
 pub const POLICY_COUNT_MAX: usize = 100;
 /// Tenants that have a quota.

@@ -14,6 +14,8 @@ pub enum Need<'a> {
     Read(&'a str),
     /// This verb on this topic, for at least this group. The empty group means all groups.
     Group(Verb, &'a str, &'a str),
+    /// `subscribe` on any topic, for at least this group. For a Kafka consumer that has no topics yet.
+    Member(&'a str),
     /// `read` or `admin` on this name: a circuit, or `policies`.
     Inspect(&'a str),
     /// Publishing to this topic with lease tokens. The lease tokens are the permission, and only the Spine can verify
@@ -188,6 +190,16 @@ impl Needs for Need<'_> {
 }
 
 impl<'a> Need<'a> {
+    /// The permissions that membership of a Kafka group requires. `topics` is `None` for a group that does not consume,
+    /// such as that of Kafka Connect. All other Kafka requests are checked as the requests that they translate to.
+    pub fn of_kafka_member(group: &'a str, topics: Option<impl Iterator<Item = &'a str>>) -> Vec<Self> {
+        let Some(topics) = topics else { return vec![Self::Group(Verb::Subscribe, Self::GROUPS, group)] };
+        topics.map(|topic| Self::Group(Verb::Subscribe, topic, group)).chain([Self::Member(group)]).collect()
+    }
+
+    /// Takes the place of the topic in permissions for Kafka groups that have none.
+    pub const GROUPS: &'static str = "groups";
+
     /// The permission that the request in a frame requires. `None` for responses and connection-level frames.
     #[must_use]
     pub fn of(body: &'a Body) -> Option<Self> {
@@ -266,6 +278,7 @@ impl<'a> Need<'a> {
                 session.allows_some_group(Verb::Subscribe, topic)
             }
             Self::Group(verb, topic, group) => session.allows_group(verb, topic, group),
+            Self::Member(group) => session.subscribes_as(group),
             Self::Inspect(name) => session.allows(Verb::Read, name) || session.allows(Verb::Admin, name),
             Self::Results(_) => !session.is_read_only(),
             Self::AnyOfTopic(topic) => {
@@ -290,7 +303,7 @@ impl<'a> Need<'a> {
             | Self::Inspect(topic)
             | Self::Results(topic)
             | Self::AnyOfTopic(topic) => topic,
-            Self::Token | Self::Cluster | Self::Operators | Self::Shield => "",
+            Self::Token | Self::Member(_) | Self::Cluster | Self::Operators | Self::Shield => "",
         }
     }
 
@@ -309,6 +322,7 @@ impl<'a> Need<'a> {
             Self::Group(verb, _, group) => {
                 format!("the token does not allow {verb}:{topic} or {verb}:{topic}/{group:.200}")
             }
+            Self::Member(group) => format!("the token does not allow subscribe:TOPIC or subscribe:TOPIC/{group:.200}"),
             Self::Inspect(_) => format!("the token does not allow admin:{topic} or read:{topic}"),
             Self::Results(_) => format!("the token does not allow publish:{topic}"),
             Self::AnyOfTopic(_) => {

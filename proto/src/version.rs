@@ -10,7 +10,7 @@ pub const CLIENT_VERSIONS: VersionRange = VersionRange::new(1, 1);
 pub const PEER_VERSIONS: VersionRange = VersionRange::new(1, 2);
 
 /// The newest cluster format. `arqon cluster finish-upgrade` raises a cluster's format once every node supports it.
-pub const FORMAT_NEWEST: u32 = 15;
+pub const FORMAT_NEWEST: u32 = 16;
 /// From this format on, anything that outlives a topic refers to it by id, and queues have their own ids.
 pub const FORMAT_IDENTITY: u32 = 2;
 /// Since this format there are circuits and consumer groups.
@@ -39,6 +39,8 @@ pub const FORMAT_OPEN_PULSES: u32 = 13;
 pub const FORMAT_CANARIES: u32 = 14;
 /// Adds the zones and settings of nodes, retention as an upper bound, and key order across added partitions.
 pub const FORMAT_ZONES: u32 = 15;
+/// Adds Kafka groups and listeners, the partitioner of a topic, and events topics under any name.
+pub const FORMAT_KAFKA: u32 = 16;
 
 /// The inclusive range of versions that one side supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

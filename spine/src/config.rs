@@ -50,6 +50,9 @@
 //! [archive]                             # optional: history and backups, see docs/operating/archive.md
 //! url = "s3://bucket/demo"
 //!
+//! [kafka]                               # optional: a listener for Kafka clients, see docs/guides/kafka.md
+//! listen = "127.0.0.1:9092"
+//!
 //! [tracing]                             # optional: OpenTelemetry traces
 //! endpoint = "http://collector:4318"
 //! ```
@@ -57,6 +60,7 @@
 mod admin;
 mod archive;
 pub(crate) mod certificates;
+mod kafka;
 pub(crate) mod keys;
 mod tls;
 mod traces;
@@ -75,7 +79,7 @@ use arqon_proto::{
 use arqon_storage::Options;
 use serde::{Deserialize, Serialize};
 
-pub use self::{admin::Admin, archive::Archive, tls::Tls, traces::Tracing};
+pub use self::{admin::Admin, archive::Archive, kafka::Kafka, tls::Tls, traces::Tracing};
 
 /// Shortest cluster secret, in bytes.
 pub const CLUSTER_SECRET_SIZE_MIN: usize = 32;
@@ -193,6 +197,9 @@ pub struct Config {
     /// The object store for old events and continuous backups. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<Archive>,
+    /// A listener for Kafka clients. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kafka: Option<Kafka>,
     /// Disk settings. Optional.
     #[serde(default)]
     pub storage: Storage,
@@ -240,6 +247,10 @@ pub struct Peer {
     pub client: String,
     /// The `host:port` at which administrators reach its control port. Required.
     pub control: String,
+    /// The `host:port` at which Kafka clients reach it. Default: its `kafka.listen`, with the host of `client` if it uses
+    /// TLS or listens on all addresses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kafka: Option<String>,
 }
 
 /// Which tokens are accepted. At least one entry in `keys` or `issuers` is required.
@@ -444,6 +455,7 @@ impl Config {
         config.tls = config.tls.map(|tls| tls.relative_to(folder));
         config.admin.token_file = config.admin.token_file.map(|file| folder.join(file));
         config.tracing = config.tracing.map(|tracing| tracing.relative_to(folder));
+        config.kafka = config.kafka.map(|kafka| kafka.relative_to(folder));
         config.archive = config.archive.map(|archive| archive.relative_to(folder));
         for key in &mut config.auth.keys {
             key.public_key_file = folder.join(&key.public_key_file);
@@ -508,6 +520,7 @@ impl Config {
         self.check_secret_keys()?;
         self.auth.check()?;
         self.tracing.as_ref().map_or(Ok(()), Tracing::check)?;
+        self.kafka.as_ref().map_or(Ok(()), |kafka| kafka.check(self))?;
         self.archive.as_ref().map_or(Ok(()), Archive::check)?;
         if self.admin.tls == Some(true) && self.tls.is_none() {
             return reject(
@@ -594,7 +607,8 @@ impl Config {
             if peer.node == 0 || !nodes.insert(peer.node) {
                 return reject(format!("peers[{index}].node"), format!("node id {} is 0 or used twice", peer.node));
             }
-            for (name, address) in [("peer", &peer.peer), ("client", &peer.client), ("control", &peer.control)] {
+            let required = [("peer", &peer.peer), ("client", &peer.client), ("control", &peer.control)];
+ for (name, address) in required.into_iter().chain(peer.kafka.iter().map(|address| ("kafka", address))) {
                 let key = format!("peers[{index}].{name}");
                 let port = address
                     .rsplit_once(':')

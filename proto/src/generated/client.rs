@@ -147,6 +147,32 @@ impl Outcome {
         }
     }
 }
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Partitioner {
+    Xxh3 = 0,
+    Murmur2 = 1,
+}
+impl Partitioner {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Xxh3 => "PARTITIONER_XXH3",
+            Self::Murmur2 => "PARTITIONER_MURMUR2",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "PARTITIONER_XXH3" => Some(Self::Xxh3),
+            "PARTITIONER_MURMUR2" => Some(Self::Murmur2),
+            _ => None,
+        }
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IssuerKeys {
     #[prost(string, tag = "1")]
@@ -841,6 +867,8 @@ pub struct TopicConfig {
     pub keep_key_order: bool,
     #[prost(uint32, tag = "31")]
     pub compression: u32,
+    #[prost(enumeration = "Partitioner", tag = "32")]
+    pub partitioner: i32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseClaims {
@@ -1155,6 +1183,8 @@ pub struct Produce {
     pub outcomes: ::prost::alloc::vec::Vec<i32>,
     #[prost(uint64, repeated, tag = "9")]
     pub run_us: ::prost::alloc::vec::Vec<u64>,
+    #[prost(enumeration = "Partitioner", tag = "10")]
+    pub partitioner: i32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Produced {
@@ -1358,6 +1388,8 @@ pub struct TopicDescription {
     pub compression: u32,
     #[prost(bool, tag = "24")]
     pub strict_retention: bool,
+    #[prost(enumeration = "Partitioner", tag = "32")]
+    pub partitioner: i32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionDescription {

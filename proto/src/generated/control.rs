@@ -1,3 +1,12 @@
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordExtension {
+    #[prost(sint64, optional, tag = "16")]
+    pub create_time_ms: ::core::option::Option<i64>,
+    #[prost(bool, tag = "17")]
+    pub null_payload: bool,
+    #[prost(bool, tag = "18")]
+    pub empty_key: bool,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetIssuerKeysCommand {
     #[prost(message, optional, tag = "1")]
@@ -640,6 +649,8 @@ pub struct ControlRecord {
     pub archive: ::core::option::Option<ArchiveCommand>,
     #[prost(uint32, tag = "30")]
     pub partition_count_min: u32,
+    #[prost(message, repeated, tag = "12")]
+    pub kafka_groups: ::prost::alloc::vec::Vec<KafkaGroupChange>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RigCommand {
@@ -854,6 +865,8 @@ pub struct EdgeTarget {
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "3")]
     pub partition_count: u32,
+    #[prost(enumeration = "Partitioner", tag = "4")]
+    pub partitioner: i32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EdgeStop {
@@ -1114,6 +1127,8 @@ pub struct PartitionState {
     pub rig_history: ::core::option::Option<RigHistory>,
     #[prost(uint32, tag = "30")]
     pub partition_count_min: u32,
+    #[prost(message, repeated, tag = "18")]
+    pub kafka_groups: ::prost::alloc::vec::Vec<KafkaGroup>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RigHistory {
@@ -2157,6 +2172,8 @@ pub struct NodeSettings {
     pub zone: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "3")]
     pub shared: ::prost::alloc::vec::Vec<SharedSetting>,
+    #[prost(string, tag = "4")]
+    pub kafka_address: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SharedSetting {
@@ -2211,6 +2228,8 @@ pub struct PartitionPlacement {
     pub recoveries: u32,
     #[prost(uint32, tag = "8")]
     pub restores: u32,
+    #[prost(uint64, optional, tag = "9")]
+    pub restored_end: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseKeyState {
@@ -2218,6 +2237,105 @@ pub struct LeaseKeyState {
     pub key_id: u32,
     #[prost(bytes = "bytes", tag = "2")]
     pub secret: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KafkaGroup {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(int32, tag = "3")]
+    pub generation: i32,
+    #[prost(string, tag = "4")]
+    pub protocol_type: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub protocol: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "6")]
+    pub members: ::prost::alloc::vec::Vec<KafkaMember>,
+    #[prost(bool, tag = "7")]
+    pub stable: bool,
+    #[prost(uint64, tag = "8")]
+    pub time_ms: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KafkaMember {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub uuid: ::prost::bytes::Bytes,
+    #[prost(string, optional, tag = "3")]
+    pub instance_id: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, tag = "4")]
+    pub client_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub host: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "6")]
+    pub session_ms: u32,
+    #[prost(uint32, tag = "7")]
+    pub rebalance_ms: u32,
+    #[prost(message, repeated, tag = "8")]
+    pub protocols: ::prost::alloc::vec::Vec<KafkaProtocol>,
+    #[prost(bytes = "bytes", tag = "9")]
+    pub assignment: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "10")]
+    pub topics: ::prost::alloc::vec::Vec<KafkaSubscription>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KafkaProtocol {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub metadata: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KafkaSubscription {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "3")]
+    pub partition_count: u32,
+    #[prost(uint32, repeated, tag = "4")]
+    pub assigned: ::prost::alloc::vec::Vec<u32>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KafkaGroupChange {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(oneof = "kafka_group_change::Change", tags = "3, 4, 5")]
+    pub change: ::core::option::Option<kafka_group_change::Change>,
+}
+/// Nested message and enum types in `KafkaGroupChange`.
+pub mod kafka_group_change {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Change {
+        #[prost(message, tag = "3")]
+        Store(super::KafkaGroup),
+        #[prost(message, tag = "4")]
+        Commit(super::KafkaCommit),
+        #[prost(bool, tag = "5")]
+        Delete(bool),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KafkaCommit {
+    #[prost(int32, optional, tag = "1")]
+    pub generation: ::core::option::Option<i32>,
+    #[prost(message, repeated, tag = "2")]
+    pub topics: ::prost::alloc::vec::Vec<KafkaTopicCommit>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KafkaTopicCommit {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "3")]
+    pub partition_count: u32,
+    #[prost(message, repeated, tag = "4")]
+    pub partitions: ::prost::alloc::vec::Vec<ConsumerCommit>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -8089,4 +8207,28 @@ pub struct CanaryObservation {
     pub running: ::core::option::Option<CanaryCounts>,
     #[prost(message, repeated, tag = "3")]
     pub pools: ::prost::alloc::vec::Vec<WorkerPool>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenewWorkerRequest {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(string, tag = "2")]
+    pub worker_group: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub worker: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RenewWorkerAnswer {
+    #[prost(oneof = "renew_worker_answer::Answer", tags = "1, 2")]
+    pub answer: ::core::option::Option<renew_worker_answer::Answer>,
+}
+/// Nested message and enum types in `RenewWorkerAnswer`.
+pub mod renew_worker_answer {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Answer {
+        #[prost(message, tag = "1")]
+        Settled(super::Settled),
+        #[prost(message, tag = "2")]
+        Error(super::Error),
+    }
 }

@@ -156,6 +156,13 @@ impl Session {
         self.allows(verb, topic) || self.held(verb, topic).next().is_some()
     }
 
+    /// Whether the token may subscribe to some topic as a member of `group`.
+    #[must_use]
+    pub fn subscribes_as(&self, group: &str) -> bool {
+        let mut held = self.permissions.iter().filter(|held| held.verb == Verb::Subscribe);
+        self.admin || held.any(|held| held.group.as_ref().is_none_or(|pattern| pattern.matches(group)))
+    }
+
     /// Whether the token has `read` permissions and no others.
     #[must_use]
     pub fn is_read_only(&self) -> bool {

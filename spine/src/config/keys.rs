@@ -25,6 +25,7 @@ impl Keys {
     pub(crate) fn read(config: &Config) -> Result<Self, ConfigError> {
         config.check()?;
         config.archive.as_ref().map(super::Archive::key).transpose()?;
+        config.kafka.as_ref().map(super::Kafka::anonymous_token).transpose()?;
         let certificates = Certificates::open(config)?;
         let (secret, verifier) = (config.secret()?, config.verifier()?);
         let alternate = config.cluster_secret_alternate_file.as_deref();
