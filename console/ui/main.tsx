@@ -2,6 +2,7 @@ import { render, type JSX } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { asApiError, post, signals } from "./api";
 import { Loaded } from "./components/states";
+import { topicClasses } from "./components/values";
 import { Login } from "./pages/login";
 import { useGet } from "./polling";
 import { current } from "./router";
@@ -13,6 +14,8 @@ import "./styles/pages.css";
 
 function SignedIn(): JSX.Element {
   const session = useGet("/session", {}, 60_000);
+  const listed = useGet("/topics", session.data ? {} : null, 60_000);
+  listed.data?.topics.forEach((row) => topicClasses.set(row.topic, row.class));
   if (!session.data)
     return (
       <main class="centered">

@@ -24,6 +24,7 @@
 //!   replay.rs            rules derived from replay and promotion settings
 //!   limits.rs            all limits of the protocol, the log and the broker
 //!   ids.rs               typed identifiers and positions
+//!   partitioner.rs       the hashes that map a key to a partition
 //!   name.rs              names of topics, tenants, groups and schemas
 //!   error.rs             decoding errors, and the names of wire error codes
 //!   tls.rs               TLS settings from PEM bytes
@@ -58,6 +59,7 @@ pub mod lifecycle;
 pub mod limits;
 mod name;
 mod outcome;
+mod partitioner;
 mod permission_check;
 #[cfg(feature = "server")]
 mod permissions;
@@ -135,8 +137,8 @@ pub use token::{
 #[cfg(feature = "server")]
 pub use verdicts::VerdictSums;
 pub use version::{
-    CLIENT_VERSIONS, FORMAT_ARCHIVE, FORMAT_ARTIFACTS, FORMAT_CANARIES, FORMAT_CIRCUITS, FORMAT_IDENTITY, FORMAT_JOBS, FORMAT_KAFKA,
-    FORMAT_NEWEST, FORMAT_OPEN_PULSES, FORMAT_OUTCOMES, FORMAT_POLICIES, FORMAT_QUOTAS, FORMAT_RETRIES, FORMAT_RIGS,
-    FORMAT_SCHEDULES, FORMAT_ZONES, PEER_VERSIONS, VersionRange,
+    CLIENT_VERSIONS, FORMAT_ARCHIVE, FORMAT_ARTIFACTS, FORMAT_CANARIES, FORMAT_CIRCUITS, FORMAT_IDENTITY, FORMAT_JOBS,
+    FORMAT_KAFKA, FORMAT_NEWEST, FORMAT_OPEN_PULSES, FORMAT_OUTCOMES, FORMAT_POLICIES, FORMAT_QUOTAS, FORMAT_RETRIES,
+    FORMAT_RIGS, FORMAT_SCHEDULES, FORMAT_ZONES, PEER_VERSIONS, VersionRange,
 };
 pub use work_request_id::{RetryLayer, WorkRequestId};

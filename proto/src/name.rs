@@ -32,7 +32,7 @@ pub enum TopicClass {
 }
 
 impl TopicClass {
-    /// The class implied by a topic's name.
+    /// The class implied by a topic's name. An existing topic may have another: see its description.
     #[must_use]
     pub fn of(topic: &str) -> Self {
         if topic.starts_with("system.") {
@@ -45,6 +45,12 @@ impl TopicClass {
             Some("dead") => Self::Dead,
             _ => Self::Events,
         }
+    }
+
+    /// Whether `class` makes `topic` an events topic although its name implies another class.
+    #[must_use]
+    pub fn is_overridden(topic: &str, class: &str) -> bool {
+        class == Self::Events.name() && !matches!(Self::of(topic), Self::Events | Self::System)
     }
 
     /// Lower-case name, as in `topic describe`.

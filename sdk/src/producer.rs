@@ -161,7 +161,7 @@ impl From<SendError> for Error {
 /// Within a partition, events are stored in `send` order. Each carries a producer id and a sequence number, so an event
 /// that is retried after a lost connection or a leader change is stored once.
 ///
-/// An event with a key goes to partition `xxh3_64(key) % partitions`. Events without a key are spread round-robin,
+/// An event with a key is placed by the topic's [`wire::Partitioner`]. Events without a key are spread round-robin,
 /// switching partition after one linger period or a full batch. A job with an id but no key is partitioned by its id.
 ///
 /// ```no_run
@@ -222,6 +222,7 @@ impl Producer {
         let has_keys = options.partition.is_none();
         let mut shared = Shared::new(topic, router.options.request_timeout, options, stops_on_failure);
         shared.batch_limit = router.batch_limit.clone();
+        shared.partitioner = description.partitioner();
         shared.client_compression = client_compression.filter(|_| description.artifacts_of.is_empty());
         shared.topic_compression = AtomicU32::new(description.compression);
         shared.spreads_jobs =

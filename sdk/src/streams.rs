@@ -18,7 +18,7 @@ mod writer;
 pub use reader::{StreamItem, StreamReader, StreamReaderOptions};
 pub use writer::{StreamOptions, StreamWriter};
 
-use arqon_proto::{TopicClass, job_id_stamp, limits, partition_of, wire};
+use arqon_proto::{TopicClass, job_id_stamp, limits, wire};
 
 use crate::error::Error;
 
@@ -62,7 +62,7 @@ fn candidate_partitions(topic: &wire::TopicDescription, id: &str) -> Vec<u32> {
         first => first.min(count),
     };
     let mut candidate_partitions = Vec::new();
-    for partition in (first..=count).rev().map(|count| partition_of(id.as_bytes(), count)) {
+    for partition in (first..=count).rev().map(|count| topic.partitioner().partition_of(id.as_bytes(), count)) {
         if !candidate_partitions.contains(&partition) {
             candidate_partitions.push(partition);
         }

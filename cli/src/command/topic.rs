@@ -183,6 +183,7 @@ fn description(topic: &wire::TopicDescription) -> Value {
         "keeps_unworked": topic.keeps_unworked,
         "exclusive": topic.exclusive,
         "keep_key_order": topic.keep_key_order,
+        "partitioner": topic.partitioner().name(),
         "compression": Compression::of_setting(topic.compression).name(),
         "queue": (topic.class == TopicClass::Jobs.name()).then(|| super::queue::settings::document(&topic.queue.as_deref().copied().unwrap_or_default())),
         "results_topic": topic.results_topic,

@@ -94,3 +94,33 @@ fn topic_delete_reports_what_it_keeps_and_all_deletes_it() {
     assert!(error.contains("TARGET_NOT_FOUND") && error.contains("a.jobs"), "{error}");
     cluster.stop();
 }
+
+/// Kafka clients create such topics. With 5 partitions, murmur2 maps the key `a` to partition 4.
+#[test]
+fn the_partitioner_and_an_overridden_class_hold_for_producers_circuits_and_restores() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, &folder.path().join("bus"));
+    let [file, backup] = ["bus.yaml", "backup"].map(|name| folder.path().join(name).display().to_string());
+    let object = |kind: &str, name: &str, spec: &str| {
+        format!("apiVersion: arqonbus/v1\nkind: {kind}\nmetadata: {{name: {name}}}\nspec: {{{spec}}}\n")
+    };
+    let topic = |name| object("Topic", name, "class: events, partitions: 5, partitioner: murmur2");
+    let circuit = object("Circuit", "copy", "edges: [{name: all, from: ml.features, to: db.jobs}]");
+    let objects = [topic("ml.features"), topic("db.jobs"), circuit].join("---\n");
+    fs::write(&file, &objects).unwrap();
+    succeed(&mut cluster.arqon(&["apply", "-f", &file]), b"");
+    succeed(&mut cluster.arqon(&["publish", "ml.features", "--key", "a"]), br#"{"error": "only data"}"#);
+    succeed(&mut cluster.arqon(&["topic", "backup", "ml.features", "--out", &backup]), b"");
+    succeed(&mut cluster.arqon(&["topic", "restore", &backup, "--as", "copy.features"]), b"");
+    for name in ["ml.features", "db.jobs", "copy.features"] {
+        let topic = &documents(&mut cluster.arqon(&["topic", "describe", name, "--json"]), b"")[0];
+        assert_eq!([&topic["class"], &topic["partitioner"]], ["events", "murmur2"]);
+        let consume = ["consume", name, "--from", "earliest", "--limit", "1", "--json"];
+        let event = &documents(&mut cluster.arqon(&consume), b"")[0];
+        assert!(event["partition"] == 4 && event["type"] == "event" && event["outcome"].is_null(), "{event}");
+    }
+    fs::write(&file, objects.replace("murmur2", "xxh3")).unwrap();
+    let error = fail(&mut cluster.arqon(&["apply", "-f", &file]), b"", 1);
+    assert!(error.contains("partitioner is fixed at creation"), "{error}");
+    cluster.stop();
+}

@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use arqon_admin::trace::{EventPosition, SourceFilter, find_dead_letter, find_result, find_retry};
 use arqon_proto::wire::{self, JobState, frame::Body};
-use arqon_proto::{Need, TopicClass, Verb, decode_stamps, quantity::parse_span};
+use arqon_proto::{Need, Verb, decode_stamps, quantity::parse_span};
 use arqon_sdk::{Event, JobFilter, JobHandle, JobOutcome, JobPage, Outcome};
 use axum::http::StatusCode;
 use serde_json::{Value, json};
@@ -40,8 +40,10 @@ fn named(call: &Call) -> Result<JobHandle, Error> {
 pub(super) async fn submit(mut call: Call) -> Result<Reply, Error> {
     let job = events::take_event(&mut call)?;
     let (wait, topic) = (wait_time(&call)?, call.required("topic")?);
-    if TopicClass::of(topic) != TopicClass::Jobs {
-        return Err(Error::invalid("topic", format_args!("{topic} is not a queue, whose name would end in .jobs")));
+    if !call.connection.producer(topic).await?.takes_jobs() {
+        // The topic may be re-created as a queue.
+        call.connection.forget_producer(topic);
+        return Err(Error::invalid("topic", format_args!("{topic} is not a queue; choose a topic of class jobs")));
     }
     let receipt = events::write(&call, topic, job).await?;
     // The job is stored, so the response must not be an error: the client would submit it again.

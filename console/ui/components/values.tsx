@@ -122,8 +122,11 @@ export function JobProgress({ progress: { done, total, message } }: { progress: 
   );
 }
 
+/** The classes of the topics that have been loaded. For any other topic, the name decides. */
+export const topicClasses = new Map<string, string>();
+
 export function isQueue(topic: string): boolean {
-  return topic.endsWith(".jobs");
+  return topicClasses.has(topic) ? topicClasses.get(topic) === "jobs" : topic.endsWith(".jobs");
 }
 
 export function topicLink(topic: string): string {

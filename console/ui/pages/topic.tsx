@@ -6,7 +6,7 @@ import { Card, Facts, Page, Tabs } from "../components/layout";
 import { Publish } from "../components/publish";
 import { Empty, Loaded, Notice } from "../components/states";
 import { Table } from "../components/table";
-import { Badge, Count, isQueue } from "../components/values";
+import { Badge, Count, isQueue, topicClasses } from "../components/values";
 import { counted, duration, size, sum } from "../format";
 import { useGet } from "../polling";
 import { current, link } from "../router";
@@ -56,6 +56,7 @@ function Partitions({
               Replicas: topic.replication,
               Retention: topic.retention_ms === "0" ? "unlimited" : duration(topic.retention_ms),
               "Size per partition": topic.retention_bytes === "0" ? "unlimited" : size(topic.retention_bytes),
+              Partitioner: topic.partitioner === "PARTITIONER_MURMUR2" && "murmur2",
               Compression: [undefined, "lz4", "zstd"][topic.compression],
               Attempts: isQueue(topic.topic) && topic.attempts_max,
               Results: topic.results_topic && <a href={link(`topics/${topic.results_topic}`)}>{topic.results_topic}</a>,
@@ -114,6 +115,7 @@ function Partitions({
 export function Topic({ topic }: { topic: string }): JSX.Element {
   const status = useGet("/topics/{topic}", { topic });
   const [tab, description, leaders] = [current().query.tab ?? "", status.data?.description, status.data?.leaders ?? []];
+  if (description) topicClasses.set(topic, description.class);
   const refusal = leaders.find((leader) => leader.refuses)?.refuses;
   const events = leaders.reduce((total, leader) => total + retained(leader), 0n);
   // Only workers and the broker write to the others.

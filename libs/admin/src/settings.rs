@@ -76,6 +76,7 @@ impl From<wire::TopicDescription> for TopicSettings {
             local_retention_bytes,
             keep_key_order,
             compression,
+            partitioner,
             topic_id: _,
             first_partition_count: _,
             format,
@@ -99,6 +100,7 @@ impl From<wire::TopicDescription> for TopicSettings {
             local_retention_bytes,
             keep_key_order,
             compression,
+            partitioner,
         };
         let wire::QueueSettings { concurrency, rate, key_concurrency, key_rate, fair, large_payloads, require_silence } =
             queue.as_deref().copied().unwrap_or_default();
@@ -253,10 +255,12 @@ struct Config {
     keep_key_order: bool,
     #[serde(default, skip_serializing_if = "is_zero")]
     compression: u32,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    partitioner: i32,
 }
 
-fn is_zero(number: &u32) -> bool {
-    *number == 0
+fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
 }
 
 #[derive(Serialize, Deserialize)]

@@ -867,6 +867,8 @@ pub struct EdgeTarget {
     pub partition_count: u32,
     #[prost(enumeration = "Partitioner", tag = "4")]
     pub partitioner: i32,
+    #[prost(bool, tag = "5")]
+    pub is_class_overridden: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EdgeStop {

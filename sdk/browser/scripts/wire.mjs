@@ -20,14 +20,14 @@ const USED_FIELDS = {
   Error: "code message field retry_after_ms duplicates log_start exact blocked",
   Duplicate: "sequence offset",
   BlockedRecord: "record reasons",
-  Produce: "topic partition partition_count",
+  Produce: "topic partition partition_count partitioner",
   Produced: "base_offset time_ms known batch_limit",
   KnownJob: "offset first",
   Fetch: "topic partition offset bytes_max wait_ms linearizable topic_id recoveries jobs",
   Fetched: "committed log_start layouts next",
   Layout: "partition_count offset",
   DescribeTopic: "topic",
-  TopicDescription: "topic partitions results_topic topic_id first_partition_count format identified",
+  TopicDescription: "topic class partitions results_topic topic_id first_partition_count format identified partitioner",
   PartitionDescription: "partition recoveries",
   Credit: "bytes",
   Ping: "",
@@ -40,7 +40,7 @@ const USED_FIELDS = {
   StampSource: "topic partition group operator_id operator_version replay_id topic_id",
   Stamp: "source offset attempt first outcome",
 };
-const ENUMS = ["ErrorCode", "JobState", "Outcome"];
+const ENUMS = ["ErrorCode", "JobState", "Outcome", "Partitioner"];
 const OPTIONS = [
   "esModuleInterop=true",
   "forceLong=number",

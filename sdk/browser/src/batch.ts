@@ -231,3 +231,8 @@ function causeOf(stamps: Stamps, index: number): Cause | undefined {
   const outcome = stamp.outcome > 0 ? OUTCOMES.at(stamp.outcome - 1) : undefined;
   return outcome ? { ...cause, outcome } : cause;
 }
+
+/** Makes an encoded record a plain event. */
+export function clearType(record: Uint8Array): void {
+  record[4] = 0;
+}

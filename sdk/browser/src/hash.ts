@@ -1,5 +1,5 @@
 /**
- * Unseeded XXH3-64, which all clients use to map a key to a partition. Existing libraries use WebAssembly, which a
+ * Unseeded XXH3-64, which by default maps a key to its partition. Existing libraries use WebAssembly, which a
  * strict content security policy blocks. The steps and constants are those of xxhash.h, version 0.8.
  */
 
@@ -121,4 +121,16 @@ function avalanche64(hash: bigint): bigint {
   hash = ((hash ^ (hash >> 33n)) * PRIME64[1]) & MASK;
   hash = ((hash ^ (hash >> 29n)) * PRIME64[2]) & MASK;
   return hash ^ (hash >> 32n);
+}
+
+/** The 32-bit MurmurHash2 with Kafka's seed. As in Kafka's partitioner, the sign bit is cleared. */
+export function murmur2(bytes: Uint8Array): number {
+  const scale = (value: number): number => Math.imul(value, 0x5bd1e995);
+  let hash = 0x9747b28c ^ bytes.length;
+  for (let at = 0; at < bytes.length; at += 4) {
+    const word = bytes.subarray(at, at + 4).reduceRight((high, byte) => (high << 8) | byte, 0);
+    hash = at + 4 > bytes.length ? scale(hash ^ word) : scale(hash) ^ scale(scale(word) ^ (scale(word) >>> 24));
+  }
+  hash = scale(hash ^ (hash >>> 13));
+  return (hash ^ (hash >>> 15)) & 0x7fffffff;
 }

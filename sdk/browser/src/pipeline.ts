@@ -1,5 +1,6 @@
 import { encodeBatch } from "./batch.js";
 import type { Connection } from "./connection.js";
+import type { Partitioner } from "./codes.js";
 import { asBusError, BusError } from "./error.js";
 import { BATCH_EVENT_COUNT_MAX, BATCH_SIZE, IN_FLIGHT_COUNT_MAX } from "./limits.js";
 import { Backoff, isTransient, isOutcomeUnknown, sleep } from "./retry.js";
@@ -90,6 +91,7 @@ export class Pipeline {
     private readonly topic: string,
     readonly partition: number,
     private readonly partitionCount: number,
+    private readonly partitioner: Partitioner,
     /** Called when partitions were added, and again when all unwritten events can be repartitioned. */
     private readonly onSuperseded: () => void,
   ) {}
@@ -248,11 +250,11 @@ export class Pipeline {
       batch.entries.map(({ record }) => record),
       stamp,
     );
-    const { topic, partition, partitionCount } = this;
+    const { topic, partition, partitionCount, partitioner } = this;
     batch.isSent = true;
     this.sentCount += 1;
     connection
-      .request({ $case: "produce", value: { topic, partition, partitionCount } }, bytes)
+      .request({ $case: "produce", value: { topic, partition, partitionCount, partitioner } }, bytes)
       .then(({ body }) => {
         if (body.$case !== "produced") throw new BusError("BAD_DATA", `unexpected response ${body.$case} to produce`);
         connection.batchLimit = body.value.batchLimit;

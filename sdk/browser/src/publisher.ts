@@ -1,5 +1,7 @@
+import { clearType } from "./batch.js";
+import { Partitioner } from "./codes.js";
 import { BusError } from "./error.js";
-import { xxh3 } from "./hash.js";
+import { murmur2, xxh3 } from "./hash.js";
 import { Pipeline, type Entry } from "./pipeline.js";
 import type { Link } from "./link.js";
 import { sleep } from "./retry.js";
@@ -16,6 +18,8 @@ const GROWTH_RETRY_MS = 250;
  */
 export class Publisher {
   private partitionCount = 0;
+  private partitioner: Partitioner = Partitioner.XXH3;
+  private isEventsTopic = false;
   /** The cluster format version; 0 if not reported. */
   private format = 0;
   private pipelines = new Map<number, Pipeline>();
@@ -59,9 +63,12 @@ export class Publisher {
   private async begin(known = 0): Promise<void> {
     try {
       for (;;) {
-        const { partitions, format } = await this.describe(this.topic);
+        const { partitions, format, partitioner, class: topicClass } = await this.describe(this.topic);
         if (partitions.length > known) {
           [this.partitionCount, this.format] = [partitions.length, format];
+          // The broker refuses keys if the topic has a partitioner that this version does not know.
+          this.partitioner = partitioner === Partitioner.MURMUR2 ? partitioner : Partitioner.XXH3;
+          this.isEventsTopic = topicClass === "events";
           break;
         }
         await sleep(GROWTH_RETRY_MS);
@@ -85,10 +92,13 @@ export class Publisher {
       entry.failed(new BusError("UPGRADE_UNFINISHED", problem));
       return;
     }
+    // The type was derived from the name, which may end in `.jobs`.
+    if (this.isEventsTopic) clearType(entry.record);
     this.pipeline(this.partitionOf(entry.key)).add(entry);
   }
 
   private partitionOf(key: Uint8Array): number {
+    if (key.length > 0 && this.partitioner === Partitioner.MURMUR2) return murmur2(key) % this.partitionCount;
     if (key.length > 0) return Number(xxh3(key) % BigInt(this.partitionCount));
     // Events published in the same tick go to the same partition.
     if (!this.pipeline(this.roundRobin % this.partitionCount).hasWaiting) this.roundRobin += 1;
@@ -98,9 +108,16 @@ export class Publisher {
   private pipeline(partition: number): Pipeline {
     const known = this.pipelines.get(partition);
     if (known) return known;
-    const pipeline: Pipeline = new Pipeline(this.link, this.topic, partition, this.partitionCount, () => {
-      if (this.pipelines.get(partition) === pipeline) this.grow();
-    });
+    const pipeline: Pipeline = new Pipeline(
+      this.link,
+      this.topic,
+      partition,
+      this.partitionCount,
+      this.partitioner,
+      () => {
+        if (this.pipelines.get(partition) === pipeline) this.grow();
+      },
+    );
     this.pipelines.set(partition, pipeline);
     return pipeline;
   }

@@ -121,7 +121,8 @@ export class Broker {
         const partitions = this.partitions.map((_, partition) => ({ partition, recoveries: 0 }));
         const topicId = new Uint8Array(16);
         const rest = { resultsTopic: "", topicId, identified: true, firstPartitionCount: 1, format: 5 };
-        return [{ $case: "topicDescription", value: { topic: body.value.topic, partitions, ...rest } }];
+        const value = { topic: body.value.topic, class: "", partitions, partitioner: 0 as const, ...rest };
+        return [{ $case: "topicDescription", value }];
       }
       case "listOffsets": {
         const offset = body.value.at?.$case === "latest" ? this.partitions[body.value.partition].end : 0;

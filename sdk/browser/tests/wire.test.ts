@@ -3,7 +3,7 @@ import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { decodeBatches, encodeBatch, encodeRecord } from "../src/batch.js";
 import { decodeFrame, encodeFrame } from "../src/frame.js";
-import { xxh3 } from "../src/hash.js";
+import { murmur2, xxh3 } from "../src/hash.js";
 import { encodePayload } from "../src/payload.js";
 
 const fixture = (name: string): Uint8Array => new Uint8Array(readFileSync(`../../proto/fixtures/${name}.bin`));
@@ -56,6 +56,13 @@ test("a record round-trips", () => {
   const [event] = batch.events();
   assert.deepEqual([event.key, event.schema, event.json()], ["ada", "example.order.v1", [1]]);
   assert.deepEqual(Object.entries(event.headers), headers);
+});
+
+test("murmur2 matches Kafka clients", () => {
+  // The expected partitions were computed by kafka-python 3.0.13.
+  const keys = ["", "a", "21", "abc", "four", "foobar", "größe€", "a-little-bit-long-string"];
+  const partitions = keys.map((key) => murmur2(encodePayload(key)) % 1_000);
+  assert.deepEqual(partitions, [681, 524, 340, 107, 654, 166, 888, 112]);
 });
 
 test("key hashes match the Rust client", () => {

@@ -298,11 +298,12 @@ class AsyncBusClient(
         local_retention_size: int | None = None,
         keep_key_order: bool = False,
         compression: Compression | None = None,
+        partitioner: Literal["xxh3", "murmur2"] | None = None,
     ) -> Topic:
         require_effects("create a topic", self)
         retention_seconds = None if retention is None else seconds(retention)
         local_seconds = None if local_retention is None else seconds(local_retention)
-        rest = local_seconds, local_retention_size, keep_key_order, compression
+        rest = local_seconds, local_retention_size, keep_key_order, compression, partitioner
         pending = self._core.create_topic(
             topic, partitions, replication, retention_seconds, retention_size, attempts_max, exclusive, results, *rest
         )

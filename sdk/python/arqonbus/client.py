@@ -129,6 +129,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         local_retention_size: int | None = None,
         keep_key_order: bool = False,
         compression: Compression | None = None,
+        partitioner: Literal["xxh3", "murmur2"] | None = None,
     ) -> Topic:
         """Creates a topic. An existing topic is left unchanged. A topic whose name ends in `.jobs` is a queue.
 
@@ -138,11 +139,12 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         `local_retention` and `local_retention_size` limit the archived events that also stay on the nodes' disks.
         With `keep_key_order`, consumer groups keep each key's order when partitions are added later.
         `compression` is the default of the topic's producers.
+        `partitioner` maps keys to partitions and cannot change: `xxh3` (the default), or `murmur2` as in Kafka clients.
         """
         require_effects("create a topic", self)
         retention_seconds = None if retention is None else seconds(retention)
         local_seconds = None if local_retention is None else seconds(local_retention)
-        rest = local_seconds, local_retention_size, keep_key_order, compression
+        rest = local_seconds, local_retention_size, keep_key_order, compression, partitioner
         return self._core.create_topic(
             topic, partitions, replication, retention_seconds, retention_size, attempts_max, exclusive, results, *rest
         ).wait()

@@ -171,6 +171,7 @@ impl Client {
         local_retention_size: Option<u64>,
         keep_key_order: bool,
         compression: Option<String>,
+        partitioner: Option<String>,
     ) -> PyResult<Pending> {
         let client = self.0.get()?.clone();
         let retention = retention.map(|seconds| seconds_of("retention", seconds)).transpose()?;
@@ -186,6 +187,7 @@ impl Client {
             local,
             keep_key_order,
             compression_of(compression)?,
+            partitioner,
         )))
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use arqon_sdk::{
     Client, Compression, Error, QueueOptions, TopicOptions,
-    wire::{CreateTopic, TopicConfig, TopicDescription, frame::Body},
+    wire::{CreateTopic, Partitioner, TopicConfig, TopicDescription, frame::Body},
 };
 use pyo3::prelude::*;
 
@@ -18,6 +18,7 @@ pub struct Topic {
     attempts_max: u32,
     exclusive: bool,
     compression: String,
+    partitioner: String,
     format: u32,
 }
 
@@ -28,6 +29,7 @@ pub struct LocalRetention {
 }
 
 impl Topic {
+    #[expect(clippy::too_many_arguments, reason = "the settings of a topic")]
     pub async fn create(
         client: Client,
         name: String,
@@ -36,10 +38,14 @@ impl Topic {
         local: LocalRetention,
         keep_key_order: bool,
         compression: Option<Compression>,
+        partitioner: Option<String>,
     ) -> Result<Self, Error> {
+        let invalid = |reason| Error::Invalid { field: "partitioner".into(), reason };
+        let partitioner = partitioner.map(|name| name.parse::<Partitioner>()).transpose().map_err(invalid)?;
         // `create_queue` cannot set these options. It still refuses a 0, and checks the topic that exists by then.
         let has_zero = [Some(options.partitions), options.replication, options.attempts_max].contains(&Some(0));
-        if (local.time.is_some() || local.size.is_some() || keep_key_order || compression.is_some()) && !has_zero {
+        let has_local = local.time.is_some() || local.size.is_some();
+        if (has_local || keep_key_order || compression.is_some() || partitioner.is_some()) && !has_zero {
             let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
             let config = TopicConfig {
                 name: name.clone(),
@@ -54,6 +60,7 @@ impl Topic {
                 local_retention_bytes: local.size.unwrap_or(0),
                 keep_key_order,
                 compression: compression.map_or(0, Compression::number),
+                partitioner: partitioner.unwrap_or_default().into(),
                 ..Default::default()
             };
             client.request(Body::CreateTopic(CreateTopic { config: Some(config) }), Vec::new()).await?;
@@ -63,6 +70,10 @@ impl Topic {
             let reason = format!("is off for the existing topic; run `arqon topic alter {name} --keep-key-order`");
             return Err(Error::Invalid { field: "keep_key_order".into(), reason });
         }
+        if partitioner.is_some_and(|wanted| wanted != description.partitioner()) {
+            let actual = description.partitioner().name();
+            return Err(invalid(format!("is {actual} for the existing topic and cannot change; use another topic")));
+        }
         Ok(description.into())
     }
 }
@@ -70,6 +81,7 @@ impl Topic {
 impl From<TopicDescription> for Topic {
     fn from(description: TopicDescription) -> Self {
         Self {
+            partitioner: description.partitioner().name().to_owned(),
             name: description.topic,
             topic_class: description.class,
             partition_count: description.partitions.len(),

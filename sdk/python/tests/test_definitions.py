@@ -109,6 +109,7 @@ def test_every_topic_setting_can_be_set(local_bus: LocalBus, jobs: str, call: An
         "results_topic": ("results", results, results),
         "exclusive": ("exclusive", True, True),
         "compression": ("compression", "zstd", "zstd"),
+        "partitioner": ("partitioner", "murmur2", "murmur2"),
     }
     assert fields_of("TopicConfig") - DERIVED_SETTINGS == settings.keys() | {"keep_key_order"}
     events = call("create_topic", name.replace(".jobs", ".events"), keep_key_order=True).name

@@ -39,6 +39,7 @@ pub(super) struct Shared {
     /// Whether each job without a key goes to the next partition. A queue's limits are divided among its partitions, so
     /// jobs that share a batch would get only one partition's share.
     pub(super) spreads_jobs: bool,
+    pub(super) partitioner: wire::Partitioner,
     pub(super) client_compression: Option<Compression>,
     /// The topic's setting at the last lookup.
     pub(super) topic_compression: AtomicU32,
@@ -63,6 +64,7 @@ impl Shared {
         Self {
             stops_on_failure,
             spreads_jobs: false,
+            partitioner: wire::Partitioner::Xxh3,
             client_compression: None,
             topic_compression: AtomicU32::new(0),
             topic: topic.into(),
@@ -328,6 +330,7 @@ impl BatchSource for Accumulator {
                 partition,
                 durability: shared.options.durability.into(),
                 partition_count: if is_chosen { 0 } else { layout.partition_count },
+                partitioner: shared.partitioner.into(),
                 ..Default::default()
             },
             payload: Payload::Batch(batch),

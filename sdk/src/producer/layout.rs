@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{DecodeError, partition_of, records};
+use arqon_proto::{DecodeError, records};
 use tokio::{
     sync::Notify,
     time::{Instant, sleep, timeout, timeout_at},
@@ -79,7 +79,7 @@ impl Layout {
         match key {
             [] if shared.spreads_jobs => self.spread_count.fetch_add(1, Ordering::Relaxed) % self.partition_count,
             [] => self.round_robin.partition(),
-            key => partition_of(key, self.partition_count),
+            key => shared.partitioner.partition_of(key, self.partition_count),
         }
     }
 

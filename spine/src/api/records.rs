@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use arqon_proto::{Batch, Need, OPERATOR_TOPIC, QuotaKind, Session, TopicClass, Verb, wire};
+use arqon_proto::{
+    Batch, DecodeError, JOB_ID_HEADER, Need, OPERATOR_TOPIC, QuotaKind, Session, TopicClass, Verb, records, wire,
+};
 use bytes::Bytes;
 
 use super::authorize;
@@ -20,6 +22,28 @@ use crate::{
 fn may_be_job_output(session: &Session, topic: &wire::TopicConfig) -> bool {
     let is_artifact = !topic.artifacts_of.is_empty() && session.allows_some_group(Verb::Subscribe, &topic.artifacts_of);
     is_artifact || topic.class == TopicClass::Streams.name() && session.executes_any()
+}
+
+/// Refuses a batch from a client that does not use the topic's partitioner, if that could split a key over partitions.
+fn check_other_partitioner(topic: &wire::TopicConfig, batch: &Batch) -> Result<(), Error> {
+    let (mut has_keys, is_queue) = (false, topic.class == TopicClass::Jobs.name());
+    if topic.partitions > 1 {
+        let read = records::<DecodeError>(batch, |_, record| {
+            has_keys |= !record.key.is_empty() || (is_queue && record.header(JOB_ID_HEADER).is_some());
+            Ok(())
+        });
+        read.map_err(|cause| bad_batch(&cause))?;
+    }
+    if !has_keys {
+        return Ok(());
+    }
+    let problem = format!(
+        "topic {:?} partitions keys and job ids with {}, but this producer does not; upgrade the SDK and any Shield, \
+         or restart the client if the topic was re-created",
+        topic.name,
+        topic.partitioner().name()
+    );
+    Err(invalid("partitioner", problem))
 }
 
 /// Serves client requests for records and offsets.
@@ -45,14 +69,45 @@ impl RecordApi {
         request: wire::Produce,
         mut body: Bytes,
     ) -> Result<(Submitted, Option<Charge>), Error> {
-        // A lease token is the right to write its job's result; the partition checks it.
-        authorize(session, &request)?;
-        let partition = self.router.partition(session, &request.topic, request.partition);
-        let is_result = !request.lease_tokens.is_empty();
-        let partition = partition.map_err(|error| if is_result { error.retryable() } else { error })?;
-        let mut batch = Batch::split_from(&mut body).map_err(|cause| bad_batch(&cause))?;
+        let partition = self.produce_target(session, &request)?;
+        let batch = Batch::split_from(&mut body).map_err(|cause| bad_batch(&cause))?;
         if !body.is_empty() {
             return Err(invalid("batch", "a produce request must carry exactly one batch"));
+        }
+        self.submit(session, quota, &partition, request, batch)
+    }
+
+    /// Like [`Self::produce`], for a batch that the port has built.
+    pub(crate) fn produce_batch(
+        &self,
+        session: &Session,
+        quota: &ClientQuota,
+        request: wire::Produce,
+        batch: Batch,
+    ) -> Result<(Submitted, Option<Charge>), Error> {
+        let partition = self.produce_target(session, &request)?;
+        self.submit(session, quota, &partition, request, batch)
+    }
+
+    fn produce_target(&self, session: &Session, request: &wire::Produce) -> Result<Partition, Error> {
+        // A lease token is the right to write its job's result; the partition checks it.
+        authorize(session, request)?;
+        let partition = self.router.partition(session, &request.topic, request.partition);
+        partition.map_err(|error| if request.lease_tokens.is_empty() { error } else { error.retryable() })
+    }
+
+    fn submit(
+        &self,
+        session: &Session,
+        quota: &ClientQuota,
+        partition: &Partition,
+        request: wire::Produce,
+        mut batch: Batch,
+    ) -> Result<(Submitted, Option<Charge>), Error> {
+        let is_result = !request.lease_tokens.is_empty();
+        // A batch that was stored while the topic had one partition must not be reported as refused.
+        if !is_result && request.partitioner != partition.topic().partitioner && !partition.is_repeated(&batch) {
+            check_other_partitioner(&self.router.topic(session, &request.topic)?.config, &batch)?;
         }
         if request.topic == OPERATOR_TOPIC {
             authorize(session, &Need::Topic(Verb::Publish, OPERATOR_TOPIC))?;

@@ -291,6 +291,7 @@ impl TopicApi {
             local_retention_bytes: config.local_retention_bytes,
             keep_key_order: config.keep_key_order,
             compression: config.compression,
+            partitioner: config.partitioner,
             queue: topic.queue_settings().map(Box::new),
         }
     }
@@ -302,6 +303,10 @@ impl TopicApi {
     /// A slow leader election is not an error.
     async fn create_topic(&self, config: wire::TopicConfig) -> Result<Arc<Topic>, Error> {
         let (tenant, name) = (config.tenant.clone(), config.name.clone());
+        if config.partitioner != 0 || TopicClass::is_overridden(&config.name, &config.class) {
+            self.router.metadata.refresh().await;
+            self.router.metadata.published().state.require_format(arqon_proto::FORMAT_KAFKA)?;
+        }
         if config.keep_key_order || config.compression > 0 {
             self.router.metadata.refresh().await;
             self.router.metadata.published().state.require_format(arqon_proto::FORMAT_ZONES)?;
@@ -386,7 +391,7 @@ impl TopicApi {
 
     /// Whether the jobs topic and its results and dead-letter topics are all empty. A record written right after the
     /// check is treated as if it had been written before the partitions were added.
-    async fn is_empty(&self, tenant: &str, jobs: &Topic) -> Result<bool, Error> {
+    pub(crate) async fn is_empty(&self, tenant: &str, jobs: &Topic) -> Result<bool, Error> {
         let dead = format!("{}.dead", jobs.config.name);
         for name in [&jobs.config.name, &jobs.config.results_topic, &dead] {
             let Ok(topic) = self.router.current_topic(tenant, name) else { continue };

@@ -117,6 +117,7 @@ fn format_1_matches_its_fixture() {
         local_retention_bytes: 0,
         keep_key_order: false,
         compression: 0,
+        partitioner: 0,
     };
     assert_eq!(*jobs.config, expected);
     let on = |list: &[wire::ReplicaNode]| list.iter().map(|at| at.node).collect::<Vec<_>>();
@@ -654,7 +655,7 @@ fn format_15_matches_its_fixture() {
             setting("auth.require_approval", node == 2, Bytes::new()),
             setting("auth.keys", true, Bytes::from_static(b"1234")),
         ];
-        wire::NodeSettings { node, zone: zone.into(), shared }
+        wire::NodeSettings { node, zone: zone.into(), shared, ..Default::default() }
     });
     let record = Command::RecordSettings(wire::RecordSettingsCommand { nodes: nodes.into() });
     assert!(run(record.clone()).unwrap_err().message.contains("finish-upgrade"));
@@ -691,4 +692,36 @@ fn format_15_matches_its_fixture() {
     let release = Command::ReleaseRetention(wire::ReleaseRetentionRequest {});
     read.apply(wire::MetadataCommand { command: Some(release) }).unwrap();
     assert_eq!(read.encode(), state.encode());
+}
+
+#[test]
+fn format_16_matches_its_fixture() {
+    use prost::Message;
+    let mut state = state();
+    let nodes = vec![wire::NodeSettings { node: 1, kafka_address: "node-1:9092".into(), ..Default::default() }];
+    let events = wire::TopicConfig {
+        name: "db.jobs".into(),
+        class: "events".into(),
+        partitioner: wire::Partitioner::Murmur2.into(),
+        retention_ms: 60_000,
+        ..Default::default()
+    };
+    let raise = Command::RaiseFormat(wire::RaiseFormatCommand { format: 16 });
+    for command in [raise, Command::RecordSettings(wire::RecordSettingsCommand { nodes }), topic(events, b"")] {
+        state.apply(wire::MetadataCommand { command: Some(command) }).unwrap();
+    }
+    // Only a restore sets these.
+    let mut restored = wire::MetadataState::decode(state.encode()).unwrap();
+    for placement in restored.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+        (placement.recoveries, placement.restores, placement.restored_end) = (1, 1, Some(17));
+    }
+    let encoded = restored.encode_to_vec();
+    let bytes = state_fixture("metadata-state-v16.bin", &encoded);
+    assert_eq!(bytes, encoded);
+    let read = MetadataState::decode(&bytes).unwrap();
+    assert_eq!(read.encode(), encoded);
+    assert_eq!(read.node_settings(1).unwrap().kafka_address, "node-1:9092");
+    let events = read.topic("acme", "db.jobs").unwrap();
+    assert_eq!((events.config.class.as_str(), events.config.partitioner()), ("events", wire::Partitioner::Murmur2));
+    assert_eq!(events.partitions[0].restored_end, Some(17));
 }

@@ -213,6 +213,10 @@ impl MetadataState {
             self.check_samples(&spec)?;
         }
         spec.results = replay_results(&spec.source);
+        if self.topic(&spec.tenant, &spec.results).is_some_and(|it| it.config.class != TopicClass::Results.name()) {
+            let problem = format!("topic {:?} would receive the replay's results, but has class events", spec.results);
+            return Err(invalid("source", problem));
+        }
         // The manifests topic records each replay's spec and outcome.
         let manifests = spec.results.trim_end_matches(".results").to_owned();
         // There may be fewer nodes than when the source was made.

@@ -20,8 +20,8 @@ pub(crate) use node_settings::{REQUIRE_APPROVAL, requires_approval};
 pub use topic_identity::ExpectedTopic;
 
 use arqon_proto::{
-    DecodeError, FORMAT_ARCHIVE, FORMAT_IDENTITY, FORMAT_RIGS, LEASE_KEY_SIZE, LeaseKey, OPERATOR_TOPIC, SYSTEM_TENANT,
-    TopicClass, check_tenant, check_topic, limits, results_topic_of, wire,
+    DecodeError, FORMAT_ARCHIVE, FORMAT_IDENTITY, FORMAT_KAFKA, FORMAT_RIGS, LEASE_KEY_SIZE, LeaseKey, OPERATOR_TOPIC,
+    SYSTEM_TENANT, TopicClass, check_tenant, check_topic, limits, results_topic_of, wire,
 };
 use bytes::Bytes;
 use prost::Message;
@@ -324,6 +324,10 @@ impl MetadataState {
         if config.tenant == SYSTEM_TENANT || TopicClass::of(&config.name) == TopicClass::System {
             return Err(invalid("name", format!("topic {:?}: names under \"system.\" are reserved", config.name)));
         }
+        if config.partitioner != 0 || TopicClass::is_overridden(&config.name, &config.class) {
+            self.require_format(FORMAT_KAFKA)?;
+        }
+        check_partitioner(&config)?;
         let class = topic_class(&config)?;
         config.class = class.name().to_owned();
         if !config.artifacts_of.is_empty() {
@@ -589,11 +593,25 @@ pub(crate) fn dead_topic(jobs: &str) -> String {
     format!("{jobs}.dead")
 }
 
-// A name that implies a class determines it; only other names accept an explicit class.
+fn check_partitioner(config: &wire::TopicConfig) -> Result<(), Error> {
+    if wire::Partitioner::try_from(config.partitioner).is_err() {
+        let problem = format!("partitioner must be 0 (xxh3) or 1 (murmur2), not {}", config.partitioner);
+        return Err(invalid("partitioner", problem));
+    }
+    if config.partitioner != 0 && !config.artifacts_of.is_empty() {
+        return Err(invalid("partitioner", "an artifacts topic always uses xxh3; omit the partitioner"));
+    }
+    Ok(())
+}
+
+// A name that implies a class accepts only that class and `events`.
 fn topic_class(config: &wire::TopicConfig) -> Result<TopicClass, Error> {
     let by_name = TopicClass::of(&config.name);
     if config.class.is_empty() || config.class == by_name.name() {
         return Ok(by_name);
+    }
+    if config.class == TopicClass::Events.name() {
+        return Ok(TopicClass::Events);
     }
     if by_name != TopicClass::Events {
         let problem =
@@ -665,6 +683,43 @@ mod tests {
         assert!(state.topic("other", "nvm.jobs").is_none());
     }
 
+    fn raise_to_kafka(state: &mut MetadataState) {
+        run(state, Command::RaiseFormat(wire::RaiseFormatCommand { format: FORMAT_KAFKA })).unwrap();
+    }
+
+    #[test]
+    fn the_partitioner_is_validated_and_companions_inherit_it() {
+        let mut state = formed(1);
+        let with = |name: &str, partitioner| wire::TopicConfig { partitioner, ..config(name) };
+        assert!(create(&mut state, with("a.jobs", 1), b"").unwrap_err().message.contains("finish-upgrade"));
+        raise_to_kafka(&mut state);
+        create(&mut state, with("a.jobs", 1), b"").unwrap();
+        for name in ["a.jobs", "a.results", "a.jobs.dead"] {
+            assert_eq!(state.topic("acme", name).unwrap().config.partitioner(), wire::Partitioner::Murmur2);
+        }
+        let artifacts = wire::TopicConfig { artifacts_of: "a.jobs".into(), ..with("a.artifacts", 1) };
+        for refused in [with("b", 2), with("b", -1), artifacts] {
+            assert_eq!(create(&mut state, refused, b"").unwrap_err().field, "partitioner");
+        }
+    }
+
+    #[test]
+    fn the_class_events_overrides_any_name_that_is_not_reserved() {
+        let mut state = formed(1);
+        let events = |name: &str| wire::TopicConfig { class: "events".into(), ..config(name) };
+        assert!(create(&mut state, events("a.jobs"), b"").unwrap_err().message.contains("finish-upgrade"));
+        raise_to_kafka(&mut state);
+        let names = ["a.jobs", "b.results", "c.jobs.dead", "d.features", "e.streams"];
+        for name in names {
+            assert_eq!(create(&mut state, events(name), b"").unwrap().config.class, "events");
+        }
+        assert_eq!(state.topics_of("acme").count(), names.len());
+        assert_eq!(create(&mut state, events("system.x"), b"").unwrap_err().field, "name");
+        for queue in ["b.jobs", "c.jobs"] {
+            assert!(create(&mut state, config(queue), b"").unwrap_err().message.contains("with class events"));
+        }
+    }
+
     #[test]
     fn topic_creation_is_idempotent_per_request_id() {
         let mut state = formed(1);
@@ -715,7 +770,7 @@ mod tests {
             (with(|c| c.replication = 4), "replication"),
             (with(|c| c.retention_ms = 0), "retention"),
             (with(|c| c.class = "results".into()), "class"),
-            (with(|c| (c.name, c.class) = ("a.jobs".into(), "events".into())), "class"),
+            (with(|c| (c.name, c.class) = ("a.jobs".into(), "streams".into())), "class"),
             (with(|c| c.results_topic = "b".into()), "results_topic"),
             (with(|c| (c.name, c.results_topic) = ("a.jobs".into(), "plain".into())), "results_topic"),
             (with(|c| (c.name, c.partitions) = ("six.jobs".into(), 2)), "partitions"),

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use arqon_proto::{
-    FORMAT_IDENTITY, FORMAT_OUTCOMES, FORMAT_ZONES,
+    FORMAT_IDENTITY, FORMAT_KAFKA, FORMAT_OUTCOMES, FORMAT_ZONES,
     wire::{self, edge_command::Command as EdgeCommand, queue_command::Command},
 };
 use tokio::time::{Duration, sleep};
@@ -102,7 +102,10 @@ impl MetadataSync {
         let wanted = self.replica.edges.borrow().clone();
         let mut commands = Vec::new();
         for facts in &wanted.edges {
-            if facts.definition.language > 1 && state.format() < FORMAT_OUTCOMES {
+            let mut targets = facts.definition.target.iter().chain(&facts.definition.failed);
+            if (facts.definition.language > 1 && state.format() < FORMAT_OUTCOMES)
+                || (targets.any(|it| it.partitioner != 0 || it.is_class_overridden) && state.format() < FORMAT_KAFKA)
+            {
                 // The entry that raises the format comes first.
                 continue;
             }

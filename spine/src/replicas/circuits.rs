@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use arqon_proto::{FORMAT_OUTCOMES, FORMAT_ZONES, wire};
+use arqon_proto::{FORMAT_OUTCOMES, FORMAT_ZONES, TopicClass, wire};
 use wire::CircuitState;
 
 use crate::{
@@ -30,6 +30,8 @@ fn edge_settings(state: &MetadataState, circuit: &CircuitState, edge: &wire::Cir
         topic: topic.config.name.clone(),
         topic_id: topic.uuid(),
         partition_count: topic.partitions.len() as u32,
+        partitioner: topic.config.partitioner,
+        is_class_overridden: TopicClass::is_overridden(&topic.config.name, &topic.config.class),
     };
     let losses = |topic: &Arc<Topic>| topic.partitions.iter().map(|at| u64::from(at.recoveries)).sum::<u64>();
     let spec = current(circuit).edges.iter().find(|spec| spec.name == edge.name)?;

@@ -17,6 +17,7 @@ mod members;
 mod metadata_log;
 mod one_node;
 mod panics;
+mod partitioners;
 mod permissions;
 mod policies;
 mod producers;

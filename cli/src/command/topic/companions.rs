@@ -42,7 +42,8 @@ pub(super) fn replay_topics(jobs: &str, all: &[wire::TopicDescription]) -> Vec<S
     let manifests = format!("{}.replays", jobs.strip_suffix(".jobs").unwrap_or(jobs));
     // A replay creates both topics. If only `X.replays` exists, it is an unrelated topic of the user's.
     let names = [format!("{manifests}.results"), manifests];
-    names.into_iter().take_while(|name| all.iter().any(|topic| topic.topic == *name)).collect()
+    let usual = || all.iter().filter(|topic| !TopicClass::is_overridden(&topic.topic, &topic.class));
+    names.into_iter().take_while(|name| usual().any(|topic| topic.topic == *name)).collect()
 }
 
 /// Compares two limits, where 0 means unlimited.

@@ -17,6 +17,9 @@ pub struct CreateArgs {
     /// Number of partitions
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = parse_count)]
     partitions: u32,
+    /// Hash that maps a key to a partition, fixed at creation: xxh3, or murmur2 as in Kafka clients
+    #[arg(long, value_name = "HASH", default_value = "xxh3")]
+    partitioner: wire::Partitioner,
     /// Replication factor [default: 3, or the number of nodes if there are fewer]
     #[arg(long, value_name = "N", value_parser = parse_count)]
     replication: Option<u32>,
@@ -86,6 +89,7 @@ pub async fn create(args: CreateArgs) -> Result<(), Failure> {
     let config = wire::TopicConfig {
         name: args.topic,
         partitions: args.partitions,
+        partitioner: args.partitioner.into(),
         replication,
         retention_ms: millis(args.retention),
         local_retention_ms: args.local_retention.map_or(0, millis),
@@ -107,6 +111,11 @@ pub async fn create(args: CreateArgs) -> Result<(), Failure> {
     let mut topic = control.client().create_topic(request).await?.into_inner();
     super::check_key_order(args.keep_key_order, &topic)?;
     super::check_compression(args.compression, &topic)?;
+    if args.partitioner != topic.partitioner() {
+        return Err(Failure::failed(format!(
+            "{name} was created with the partitioner xxh3, because the node runs an older version; delete the topic and upgrade the cluster"
+        )));
+    }
     if args.exclusive && !topic.exclusive {
         return Err(Failure::failed(format!(
             "{name} was created, but is not exclusive, because the node runs an older version; delete the topic and upgrade the cluster"

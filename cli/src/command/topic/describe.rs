@@ -61,6 +61,9 @@ pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
     }
     super::print_key_order(&topic)?;
     super::print_compression(&topic)?;
+    if topic.partitioner() != wire::Partitioner::Xxh3 {
+        output::line(format_args!("partitioner: {}", topic.partitioner().name()))?;
+    }
     if let Some(policy) = unprocessed_jobs(&topic) {
         output::line(policy)?;
     }

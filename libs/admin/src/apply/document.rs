@@ -27,6 +27,7 @@ fn keys(kind: Kind, section: &str) -> Vec<&'static str> {
             "local_retention",
             "local_retention_bytes",
             "keep_key_order",
+            "partitioner",
             "compression",
             "attempts_max",
             "unworked_jobs",

@@ -8,7 +8,7 @@ use arqon_proto::{QUARANTINE_TOPIC, QuotaKind, TopicClass, VERDICTS_TOPIC, wire}
 pub use crate::settings::TopicSettings as Topic;
 
 /// The default retention of a topic, as in `arqon topic create`.
-pub const RETENTION_MS_DEFAULT: u64 = 7 * 24 * 3_600_000;
+pub const RETENTION_MS_DEFAULT: u64 = arqon_proto::limits::RETENTION_MS_DEFAULT;
 /// The topics that the bus creates for a tenant as a whole.
 pub const TENANT_TOPICS: [&str; 2] = [VERDICTS_TOPIC, QUARANTINE_TOPIC];
 
@@ -118,7 +118,7 @@ impl Objects {
             let manifests = format!("{}.replays", name.strip_suffix(".jobs").unwrap_or(name));
             let results = format!("{manifests}.results");
             // A replay creates both topics. If only `X.replays` exists, it is an unrelated topic of the user's.
-            if existing.topics.contains_key(&results) {
+            if existing.topics.get(&results).is_some_and(|topic| is(&topic.config, TopicClass::Results)) {
                 names.extend([manifests, results]);
             }
             names.into_iter().for_each(|name| companions.entry(name).or_default().push(topic));

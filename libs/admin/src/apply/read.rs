@@ -151,6 +151,7 @@ fn topic(document: &Document) -> Result<Topic, Error> {
         artifacts_of: artifacts_of.unwrap_or_default(),
         keep_key_order: document.optional("keep_key_order", boolean)?.unwrap_or(false),
         compression: document.optional("compression", str::parse::<Compression>)?.map_or(0, Compression::number),
+        partitioner: document.optional("partitioner", str::parse::<wire::Partitioner>)?.map_or(0, i32::from),
         exclusive,
         name,
         tenant: String::new(),

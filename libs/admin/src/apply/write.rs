@@ -43,6 +43,7 @@ pub fn topic(topic: &Topic) -> Fields {
     present([
         ("class", (!is(config, TopicClass::of(&config.name))).then(|| config.class.clone())),
         ("partitions", Some(config.partitions.to_string())),
+        ("partitioner", (config.partitioner != 0).then(|| config.partitioner().name().to_owned())),
         ("replication", (config.replication > 0).then(|| config.replication.to_string())),
         ("retention", Some(duration(config.retention_ms))),
         ("retention_bytes", (config.retention_bytes > 0).then(|| size(config.retention_bytes))),

@@ -15,8 +15,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 
 use arqon_proto::{
-    DecodeError, LARGE_PAYLOAD_HEADER, TopicClass, artifacts_topic_of, limits, partition_of, records, results_topic_of,
-    wire,
+    DecodeError, LARGE_PAYLOAD_HEADER, TopicClass, artifacts_topic_of, limits, records, results_topic_of, wire,
 };
 use arqon_sdk::Client;
 use tokio::task::block_in_place;
@@ -94,8 +93,9 @@ impl Restore {
     pub fn verify(dir: &Path, options: RestoreOptions, progress: ProgressFn<'_>) -> Result<Self, Error> {
         let manifest = Manifest::read_restorable(dir, options.allow_unfinished)?;
         let topic = options.topic.clone().unwrap_or_else(|| manifest.topic.clone());
-        if matches!(TopicClass::of(&topic), TopicClass::Results | TopicClass::Dead | TopicClass::System) {
-            let class = TopicClass::of(&topic).name();
+        let class = restored_class(&manifest, &topic);
+        if matches!(class, TopicClass::Results | TopicClass::Dead | TopicClass::System) {
+            let class = class.name();
             return Err(Error::invalid_argument(format!(
                 "--as: {topic:?} is a {class} topic, which only the broker can write to; choose an events topic"
             )));
@@ -124,7 +124,7 @@ impl Restore {
     ) -> Result<RestoreReport, Error> {
         let (manifest, name) = (&self.manifest, self.topic.as_str());
         let config = topic_config(manifest, name, self.options.replication);
-        let class = if config.class.is_empty() { TopicClass::of(name).name() } else { &config.class }.to_owned();
+        let class = config.class.clone();
         let keep_key_order = config.keep_key_order;
         let planned = wire::TopicDescription { topic: name.to_owned(), class, keep_key_order, ..Default::default() };
         let target = client.describe_topic(name).await.unwrap_or(planned);
@@ -231,11 +231,13 @@ impl Restore {
 
     /// Whether an event is not where its key belongs among `count` partitions.
     fn has_moved_keys(&self, count: u32) -> Result<bool, Error> {
+        let partitioner = self.manifest.settings.config.partitioner();
         for saved in &self.manifest.partitions {
             for batch in batches(&self.dir, &saved.segments) {
                 let mut has_moved = false;
                 let read = records::<DecodeError>(&batch?, |_, record| {
-                    has_moved |= !record.key.is_empty() && partition_of(record.key, count) != saved.partition;
+                    has_moved |=
+                        !record.key.is_empty() && partitioner.partition_of(record.key, count) != saved.partition;
                     Ok(())
                 });
                 read.map_err(|error| Error::failed(error).at(format_args!("partition {}", saved.partition)))?;
@@ -375,6 +377,11 @@ fn check_topic(topic: &wire::TopicDescription, manifest: &Manifest) -> Result<()
         let problem = "the backup is of an exclusive queue, but this queue is not exclusive";
         return failed(format!("{problem}; choose another name with --as"));
     }
+    let (actual, wanted) = (topic.partitioner().name(), manifest.settings.config.partitioner().name());
+    if actual != wanted && manifest.partitions.len() > 1 {
+        let problem = format!("the topic exists with the partitioner {actual}, but the backup has {wanted}");
+        return failed(format!("{problem}; choose another name with --as"));
+    }
     let (actual, wanted) = (topic.partitions.len(), manifest.partitions.len());
     if actual < wanted {
         let alter = format!(
@@ -397,15 +404,23 @@ fn check_topic(topic: &wire::TopicDescription, manifest: &Manifest) -> Result<()
     Ok(())
 }
 
+/// The class of the topic `name` when a restore creates it.
+fn restored_class(manifest: &Manifest, name: &str) -> TopicClass {
+    match (TopicClass::of(name), manifest.settings.config.class.as_str()) {
+        // A name without a class suffix gets the original topic's class, if that class allows such a name.
+        (TopicClass::Events, "jobs") => TopicClass::Jobs,
+        (TopicClass::Events, "streams") => TopicClass::Streams,
+        // The original topic overrode the same suffix.
+        (implied, "events") if implied == TopicClass::of(&manifest.topic) => TopicClass::Events,
+        (implied, _) => implied,
+    }
+}
+
 /// The settings of the topic to create for a backup.
 fn topic_config(manifest: &Manifest, name: &str, replication: Option<u32>) -> wire::TopicConfig {
     let saved = &manifest.settings.config;
-    // A name without a class suffix gets the original topic's class, if that class allows such a name.
-    let class = match (TopicClass::of(name), saved.class.as_str()) {
-        (TopicClass::Events, class @ ("jobs" | "streams")) => class.to_owned(),
-        _ => String::new(),
-    };
-    let is_jobs = TopicClass::of(name) == TopicClass::Jobs || class == TopicClass::Jobs.name();
+    let class = restored_class(manifest, name);
+    let is_jobs = class == TopicClass::Jobs;
     // A results topic with the default name follows the new name of its jobs topic.
     let is_named = saved.results_topic != results_topic_of(&manifest.topic);
     wire::TopicConfig {
@@ -417,7 +432,7 @@ fn topic_config(manifest: &Manifest, name: &str, replication: Option<u32>) -> wi
         results_topic: if is_jobs && is_named { saved.results_topic.clone() } else { String::new() },
         exclusive: is_jobs && saved.exclusive,
         keep_key_order: !is_jobs && saved.keep_key_order,
-        class,
+        class: class.name().to_owned(),
         // The names of artifacts contain offsets, so a copy of their topic is only a list of events.
         artifacts_of: String::new(),
         ..saved.clone()
@@ -475,6 +490,7 @@ mod tests {
         let (mut events, mut by_name) = (saved.clone(), saved);
         events.settings.config.class = "events".into();
         assert_eq!(topic_config(&events, "b.events", None).results_topic, "", "only a jobs topic has one");
+        assert_eq!(["b.jobs", "b.streams"].map(|name| topic_config(&events, name, None).class), ["events", "streams"]);
         by_name.settings.config.results_topic = "a.results".into();
         assert_eq!(topic_config(&by_name, "b.jobs", None).results_topic, "", "b.jobs gets b.results");
     }

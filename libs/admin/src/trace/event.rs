@@ -121,7 +121,9 @@ impl Event {
         record: &RecordRef<'_>,
     ) -> Self {
         let stated = stamp.map(|stamp| stamp.outcome).unwrap_or_default();
-        let is_result = TopicClass::of(&position.topic) == TopicClass::Results;
+        // An events topic may have such a name too, but its events have no cause other than a circuit.
+        let is_result = TopicClass::of(&position.topic) == TopicClass::Results
+            && stamp.is_some_and(|stamp| stamp.has_cause() && stamp.source.circuit.is_empty());
         let outcome = is_result.then(|| Outcome::of(stated, record.schema, record.payload));
         Self {
             position,

@@ -61,8 +61,10 @@ pub async fn find_by_provenance(
     mut visit: impl FnMut(Found) -> ControlFlow<()>,
 ) -> Result<Coverage, Error> {
     let (topics, hidden) = list_topics(control, &query.topics).await?;
+    let overridden = topics.iter().filter(|topic| TopicClass::is_overridden(&topic.topic, &topic.class));
+    let overridden: BTreeSet<&str> = overridden.map(|topic| &*topic.topic).collect();
     let may_match = |topic: &str| match query.topics.as_slice() {
-        [] => TopicClass::of(topic) == TopicClass::Results,
+        [] => TopicClass::of(topic) == TopicClass::Results && !overridden.contains(topic),
         named => named.iter().any(|name| name == topic),
     };
     let (mut opened, mut later): (Vec<u32>, Vec<u32>) =

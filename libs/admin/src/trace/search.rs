@@ -111,8 +111,9 @@ impl Routes {
 /// The dead letter of a job with these results, or the retry of a dead letter.
 async fn dead_letter_effect(client: &Client, cause: &Event, results: &[Event]) -> Result<Option<Event>, Error> {
     let is_dead = results.iter().any(|result| result.outcome == Some(Outcome::DeadLettered));
+    let is_derived = cause.cause.as_ref().is_some_and(|cause| !cause.circuit.is_empty());
     let position = match cause.cause_position() {
-        Some(job) if TopicClass::of(&cause.position.topic) == TopicClass::Dead => {
+        Some(job) if !is_derived && TopicClass::of(&cause.position.topic) == TopicClass::Dead => {
             find_retry(client, &DeadLetter { position: cause.position.clone(), time_ms: cause.time_ms }, &job).await?
         }
         _ if is_dead => find_dead_letter(client, &cause.position).await?.map(|dead_letter| dead_letter.position),

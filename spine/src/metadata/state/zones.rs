@@ -159,7 +159,7 @@ mod tests {
         let nodes = (1..).zip(zones.chars()).map(|(node, zone)| wire::NodeSettings {
             node,
             zone: zone.to_string().replace('-', ""),
-            shared: Vec::new(),
+            ..Default::default()
         });
         state.record_settings(nodes.collect()).unwrap();
     }

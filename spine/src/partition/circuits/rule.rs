@@ -2,8 +2,8 @@
 
 use arqon_expressions::{CompileError, Expression, ResultType};
 use arqon_proto::{
-    ARTIFACTS_HEADER, EventType, LARGE_PAYLOAD_HEADER, Outcome, Record, TopicClass, is_job_header, partition_of,
-    retried_run, wire::EdgeDefinition,
+    ARTIFACTS_HEADER, EventType, LARGE_PAYLOAD_HEADER, Outcome, Record, TopicClass, is_job_header, retried_run,
+    wire::{EdgeDefinition, EdgeTarget},
 };
 use bytes::Bytes;
 use ring::digest::{Context, SHA256};
@@ -72,7 +72,9 @@ impl Rule {
             let reason = format!("version {} of expressions is newer than this program", definition.language);
             return Err(CompileError { line: 1, column: 1, reason });
         }
-        let target = definition.target.as_ref().map_or("", |target| &target.topic);
+        let target = definition.target.as_ref();
+        let is_queue =
+            target.is_some_and(|it| !it.is_class_overridden && TopicClass::of(&it.topic) == TopicClass::Jobs);
         let job = definition.job.as_ref().map(JobOptions::compile).transpose();
         let job =
             job.map_err(|(field, problem)| CompileError { line: 1, column: 1, reason: format!("{field}: {problem}") })?;
@@ -86,7 +88,7 @@ impl Rule {
                 "failed" => Results::Failed,
                 _ => Results::Good,
             },
-            event_type: if TopicClass::of(target) == TopicClass::Jobs { EventType::Job } else { EventType::Event },
+            event_type: if is_queue { EventType::Job } else { EventType::Event },
             definition: definition.clone(),
         })
     }
@@ -157,12 +159,11 @@ impl Rule {
             schema: schema.to_owned(),
             key,
             headers,
-            extension: Bytes::new(),
+            extension: Bytes::copy_from_slice(event.record.extension),
             payload,
         };
         record.check().map_err(|cause| format!("the event that it makes is refused: {cause}"))?;
-        let count = self.definition.target.as_ref().map_or(1, |target| target.partition_count);
-        Ok(Some((partition_for(&record.key, event.offset, count), record)))
+        Ok(Some((partition_for(&record.key, event.offset, self.definition.target.as_ref()), record)))
     }
 
     /// The original event, with the failure added as headers if they fit.
@@ -177,8 +178,8 @@ impl Rule {
         marked.headers.push((FAILED_EDGE_HEADER.to_owned(), edge));
         marked.headers.push((FAILED_REASON_HEADER.to_owned(), reason.to_owned()));
         let record = if marked.check().is_ok() { marked } else { plain };
-        let count = self.definition.failed.as_ref().map_or(1, |target| target.partition_count);
-        Transformed::Failure { partition: partition_for(&record.key, event.offset, count), record }
+        let partition = partition_for(&record.key, event.offset, self.definition.failed.as_ref());
+        Transformed::Failure { partition, record }
     }
 }
 
@@ -200,10 +201,11 @@ fn is_failed(event: &SourceEvent<'_>) -> bool {
 }
 
 /// Partitions keyed events as a producer would. Others go round-robin, a few at a time.
-fn partition_for(key: &[u8], offset: u64, count: u32) -> u32 {
+fn partition_for(key: &[u8], offset: u64, target: Option<&EdgeTarget>) -> u32 {
+    let Some(target) = target else { return 0 };
     if key.is_empty() {
-        (offset / ROUND_ROBIN_LENGTH % u64::from(count.max(1))) as u32
+        (offset / ROUND_ROBIN_LENGTH % u64::from(target.partition_count.max(1))) as u32
     } else {
-        partition_of(key, count)
+        target.partitioner().partition_of(key, target.partition_count)
     }
 }

@@ -21,8 +21,13 @@ impl Planner<'_> {
             topics.iter().filter(|topic| is_outcomes(topic) && !current.topics.contains_key(&topic.config.name))
         {
             let mut config = topic.config.clone();
-            if let (0, Some(jobs)) = (config.partitions, companions.get(&config.name).and_then(|all| all.first())) {
-                config.partitions = jobs.config.partitions;
+            if let Some(jobs) = companions.get(&config.name).and_then(|all| all.first()) {
+                if config.partitions == 0 {
+                    config.partitions = jobs.config.partitions;
+                }
+                if self.files.omits(&Id::new(Kind::Topic, &config.name), "partitioner") {
+                    config.partitioner = jobs.config.partitioner;
+                }
             }
             self.create(config)?;
         }
@@ -108,9 +113,13 @@ impl Planner<'_> {
         if self.files.omits(&id, "keep_key_order") {
             new.keep_key_order = old.keep_key_order;
         }
+        if self.files.omits(&id, "partitioner") {
+            new.partitioner = old.partitioner;
+        }
         let fixed = |config: &wire::TopicConfig| {
             [
                 ("class", config.class.clone()),
+                ("partitioner", config.partitioner().name().to_owned()),
                 ("replication", config.replication.to_string()),
                 ("results", config.results_topic.clone()),
                 ("exclusive", config.exclusive.to_string()),

@@ -159,7 +159,7 @@ impl<'a> PartitionWriter<'a> {
         batch.encode_into(&mut encoded);
         self.next += u64::from(count);
         let (topic, partition) = (target.topic.topic.clone(), self.saved.partition);
-        let produce = wire::Produce { topic, partition, ..Default::default() };
+        let produce = wire::Produce { topic, partition, partitioner: target.topic.partitioner, ..Default::default() };
         self.in_flight.push_back((count, client.submit(produce, encoded.freeze()).await?));
         Ok(())
     }
