@@ -160,6 +160,8 @@ pub const POLICY_SIZE_MAX: usize = 1_000_000;
 pub const POLICY_MODULE_SIZE_MAX: usize = 8 << 20;
 /// Policy modules of all tenants combined, since every node keeps them in memory.
 pub const POLICY_SIZE_TOTAL: usize = 32 << 20;
+/// Default retention of a topic, in milliseconds.
+pub const RETENTION_MS_DEFAULT: u64 = 7 * 24 * 3_600_000;
 /// Partitions of one topic.
 pub const PARTITION_COUNT_MAX: u32 = 1_000;
 /// Topic, group, tenant, worker and operator names.

@@ -31,6 +31,7 @@ mod topics;
 pub(crate) use access::{Credentials, authorize};
 pub(crate) use archive::ArchiveApi;
 pub(crate) use circuits::job_options;
+pub(crate) use groups::{GroupApi, check_group_name};
 pub(crate) use jobs::WorkerConnection;
 pub(crate) use lifecycle::ChangedVersion;
 pub(crate) use listing::Listing;

@@ -608,7 +608,7 @@ impl Config {
                 return reject(format!("peers[{index}].node"), format!("node id {} is 0 or used twice", peer.node));
             }
             let required = [("peer", &peer.peer), ("client", &peer.client), ("control", &peer.control)];
- for (name, address) in required.into_iter().chain(peer.kafka.iter().map(|address| ("kafka", address))) {
+            for (name, address) in required.into_iter().chain(peer.kafka.iter().map(|address| ("kafka", address))) {
                 let key = format!("peers[{index}].{name}");
                 let port = address
                     .rsplit_once(':')

@@ -67,8 +67,8 @@ mod traces;
 pub use clock::Clock;
 pub use cluster::{Kept, LostPartition, RecoverError, UnsafeRecovery};
 pub use config::{
-    Admin, Archive, Auth, AuthKey, Backend, CLUSTER_SECRET_SIZE_MIN, Config, ConfigError, Kafka, Listen, ListenAddresses, Log,
-    Peer, Secret, Storage, Tls, Tracing,
+    Admin, Archive, Auth, AuthKey, Backend, CLUSTER_SECRET_SIZE_MIN, Config, ConfigError, Kafka, Listen,
+    ListenAddresses, Log, Peer, Secret, Storage, Tls, Tracing,
 };
 pub use dry_run::{DryRun, Rejection};
 pub use error::StartError;

@@ -8,7 +8,7 @@ mod settings;
 
 pub use listeners::Listeners;
 
-use std::{sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use arqon_proto::GroupId;
 use arqon_raft::{Host, HostOptions};
@@ -32,7 +32,7 @@ use crate::{
     partition::ReadAhead,
     ports::{
         admin::{self, AdminState},
-        client, control,
+        client, control, kafka,
     },
     routing::Router,
     stops::Stops,
@@ -47,6 +47,7 @@ pub struct Node {
     components: Components,
     stopping: watch::Sender<bool>,
     addresses: ListenAddresses,
+    kafka_address: Option<SocketAddr>,
     ports: Vec<JoinHandle<()>>,
     tasks: Vec<JoinHandle<()>>,
 }
@@ -115,7 +116,9 @@ impl Node {
         Box::pin(async move {
             let open_archive = |archive| NodeArchive::open(archive, extensions.object_stores.clone()).map(Arc::new);
             let archive = config.archive.as_ref().map(open_archive).transpose()?;
-            let settings = settings::of(&config, &verifier, &secret, alternate_secret.as_deref());
+            let kafka = config.kafka.as_ref().map(kafka::Listener::bind).transpose()?;
+            let kafka_address = kafka.as_ref().map(|listener| listener.address);
+            let settings = settings::of(&config, &verifier, &secret, alternate_secret.as_deref(), kafka_address);
             let certificates = certificates.map(Arc::new);
             certificates.iter().for_each(|certificates| certificates.warn());
 
@@ -186,15 +189,18 @@ impl Node {
             components.peer_port.listen();
             admin_state.open(components.reports.clone(), components.metric_sources());
             let tasks = components.start_tasks(read_ahead);
-            let client = client::serve(Arc::new(components.client_port()), client, certificates.clone());
+            let clients = Arc::new(components.client_port());
+            let kafka = kafka.map(|listener| listener.serve(clients.clone(), certificates.clone()));
+            let client = client::serve(clients, client, certificates.clone());
             let (api, identity) = (components.api.clone(), components.identity.clone());
             let control = control::serve(api, identity, control_port, certificates, stopping.subscribe());
-            let ports = vec![
+            let mut ports = vec![
                 serve_port(&host, &stopping, "client port", client),
                 serve_port(&host, &stopping, "control port", control),
                 admin,
             ];
-            Ok(Self { components, stopping, addresses, ports, tasks })
+            ports.extend(kafka.map(|kafka| serve_port(&host, &stopping, "Kafka port", kafka)));
+            Ok(Self { components, stopping, addresses, kafka_address, ports, tasks })
         })
     }
 
@@ -208,6 +214,12 @@ impl Node {
     #[must_use]
     pub fn addresses(&self) -> ListenAddresses {
         self.addresses
+    }
+
+    /// Where the Kafka listener is bound, if the node has one.
+    #[must_use]
+    pub fn kafka_address(&self) -> Option<SocketAddr> {
+        self.kafka_address
     }
 
     /// Why the node should get no clients now; `None` when it is ready.

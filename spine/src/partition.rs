@@ -60,9 +60,10 @@ pub(crate) use self::{
     backlog::{Backlog, ConsumerOffsets, EdgeCondition},
     canary::{RUN_TIME_COUNT_MIN, hang_limit_ms, latency_ratio, quantile_ms, run_time_count, run_time_ms},
     circuits::{JobOptions, LANGUAGE},
+    consumers::kafka::{GroupCaller, GroupView, KafkaGroups},
     depths::QueueDepth,
     metrics::{RUN_TIME_BOUNDS_MS, VersionCounters, VersionLabels},
-    queue::{Clearance, JobQuery, WorkReply, job_of},
+    queue::{Clearance, JobQuery, WorkReply, held::HeldLeases, job_of},
 };
 pub use self::{
     circuits::Derived,
@@ -351,6 +352,21 @@ impl Partition {
         self.replica().machine.lock().state.is_repeated(&batch.header)
     }
 
+    /// The sequence after a producer's last applied batch in `epoch`.
+    pub(crate) fn next_sequence(&self, producer: &[u8; 16], epoch: u32) -> u64 {
+        self.replica().machine.lock().state.next_sequence(producer, epoch)
+    }
+
+    /// The first retained offset.
+    pub(crate) fn log_start(&self) -> Offset {
+        self.replica().log_start()
+    }
+
+    /// The term in which this replica leads and takes writes.
+    pub(crate) fn require_leader(&self) -> Result<arqon_proto::Term, Error> {
+        self.replica().require_leader()
+    }
+
     /// Assigns an epoch to a starting or restarting producer. The caller must have checked write permission.
     pub fn open_producer(&self, request: &wire::Produce) -> Result<wire::Produced, Error> {
         self.parts.writer.open_producer(request)
@@ -438,6 +454,22 @@ impl Partition {
     /// Renews leases, records which jobs have started, or long-polls for cancellations.
     pub async fn renew(&self, request: wire::Renew, connection: u64) -> Result<wire::Settled, Error> {
         self.parts.queue.renew(request, connection).await
+    }
+
+    /// The leases that a worker holds now.
+    pub(crate) fn held_leases<'a>(&'a self, group: &'a str, worker: &str) -> Result<HeldLeases<'a>, Error> {
+        HeldLeases::of(self.replica(), group, worker)
+    }
+
+    /// Renews all leases of a worker.
+    pub(crate) async fn renew_worker(&self, request: &wire::RenewWorkerRequest) -> Result<wire::Settled, Error> {
+        let HeldLeases { queue_id, leases, .. } = self.held_leases(&request.worker_group, &request.worker)?;
+        if leases.is_empty() {
+            return Ok(wire::Settled::default());
+        }
+        let leases =
+            leases.into_iter().map(|(offset, lease)| wire::LeaseRef { offset, attempt: lease.attempt }).collect();
+        self.renew(wire::Renew { group: request.worker_group.clone(), queue_id, leases, ..Default::default() }, 0).await
     }
 
     /// Exclusive queues: records that a worker is about to fire.
@@ -619,6 +651,11 @@ impl Partition {
     /// Resets a consumer group's offsets or deletes the group.
     pub async fn change_consumers(&self, request: &wire::ChangeConsumersRequest) -> Result<u32, Error> {
         self.parts.consumer_groups.change(request).await
+    }
+
+    /// The Kafka groups that this partition coordinates.
+    pub(crate) fn kafka_groups(&self) -> &KafkaGroups {
+        &self.parts.consumer_groups.kafka
     }
 
     /// Lists the consumer groups of a topic.

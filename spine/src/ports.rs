@@ -1,6 +1,7 @@
-//! A node's four network ports. Each decodes requests, calls `api/` or another component, and encodes the response.
+//! A node's network ports. Each decodes requests, calls `api/` or another component, and encodes the response.
 
 pub(crate) mod admin;
 pub(crate) mod client;
 pub(crate) mod control;
+pub(crate) mod kafka;
 pub(crate) mod peer;

@@ -206,12 +206,13 @@ impl Plan {
         let reads: Vec<_> = backup.partitions.iter().map(|partition| Tail::read(original, &state, partition)).collect();
         let mut tails: Vec<Tail> = stream::iter(reads).buffered(CONCURRENT_COUNT).try_collect().await?;
         cut::make_consistent(&mut tails, backup.time_ms)?;
+        let ends = tails.iter().map(|tail| (tail.backup.group, tail.next_offset())).collect();
         let restoring = Restoring::new(&state, tails, archive.id, clock::now_ms())?;
         let (partitions, checkpoints) = restoring.finish(source.tenant.as_deref(), &mut warnings)?;
         warnings.extend(objects::check(original, &partitions, source.allows_missing).await?);
         let node_ids = nodes.iter().map(|info| info.node).collect();
         let (archive_id, sources) = (archive.id, archive.sources.clone());
-        let metadata = metadata::restored(old, archive, nodes, &backup, &mut warnings);
+        let metadata = metadata::restored(old, archive, nodes, &backup, &ends, &mut warnings);
         let restored = wire::RestoreRecord {
             backup_number: backup.number,
             backup_time_ms: backup.time_ms,

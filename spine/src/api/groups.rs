@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use arqon_proto::{
-    CONSUMER_TOPIC, FORMAT_CIRCUITS, SYSTEM_TENANT, Session, TopicClass, check_tenant, partition_of, wire,
+    CONSUMER_TOPIC, FORMAT_CIRCUITS, SYSTEM_TENANT, Session, TopicClass, check_tenant, limits, partition_of, wire,
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
 use wire::{list_offsets::At, reset_consumer_group_request::To};
@@ -21,6 +21,15 @@ use crate::{
     },
     state::layouts::{mark_above, partition_count_at, readable_partition_count},
 };
+
+/// Checks the name of a consumer group. Kafka clients may use names that native members cannot.
+pub(crate) fn check_group_name(name: &str) -> Result<(), Error> {
+    let size_max = limits::KAFKA_NAME_SIZE_MAX;
+    if (1..=size_max).contains(&name.len()) && !name.contains(char::is_control) {
+        return Ok(());
+    }
+    Err(invalid("group", format_args!("group must have 1 to {size_max} bytes, and no control characters")))
+}
 
 /// Serves client requests for consumer groups and worker groups.
 pub(crate) struct GroupApi {
@@ -114,7 +123,7 @@ impl GroupApi {
         let tenant = &*session.tenant;
         let consumers = self.consumer_topic()?;
         let topic = self.consumable_topic(tenant, &request.topic)?;
-        check_tenant("group", &request.group).map_err(|cause| invalid("group", cause))?;
+        check_group_name(&request.group)?;
         let to = request.to.ok_or_else(|| invalid("to", "the position to reset to is missing"))?;
         let partitions = match (request.partition, to) {
             (Some(partition), _) => vec![partition],
@@ -153,12 +162,13 @@ impl GroupApi {
         request: wire::DeleteGroupRequest,
     ) -> Result<wire::DeleteGroupResponse, Error> {
         authorize(session, &request)?;
-        check_tenant("group", &request.group).map_err(|cause| invalid("group", cause))?;
+        check_group_name(&request.group)?;
         let topic = self.router.current_topic(&session.tenant, &request.topic)?;
         if topic.config.class != TopicClass::Jobs.name() {
             let partition_count = self.delete_consumer_group(&topic, &request.group, request.force).await?;
             return Ok(wire::DeleteGroupResponse { partition_count });
         }
+        check_tenant("group", &request.group)?;
         let known_count = self.delete_on_all_partitions(&topic, &request, true).await?;
         if known_count == 0 {
             return Err(not_found("group", &request.group).about("group"));
@@ -188,7 +198,7 @@ impl GroupApi {
     ///
     /// # Errors
     /// UPGRADE_UNFINISHED if the cluster does not have it yet; OVERLOADED while this node catches up.
-    fn consumer_topic(&self) -> Result<Arc<Topic>, Error> {
+    pub(crate) fn consumer_topic(&self) -> Result<Arc<Topic>, Error> {
         self.router.require_started()?;
         let published = self.router.metadata.published();
         published.state.require_format(FORMAT_CIRCUITS)?;
@@ -196,13 +206,13 @@ impl GroupApi {
     }
 
     /// The partition that coordinates a group. Groups with the same name share it, whichever topics they read.
-    fn coordinator<'a>(consumers: &'a Topic, tenant: &str, group: &str) -> &'a wire::PartitionPlacement {
+    pub(crate) fn coordinator<'a>(consumers: &'a Topic, tenant: &str, group: &str) -> &'a wire::PartitionPlacement {
         let key = format!("{tenant}/{group}");
         &consumers.partitions[partition_of(key.as_bytes(), consumers.partitions.len() as u32) as usize]
     }
 
     /// A topic that consumer groups may read.
-    fn consumable_topic(&self, tenant: &str, name: &str) -> Result<Arc<Topic>, Error> {
+    pub(crate) fn consumable_topic(&self, tenant: &str, name: &str) -> Result<Arc<Topic>, Error> {
         let topic = self.router.current_topic(tenant, name)?;
         if topic.config.class == TopicClass::Jobs.name() {
             let message = format!(

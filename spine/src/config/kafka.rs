@@ -61,10 +61,14 @@ impl Kafka {
             return reject("kafka.anonymous_token_file", problem);
         }
         if !address.ip().is_loopback() && !config.dev && config.tls.is_none() {
-            return reject("kafka.listen", format!("{address} is open to the network without TLS; add a [tls] section"));
+            return reject(
+                "kafka.listen",
+                format!("{address} is open to the network without TLS; add a [tls] section"),
+            );
         }
         if address.ip().is_unspecified() && config.peers.is_empty() {
-            let problem = format!("clients cannot connect to {address}; list this node under [[peers]] with its host name");
+            let problem =
+                format!("clients cannot connect to {address}; list this node under [[peers]] with its host name");
             return reject("kafka.listen", problem);
         }
         if i32::try_from(config.node).is_err() {
@@ -99,7 +103,8 @@ impl Config {
     pub(crate) fn advertised_kafka_address(&self, bound: SocketAddr) -> String {
         let own = self.peers.iter().find(|peer| peer.node == self.node);
         let on_client_host = || {
-            let (host, _) = own.filter(|_| self.tls.is_some() || bound.ip().is_unspecified())?.client.rsplit_once(':')?;
+            let (host, _) =
+                own.filter(|_| self.tls.is_some() || bound.ip().is_unspecified())?.client.rsplit_once(':')?;
             Some(format!("{host}:{}", bound.port()))
         };
         own.and_then(|peer| peer.kafka.clone()).or_else(on_client_host).unwrap_or_else(|| bound.to_string())

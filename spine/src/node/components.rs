@@ -171,6 +171,8 @@ impl Components {
             capacity: self.resources.capacity.clone(),
             quotas: self.quotas.clone(),
             metrics: self.client_metrics.clone(),
+            budget: Arc::default(),
+            slots: Default::default(),
             stopping: self.resources.stopping.clone(),
         }
     }

@@ -1,6 +1,9 @@
 //! The settings that a node records in the metadata: its zone, and those that all nodes should share.
 
-use std::path::{Component, PathBuf};
+use std::{
+    net::SocketAddr,
+    path::{Component, PathBuf},
+};
 
 use arqon_proto::{Verifier, wire};
 use bytes::Bytes;
@@ -50,6 +53,7 @@ pub(super) fn of(
     verifier: &Verifier,
     secret: &[u8],
     alternate_secret: Option<&[u8]>,
+    kafka: Option<SocketAddr>,
 ) -> wire::NodeSettings {
     let (keys, issuers) = verifier.fingerprints().split_at(config.auth.keys.len());
     let mut shared = vec![
@@ -62,6 +66,7 @@ pub(super) fn of(
         value("cluster_secret", secret),
         value("cluster_secret_alternate_file", alternate_secret.unwrap_or_default()),
         flag("archive", config.archive.is_some()),
+        flag("kafka", kafka.is_some()),
     ];
     if let Some(archive) = &config.archive {
         // The node has just checked that this file is readable.
@@ -77,5 +82,6 @@ pub(super) fn of(
             value("archive.check_interval_ms", archive.check_interval_ms.to_le_bytes()),
         ]);
     }
-    wire::NodeSettings { node: config.node, zone: config.zone.clone().unwrap_or_default(), shared }
+    let kafka_address = kafka.map(|bound| config.advertised_kafka_address(bound)).unwrap_or_default();
+    wire::NodeSettings { node: config.node, zone: config.zone.clone().unwrap_or_default(), shared, kafka_address }
 }

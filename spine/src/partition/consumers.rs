@@ -8,22 +8,23 @@
 //!      '-- assignments -- state/consumers.rs
 //! ```
 //!
-//! Session timers are local to the leader and restart with each term. Only this task changes groups during its term, so
-//! the state that it reads between two entries is up to date. Each entry includes the resulting partition assignment.
+//! Session timers are local to the leader and restart with each term. Only this task changes groups that have native
+//! members, so the state that it reads between two entries is up to date. `kafka.rs` has a second task for Kafka's groups.
+//! Each entry includes the resulting partition assignment.
 
 mod coordinator;
+mod inbox;
+pub(super) mod kafka;
 mod live_group;
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use arqon_proto::{CONSUMER_TOPIC, FORMAT_CIRCUITS, SYSTEM_TENANT, check_tenant, limits, wire};
-use tokio::{
-    sync::{mpsc, oneshot, watch},
-    time::sleep,
-};
 
 use self::{
     coordinator::{Coordinator, Request},
+    inbox::Inbox,
+    kafka::KafkaGroups,
     live_group::Reply,
 };
 use super::{Replica, term::Leading};
@@ -32,22 +33,19 @@ use crate::{
     state::MemberId,
 };
 
-/// Maximum number of requests queued for the task.
-const REQUEST_COUNT_MAX: usize = 4_096;
 /// Maximum size of the changes batched into one entry, in bytes.
 const ENTRY_SIZE_MAX: usize = 1 << 20;
-const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Validates consumer group requests and passes them to the coordinator of the current term.
 pub(super) struct ConsumerGroups {
     replica: Arc<Replica>,
-    /// Channel to the current consumer group coordinator task, if any.
-    coordinator: watch::Sender<Option<mpsc::Sender<Request>>>,
+    inbox: Inbox<Request>,
+    pub(super) kafka: KafkaGroups,
 }
 
 impl ConsumerGroups {
     pub(super) fn new(replica: Arc<Replica>) -> Self {
-        Self { replica, coordinator: watch::Sender::new(None) }
+        Self { inbox: Inbox::default(), kafka: KafkaGroups::new(replica.clone()), replica }
     }
 
     /// Coordinates consumer groups while this replica leads.
@@ -56,28 +54,8 @@ impl ConsumerGroups {
         if replica.topic.tenant != SYSTEM_TENANT || replica.topic.name != CONSUMER_TOPIC {
             return;
         }
-        let mut readable = replica.group.readable();
-        // Not a `wait_for` predicate: that would lock the state under the `readable` lock, the reverse of the usual
-        // order.
-        let supports_groups = || replica.machine.lock().state.format() >= FORMAT_CIRCUITS;
-        while !supports_groups() {
-            if readable.changed().await.is_err() {
-                return;
-            }
-        }
-        // A leader has applied all entries from earlier terms.
-        let mut is_state_current = true;
-        loop {
-            // An entry with an unknown outcome may still be applied.
-            if std::mem::take(&mut is_state_current) || leading.barrier().await.is_ok() {
-                let (sender, requests) = mpsc::channel(REQUEST_COUNT_MAX);
-                self.coordinator.send_replace(Some(sender));
-                let failure = Coordinator::new(replica, &leading).run(requests).await;
-                // Clients with pending requests will retry.
-                tracing::debug!(partition = replica.name(), %failure, "restarting the consumer group coordinator");
-            }
-            sleep(RETRY_DELAY).await;
-        }
+        let coordinate = |requests| Coordinator::new(replica, &leading).run(requests);
+        tokio::join!(self.inbox.serve(replica, &leading, FORMAT_CIRCUITS, coordinate), self.kafka.run(&leading));
     }
 
     /// Handles a member's heartbeat and returns its assignment: immediately if that has changed, else after a long
@@ -110,19 +88,7 @@ impl ConsumerGroups {
     }
 
     async fn call<T>(&self, request: impl FnOnce(Reply<T>) -> Request) -> Result<T, Error> {
-        self.replica.require_leader()?;
-        let requests = self.coordinator.borrow().clone();
-        let requests = requests.ok_or_else(|| self.replica.not_leader())?;
-        let (reply, answer) = oneshot::channel();
-        // The coordinator ended with its term, so redirect the client to the next leader.
-        requests.send(request(reply)).await.map_err(|_| self.replica.not_leader())?;
-        // A request sent just as the receiver closes stays in the channel, neither answered nor dropped.
-        let answer = tokio::select! {
-            biased;
-            answer = answer => answer.ok(),
-            () = requests.closed() => None,
-        };
-        answer.unwrap_or_else(|| Err(self.replica.not_leader()))
+        self.inbox.call(&self.replica, request).await.unwrap_or_else(|| Err(self.replica.not_leader()))
     }
 }
 

@@ -20,7 +20,7 @@
 //!   Inspection
 //!   listing.rs   pages of jobs                         reports.rs    stores progress and logs
 //!   explain.rs   why a job waits                       job_log.rs    reads them
-//!   ends.rs      whether a job has ended
+//!   ends.rs      whether a job has ended               held.rs       the leases of one worker
 //!
 //!   Jobs that end without a worker's result            Replays
 //!   cancel.rs              job cancellation            replays.rs          delivery, after live jobs
@@ -60,6 +60,7 @@ mod explain;
 mod finalizer;
 mod grants;
 mod handle;
+pub(super) mod held;
 mod job_batch;
 mod job_log;
 mod joins;

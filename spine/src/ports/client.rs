@@ -15,41 +15,41 @@
 //! The port limits outstanding requests, and the memory used by partial frames, pending requests and unsent responses
 //! (per connection and per node; see `budget`). It times out clients that go silent, stall mid-frame or stop reading.
 
+pub(super) mod admission;
 mod attached;
-mod budget;
+pub(super) mod budget;
 mod dispatch;
 mod failover;
 pub(crate) mod metrics;
-mod reader;
-mod requests;
+pub(super) mod reader;
+pub(super) mod requests;
 mod slots;
-mod writer;
+pub(super) mod writer;
 
-use std::{io, net::IpAddr, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{CLIENT_VERSIONS, Need, Session, TOKEN_SIZE_MAX, TokenError, limits, wire};
 use tokio::{
-    net::{TcpListener, TcpStream},
+    net::TcpListener,
     sync::{mpsc, watch},
-    task::JoinSet,
-    time::{Instant, sleep_until, timeout, timeout_at},
+    time::{Instant, sleep_until, timeout},
 };
-use tokio_rustls::TlsAcceptor;
 use wire::frame::Body;
 
 use self::{
+    admission::{Accepted, accept, admit, handshake_step},
     attached::{Attached, Connection, Frames},
     budget::Budget,
     metrics::Metrics,
-    reader::{FrameReader, ReadError, Reader},
-    requests::{Requests, overloaded},
-    slots::{Slot, Slots},
-    writer::{Outgoing, Writer},
+    reader::{FrameReader, ReadError},
+    requests::Requests,
+    slots::Slots,
+    writer::Outgoing,
 };
 use crate::{
     api::{Api, authorize},
     audit::Origin,
-    capacity::{Capacity, gate::Permit},
+    capacity::Capacity,
     cluster::Health,
     config::certificates::Certificates,
     error::invalid,
@@ -72,7 +72,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(limits::HANDSHAKE_MS_M
 /// Caps the session length, because a token that never expires would overflow the clock.
 const SESSION_LENGTH_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
-/// What all sessions share.
+/// What all sessions share, including those of the Kafka listener.
 pub(crate) struct ClientPort {
     pub router: Arc<Router>,
     pub cluster: String,
@@ -82,65 +82,25 @@ pub(crate) struct ClientPort {
     pub capacity: Arc<Capacity>,
     pub quotas: Arc<Quotas>,
     pub metrics: Arc<Metrics>,
+    pub budget: Arc<Budget>,
+    pub slots: Slots,
     pub stopping: watch::Receiver<bool>,
 }
 
 /// Accepts clients until the node stops, then waits for their sessions to drain.
 pub(crate) async fn serve(port: Arc<ClientPort>, listener: TcpListener, certificates: Option<Arc<Certificates>>) {
-    let budget = Arc::new(Budget::new());
-    let slots = Arc::new(Slots::new());
-    let mut stopping = port.stopping.clone();
-    let gate = &port.capacity.clients;
-    let mut sessions = JoinSet::new();
-    loop {
-        let (stream, from) = tokio::select! {
-            accepted = gate.accept(&listener) => accepted,
-            Some(_) = sessions.join_next() => continue,
-            _ = stopping.wait_for(|stopping| *stopping) => break,
-        };
-        let Some(admission) = gate.enter().await.and_then(|permit| Some((permit, slots.enter()?))) else {
-            port.metrics.refused_connections.inc();
-            // Close without an error frame: sending one would use the resources that have run out.
-            continue;
-        };
-        let (port, budget, slots) = (port.clone(), budget.clone(), slots.clone());
-        let tls = certificates.as_ref().map(|certificates| certificates.client());
-        sessions.spawn(async move {
-            port.metrics.connections.inc();
-            let end = run(&port, &budget, &slots, admission, stream, from.ip(), tls.as_ref()).await;
-            port.metrics.connections.dec();
-            tracing::debug!(%from, end, "client session ended");
-        });
-    }
-    drop(listener);
-    while sessions.join_next().await.is_some() {}
+    accept(&port, listener, certificates, {
+        let port = port.clone();
+        move |accepted| run(port.clone(), accepted)
+    })
+    .await;
 }
 
 // Returns why the session ended, for logging only.
-async fn run(
-    port: &Arc<ClientPort>,
-    budget: &Arc<Budget>,
-    slots: &Slots,
-    (mut permit, slot): (Permit, Slot),
-    stream: TcpStream,
-    client: IpAddr,
-    tls: Option<&TlsAcceptor>,
-) -> &'static str {
-    let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
-    let (read_half, mut write_half) = match handshake_step(deadline, &permit, halves(stream, tls)).await {
-        Some(Ok(halves)) => halves,
-        Some(Err(error)) => {
-            port.metrics.refused_handshakes.inc();
-            match error.kind() {
-                io::ErrorKind::InvalidData => tracing::warn!(%client, %error, "TLS handshake with a client failed"),
-                // Probably just a port probe.
-                _ => tracing::debug!(%client, %error, "TLS handshake with a client failed"),
-            }
-            return "no TLS handshake";
-        }
-        None => return "handshake timed out",
-    };
-    let mut reader = FrameReader::new(read_half, budget.clone());
+async fn run(port: Arc<ClientPort>, accepted: Accepted) -> &'static str {
+    let Accepted { mut permit, slot, client, deadline, reader, writer: mut write_half } = accepted;
+    let (port, budget) = (&port, &port.budget);
+    let mut reader = FrameReader::new(reader, budget.clone());
     let authenticated = handshake_step(deadline, &permit, handshake(port, &mut reader)).await;
     let (session, hello, version) = match authenticated {
         Some(Ok(authenticated)) => authenticated,
@@ -153,19 +113,12 @@ async fn run(
         None => return "handshake timed out",
     };
     let is_shield = session.is_shield();
-    let is_admitted = permit.authenticate(&session.tenant, !is_shield && port.capacity.is_short_of_files());
-    let Some(_slot) = slots.reassign(slot, is_shield).filter(|_| is_admitted) else {
-        port.metrics.refused_connections.inc();
-        let error = match is_admitted {
-            true => overloaded("this node has reached its connection limit"),
-            false => overloaded(format!(
-                "this node is close to its limit of {} connections and keeps the rest for other tenants; close some \
-                 connections, or have its open-file limit raised",
-                port.capacity.clients.count_max()
-            )),
-        };
-        timeout(HANDSHAKE_TIMEOUT, writer::write_error(&mut write_half, 0, error.into())).await.ok();
-        return "connection limit reached";
+    let _slot = match admit(port, &mut permit, slot, &session) {
+        Ok(slot) => slot,
+        Err(error) => {
+            timeout(HANDSHAKE_TIMEOUT, writer::write_error(&mut write_half, 0, error.into())).await.ok();
+            return "connection limit reached";
+        }
     };
     let quota = match hello.brief {
         true => Ok(ClientQuota::uncounted(port.quotas.tenant(&session.tenant))),
@@ -205,25 +158,6 @@ async fn run(
         abort.abort();
     }
     end
-}
-
-/// One step of a handshake, unless `deadline` passes or a newer connection needs the permit first.
-async fn handshake_step<T>(deadline: Instant, permit: &Permit, step: impl Future<Output = T>) -> Option<T> {
-    tokio::select! {
-        biased;
-        done = timeout_at(deadline, step) => done.ok(),
-        () = permit.displaced() => None,
-    }
-}
-
-async fn halves(stream: TcpStream, tls: Option<&TlsAcceptor>) -> io::Result<(Reader, Writer)> {
-    stream.set_nodelay(true)?;
-    let Some(tls) = tls else {
-        let (reader, writer) = stream.into_split();
-        return Ok((Box::new(reader), Box::new(writer)));
-    };
-    let (reader, writer) = tokio::io::split(tls.accept(stream).await?);
-    Ok((Box::new(reader), Box::new(writer)))
 }
 
 async fn send(responses: &mpsc::Sender<Outgoing>, client: u64, request_id: u64, body: Body) -> bool {

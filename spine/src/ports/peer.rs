@@ -1,6 +1,6 @@
 //! The peer port's requests other than Raft's own: dispatches each kind to the component that serves it.
 
-use crate::routing::leader_requests::{AddGroup, FindResults, OpenJobs, ScheduleStates};
+use crate::routing::leader_requests::{AddGroup, FindResults, OpenJobs, RenewWorker, ScheduleStates};
 use crate::{
     api::ArchiveApi,
     peer::requests::{GetArchiveReport, StartArchiveCheck, UploadAgain},
@@ -130,6 +130,7 @@ impl PeerPort {
             ObserveCanary::KIND => self.handle_as_leader::<ObserveCanary>(request).await,
             RelayFailedResults::KIND => self.handle_as_leader::<RelayFailedResults>(request).await,
             ReviewCanary::KIND => ReviewCanary::reply(self.canaries.review_here(&ReviewCanary::read(request)?).await),
+            RenewWorker::KIND => self.handle_as_leader::<RenewWorker>(request).await,
             ReadRig::KIND => self.handle_as_leader::<ReadRig>(request).await,
             Trim::KIND => self.handle_as_leader::<Trim>(request).await,
             DeleteGroup::KIND => self.handle_as_leader::<DeleteGroup>(request).await,

@@ -95,6 +95,13 @@ pub(crate) struct Charge {
     acknowledge_at: Option<Instant>,
 }
 
+impl Charge {
+    /// The time until which a rate quota delays the acknowledgement, if it does.
+    pub(crate) fn acknowledge_at(&self) -> Option<Instant> {
+        self.acknowledge_at
+    }
+}
+
 impl Writes {
     pub(super) fn set_limits(&self, quota: &wire::Quota) {
         let mut state = lock(&self.state);

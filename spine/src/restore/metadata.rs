@@ -1,7 +1,9 @@
 //! The metadata of a restored cluster: its new nodes and replicas, and what must not continue by itself.
 
+use std::collections::BTreeMap;
+
 use arqon_proto::{
-    FORMAT_ZONES, OPERATOR_TOPIC, SYSTEM_TENANT,
+    FORMAT_KAFKA, FORMAT_ZONES, OPERATOR_TOPIC, SYSTEM_TENANT,
     wire::{self, ClusterBackup, PartitionPlacement, ReplayPhase, ReplicaNode},
 };
 
@@ -10,11 +12,13 @@ use crate::metadata::{REPLICATION_DEFAULT, has_ended, replay_spec, requires_appr
 /// Ids are skipped by this many, because kept events may name topics, edges or replays created after the metadata's copy.
 const SKIPPED_ID_COUNT: u64 = 1_000;
 
+/// `ends` has the end offset of each restored partition, by its Raft group.
 pub(super) fn restored(
     mut state: wire::MetadataState,
     archive: wire::ClusterArchive,
     nodes: Vec<wire::NodeInfo>,
     backup: &ClusterBackup,
+    ends: &BTreeMap<u64, u64>,
     warnings: &mut Vec<String>,
 ) -> wire::MetadataState {
     let (old_count, count) = (state.nodes.len() as u32, nodes.len() as u32);
@@ -48,6 +52,7 @@ pub(super) fn restored(
                 changed: true,
                 recoveries: recoveries + 1,
                 restores: if is_stale { 0 } else { restores + 1 },
+                restored_end: ends.get(&group).copied().filter(|_| state.format >= FORMAT_KAFKA),
                 ..Default::default()
             };
         }

@@ -123,6 +123,7 @@ impl<'a> Restoring<'a> {
             // An edge stops unless it has accounted for every recovery of its source and target.
             known.losses += ends.filter(|tail| !tail.backup.stale).count() as u64;
         }
+        state.kafka_groups.clear();
         for group in &mut state.consumers {
             let key = group.key.clone().unwrap_or_default();
             (group.members, group.empty_since_ms) = (Vec::new(), self.now_ms);

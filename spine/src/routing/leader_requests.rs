@@ -136,6 +136,9 @@ leader_requests! {
     /// Collects a canary's counts. Those of a lost response are lost for both versions alike.
     ObserveCanary = "observe-canary": ObserveCanaryRequest => ObserveCanaryAnswer,
         observe_canary_answer::Observation(wire::CanaryObservation) = Partition::observe_canary;
+    /// Renews all leases of a worker.
+    RenewWorker = "renew-worker": RenewWorkerRequest => RenewWorkerAnswer, renew_worker_answer::Settled(wire::Settled)
+        = Partition::renew_worker;
     /// Runs one step of a backup.
     ReadBackup = "backup": ReadBackupRequest => BackupAnswer, backup_answer::Part(wire::BackupPart) = Partition::back_up;
     /// Looks up an offset by time, or the first or last one.

@@ -10,10 +10,12 @@
 //! A commit carries the member id and epoch, so commits from a previous owner are fenced, whichever leader logged
 //! them. All changes are idempotent.
 
+pub(crate) mod kafka;
+
 use std::{collections::BTreeMap, fmt};
 
 use arqon_proto::{
-    DecodeError,
+    DecodeError, limits,
     planted::{self, Bug},
     wire,
 };
@@ -50,7 +52,7 @@ pub struct GroupKey {
 
 impl GroupKey {
     pub fn new(key: &wire::ConsumerGroupKey) -> Self {
-        Self { tenant: key.tenant.clone(), topic_id: owned(&key.topic_id), name: key.name.clone() }
+        Self::of(&key.tenant, &key.topic_id, &key.name)
     }
 }
 
@@ -331,6 +333,8 @@ impl ConsumerGroup {
 #[derive(Debug, Default)]
 pub struct Consumers {
     groups: BTreeMap<GroupKey, ConsumerGroup>,
+    /// By tenant and name.
+    kafka: BTreeMap<(String, String), wire::KafkaGroup>,
 }
 
 impl Consumers {
@@ -340,6 +344,18 @@ impl Consumers {
 
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&GroupKey, &ConsumerGroup)> {
         self.groups.iter()
+    }
+
+    /// Whether this many more groups and offsets are within the limits.
+    pub fn has_room(&self, group_count: usize, position_count: usize) -> bool {
+        let positions: usize = self.groups.values().map(|group| group.shares.len()).sum();
+        self.groups.len().max(self.kafka.len()) + group_count <= limits::CONSUMER_GROUP_COUNT_MAX
+            && positions + position_count <= limits::CONSUMER_POSITION_COUNT_MAX
+    }
+
+    fn get_or_create(&mut self, key: GroupKey, topic: &str, first_partition_count: u32) -> &mut ConsumerGroup {
+        let new = || ConsumerGroup { topic: topic.to_owned(), first_partition_count, ..Default::default() };
+        self.groups.entry(key).or_insert_with(new)
     }
 
     /// The groups of one topic, in their serialized form.
@@ -354,15 +370,11 @@ impl Consumers {
         for change in changes {
             let Some(named) = &change.group else { continue };
             let key = GroupKey::new(named);
-            if change.joined.is_empty() && !self.groups.contains_key(&key) {
+            if self.get(&key).map_or(change.joined.is_empty(), ConsumerGroup::has_kafka_members) {
                 rejected.extend(change.commits.iter().map(|_| true));
                 continue;
             }
-            let group = self.groups.entry(key.clone()).or_insert_with(|| ConsumerGroup {
-                topic: named.topic.clone(),
-                first_partition_count: change.partition_count,
-                ..Default::default()
-            });
+            let group = self.get_or_create(key.clone(), &named.topic, change.partition_count);
             rejected.extend(group.apply(change, time_ms));
             if change.forgotten && group.members.is_empty() {
                 self.groups.remove(&key);
@@ -375,8 +387,12 @@ impl Consumers {
         self.groups.iter().map(|(key, group)| group.encode(key)).collect()
     }
 
-    pub(crate) fn decode(states: Vec<wire::ConsumerGroupState>) -> Result<Self, DecodeError> {
-        Ok(Self { groups: states.into_iter().map(ConsumerGroup::decode).collect::<Result<_, _>>()? })
+    pub(crate) fn decode(
+        states: Vec<wire::ConsumerGroupState>,
+        kafka: Vec<wire::KafkaGroup>,
+    ) -> Result<Self, DecodeError> {
+        let kafka = kafka.into_iter().map(|group| ((group.tenant.clone(), group.name.clone()), group)).collect();
+        Ok(Self { kafka, groups: states.into_iter().map(ConsumerGroup::decode).collect::<Result<_, _>>()? })
     }
 }
 
@@ -503,7 +519,7 @@ mod tests {
         all.apply(&named(resets()), 3);
         let group = all.get(&key).unwrap();
         assert_eq!((offset(group, 0), group.empty_since_ms), (Some(7), 3));
-        let again = Consumers::decode(all.encode()).unwrap();
+        let again = Consumers::decode(all.encode(), Vec::new()).unwrap();
         assert_eq!(again.get(&key), Some(group));
         all.apply(&named(forget()), 4);
         assert_eq!(all.iter().len(), 0);

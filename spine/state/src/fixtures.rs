@@ -639,3 +639,18 @@ fn format_14_checkpoint_matches_its_fixture() {
     assert_eq!(bytes, written);
     assert_eq!(PartitionState::restore(&bytes).unwrap().queue("replay/again@7").unwrap().skips(), Some(&skips(2)));
 }
+
+/// A Kafka group with two members and an offset.
+#[test]
+fn format_16_checkpoint_matches_its_fixture() {
+    use crate::consumers::kafka::tests::{commit, group, store};
+    let raise = commands("", vec![Command::RaiseFormat(arqon_proto::wire::RaiseFormatCommand { format: 16 })]);
+    let kafka_groups = vec![store(3, 2), commit(Some(3), 5)];
+    let written = after([raise, control(ControlRecord { kafka_groups, ..Default::default() })]).checkpoint();
+    let bytes = state_fixture("partition-state-v16.bin", &written);
+    assert_eq!(bytes, written);
+    let state = PartitionState::restore(&bytes).unwrap();
+    assert_eq!(state.checkpoint(), bytes);
+    assert_eq!(state.consumers().kafka_group("lab", "g").unwrap().members.len(), 2);
+    assert_eq!(group(state.consumers()).committed(0), Some(5));
+}

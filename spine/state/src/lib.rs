@@ -71,7 +71,7 @@ pub use in_flight::{Admission, InFlight};
 pub use jobs::{Jobs, iter_from};
 pub use lanes::LaneKey;
 pub use offsets::{to_bytes, to_offsets};
-pub use queue::{LeaseOwner, Pending, Queue, REPLAY_GROUP, push_range, ranges_of};
+pub use queue::{Lease, LeaseOwner, Pending, Queue, REPLAY_GROUP, push_range, ranges_of};
 pub use ranges::Ranges;
 use report_zones::ReportZones;
 pub use rig::Rig;
@@ -122,6 +122,9 @@ pub struct QueueOutcome {
     /// Jobs that this entry withdrew; they will not be delivered.
     #[prost(uint64, repeated, tag = "3")]
     pub withdrawn: Vec<u64>,
+    /// For each change of a Kafka group, in order: whether it was accepted.
+    #[prost(bool, repeated, tag = "4")]
+    pub accepted_kafka_changes: Vec<bool>,
 }
 
 /// The outcome for the jobs in one data entry.
@@ -280,6 +283,8 @@ impl PartitionState {
         self.jobs.settled(self.queues.floor(), self.format);
         outcome.withdrawn = withdrawn;
         outcome.refused_commits = self.consumers.apply(&record.consumers, self.last_time_ms);
+        let apply = |change| self.consumers.apply_kafka(change, self.last_time_ms);
+        outcome.accepted_kafka_changes = record.kafka_groups.into_iter().map(apply).collect();
         outcome.encode_to_vec().into()
     }
 
@@ -515,6 +520,7 @@ impl PartitionState {
             derived,
             closed_edges: closed_edges.into(),
             consumers: self.consumers.encode(),
+            kafka_groups: self.consumers.kafka_groups().cloned().collect(),
             jobs: self.jobs.encode(),
             artifacts: self.artifacts.encode(),
             rig: self.rig.encode(),
@@ -546,7 +552,7 @@ impl PartitionState {
             partition_count_min: state.partition_count_min,
             edges: Edges::decode(state.edges)?,
             derived: Derived::decode(state.derived, &state.closed_edges)?,
-            consumers: Consumers::decode(state.consumers)?,
+            consumers: Consumers::decode(state.consumers, state.kafka_groups)?,
             jobs: state.jobs.map_or_else(|| Ok(Jobs::default()), Jobs::decode)?,
             report_zones: ReportZones::decode(state.report_zones),
             artifacts: Artifacts::decode(state.artifacts),

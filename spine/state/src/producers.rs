@@ -17,6 +17,11 @@ impl PartitionState {
             && matches!(self.producers.check(header, None), Err(Rejection::Duplicate(_) | Rejection::Fenced { .. }))
     }
 
+    /// The sequence after a producer's last applied batch in `epoch`.
+    pub fn next_sequence(&self, id: &ProducerId, epoch: u32) -> u64 {
+        self.producers.scopes.get(id).filter(|scope| scope.epoch == epoch).map_or(0, |scope| scope.next_sequence)
+    }
+
     /// For a batch rejected as a duplicate or as fenced: an offset below which its stored copy, if any, must be.
     /// `None` if nothing was ever written under its epoch and sequences.
     pub fn search_bound(&self, header: &Header) -> Option<Offset> {

@@ -99,7 +99,7 @@ fn address(number: u8, port: u16) -> String {
 /// A node that joins later knows the `count` founding nodes.
 fn peers(number: u8, count: u8) -> Vec<Peer> {
     let peer = |number: u8| Peer {
-kafka: None,
+        kafka: None,
         node: u64::from(number),
         client: address(number, CLIENT_PORT),
         peer: address(number, PEER_PORT),
@@ -121,7 +121,7 @@ fn config(number: u8, count: u8, public_key_file: &Path) -> Config {
         admin: arqon_spine::Admin::default(),
         archive: None,
         tracing: None,
-kafka: None,
+        kafka: None,
         threads: None,
         cluster_secret: Some(Secret("the nodes of a simulation know this".to_owned())),
         cluster_secret_file: None,

@@ -1,6 +1,6 @@
 //! The settings that each node last started with. They are stored, so they count while that node is down.
 
-use arqon_proto::{FORMAT_ZONES, wire};
+use arqon_proto::{FORMAT_KAFKA, FORMAT_ZONES, wire};
 
 use super::MetadataState;
 use crate::error::Error;
@@ -34,7 +34,15 @@ impl MetadataState {
     pub(crate) fn lacks_settings(&self, settings: &wire::NodeSettings) -> bool {
         self.format() >= FORMAT_ZONES
             && self.metadata_replica_of(settings.node).is_some()
-            && self.node_settings(settings.node) != Some(settings)
+            && self.node_settings(settings.node) != Some(&self.storable(settings.clone()))
+    }
+
+    /// Leaves out what an older node would drop.
+    fn storable(&self, mut settings: wire::NodeSettings) -> wire::NodeSettings {
+        if self.format() < FORMAT_KAFKA {
+            settings.kafka_address.clear();
+        }
+        settings
     }
 
     /// Whether any node requires approval.
@@ -69,7 +77,9 @@ impl MetadataState {
         if !self.lease_keys.is_empty() {
             self.require_format(FORMAT_ZONES)?;
         }
-        self.node_settings.extend(nodes.into_iter().map(|settings| (settings.node, settings.into())));
+        for settings in nodes {
+            self.node_settings.insert(settings.node, self.storable(settings).into());
+        }
         self.forget_removed_nodes();
         Ok(())
     }

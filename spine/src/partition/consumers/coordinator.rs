@@ -29,11 +29,11 @@ use crate::{
 };
 
 /// Resolution of session and poll timeouts.
-const TICK_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// A tick this late means that the node itself stalled, not the members.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
+pub(super) const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// How often to check for unused groups.
-const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
+pub(super) const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
 /// Longest poll. Shorter than the timeout of requests between nodes.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
@@ -78,7 +78,7 @@ impl<'a> Coordinator<'a> {
     pub(super) fn new(replica: &'a Replica, leading: &'a Leading) -> Self {
         let now = Instant::now();
         let shared = replica.machine.lock();
-        let known = shared.state.consumers().iter().filter(|(_, group)| group.members().len() > 0);
+        let known = shared.state.consumers().iter().filter(|(_, group)| group.has_native_members());
         let groups = known.map(|(key, group)| (key.clone(), LiveGroup::new(group, now))).collect();
         drop(shared);
         Self { replica, leading, groups, changing: BTreeSet::new(), in_flight: None, lookups: FuturesUnordered::new() }
@@ -142,20 +142,21 @@ impl<'a> Coordinator<'a> {
         let shared = self.replica.machine.lock();
         let all = shared.state.consumers();
         let group = all.get(&key);
-        if group.is_none() && sync.joining {
-            let positions: usize = all.iter().map(|(_, group)| group.shares().len()).sum();
-            let is_full = all.iter().len() + self.changing.len() >= limits::CONSUMER_GROUP_COUNT_MAX
-                || positions + request.partition_count as usize > limits::CONSUMER_POSITION_COUNT_MAX;
-            if is_full {
-                let (groups, positions) = (limits::CONSUMER_GROUP_COUNT_MAX, limits::CONSUMER_POSITION_COUNT_MAX);
-                let message = format_args!(
-                    "too many consumer groups: {} is limited to {groups} groups and {positions} offsets; delete \
+        if group.is_some_and(ConsumerGroup::has_kafka_members) {
+            let message =
+                format_args!("group {:?} is in use by Kafka clients; stop them, or use another group", key.name);
+            let _ = reply.send(Err(invalid("group", message)));
+            return;
+        }
+        if group.is_none() && sync.joining && !all.has_room(self.changing.len() + 1, request.partition_count as usize) {
+            let (groups, positions) = (limits::CONSUMER_GROUP_COUNT_MAX, limits::CONSUMER_POSITION_COUNT_MAX);
+            let message = format_args!(
+                "too many consumer groups: {} is limited to {groups} groups and {positions} offsets; delete \
                      unused groups",
-                    self.replica.name()
-                );
-                let _ = reply.send(Err(invalid("group", message)));
-                return;
-            }
+                self.replica.name()
+            );
+            let _ = reply.send(Err(invalid("group", message)));
+            return;
         }
         let wait = Duration::from_millis(u64::from(sync.wait_ms)).min(WAIT_MAX);
         let poll = Poll { member, known: sync.known, due: now + wait, reply };
@@ -177,7 +178,7 @@ impl<'a> Coordinator<'a> {
                 let message = format!("group {:?} of {} does not exist", named.name, named.topic);
                 Some(error(ErrorKind::NotFound, message).about(named.name.clone()))
             }
-            Some(_) if request.force => None,
+            Some(group) if request.force && !group.has_kafka_members() => None,
             group => in_use(group),
         };
         let is_busy = || self.changing.contains(&key).then(|| overloaded("another change to the group is in progress"));

@@ -3,17 +3,19 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use arqon_proto::{Batch, DecodeError, Outcome, records, wire::Stamps};
+use arqon_proto::{Batch, DEAD_SCHEMA, DecodeError, Outcome, records, wire::Stamps};
 use tokio::time::Instant;
 
+use super::Author;
 use crate::partition::{Replica, metrics::VersionLabels};
 
-/// Counts the failures in a worker's batch of results that was just written.
-pub(super) fn count_failed_results(replica: &Replica, batch: &Batch, stamps: &Stamps) {
+/// Counts the failures in a batch of results that was just written. The queue leader counts the jobs that it ends itself.
+pub(super) fn count_failed_results(replica: &Replica, author: Author, batch: &Batch, stamps: &Stamps) {
     let mut failed_sources = Vec::new();
     // The batch was validated before it was written.
     let _ = records(batch, |index, record| {
         if let Some(stamp) = stamps.stamps.get(index as usize)
+            && (author == Author::Client || record.schema != DEAD_SCHEMA)
             && !Outcome::of(stamp.outcome(), record.schema, record.payload).is_success()
         {
             failed_sources.push((stamp.source, stamp.attempt == 1, stamp.offset));

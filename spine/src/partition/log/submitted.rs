@@ -98,9 +98,8 @@ impl Submitted {
             replica.metrics.count_produced(&self.batch, self.started);
         }
         spans::record_stored(replica, &self.batch, base_offset, self.started);
-        // The queue leader counts the jobs whose result the broker writes.
-        if let (Author::Client, TopicClass::Results, Some(stamps)) = (self.author, replica.class, &self.stamps) {
-            count_failed_results(replica, &self.batch, stamps);
+        if let (TopicClass::Results, Some(stamps)) = (replica.class, &self.stamps) {
+            count_failed_results(replica, self.author, &self.batch, stamps);
         }
     }
 

@@ -37,15 +37,15 @@ const STALL_MAX: Duration = Duration::from_secs(30);
 const STALL_MAX_SHORT: Duration = Duration::from_secs(5);
 
 /// Memory for the clients of one node.
-pub(super) struct Budget {
+pub(crate) struct Budget {
     frames: Arc<Semaphore>,
     received: Arc<Semaphore>,
     sending: Arc<Semaphore>,
     requests: Arc<Semaphore>,
 }
 
-impl Budget {
-    pub(super) fn new() -> Self {
+impl Default for Budget {
+    fn default() -> Self {
         Self {
             frames: Arc::new(Semaphore::new(limits::PARTIAL_FRAMES_TOTAL_MAX)),
             received: Arc::new(Semaphore::new(limits::RECEIVED_TOTAL_MAX)),
@@ -53,19 +53,21 @@ impl Budget {
             requests: Arc::new(Semaphore::new(limits::REQUESTS_TOTAL_MAX)),
         }
     }
+}
 
+impl Budget {
     /// Memory for one frame of `size` bytes, in the order in which connections ask.
-    pub(super) async fn frame(&self, size: usize) -> Option<OwnedSemaphorePermit> {
+    pub(crate) async fn frame(&self, size: usize) -> Option<OwnedSemaphorePermit> {
         acquire(&self.frames, size).await
     }
 
     /// How long a partly received frame may stall.
-    pub(super) fn frame_stall_max(&self) -> Duration {
+    pub(crate) fn frame_stall_max(&self) -> Duration {
         stall_max(&self.frames)
     }
 
     /// How long a client may go without reading.
-    pub(super) fn sending_stall_max(&self) -> Duration {
+    pub(crate) fn sending_stall_max(&self) -> Duration {
         stall_max(&self.sending)
     }
 }
@@ -85,7 +87,7 @@ fn try_acquire(semaphore: &Arc<Semaphore>, size: usize) -> Option<OwnedSemaphore
 }
 
 /// What one connection holds of the budget.
-pub(super) struct Share {
+pub(crate) struct Share {
     budget: Arc<Budget>,
     received: Arc<Semaphore>,
     sending: Arc<Semaphore>,
@@ -94,19 +96,19 @@ pub(super) struct Share {
 }
 
 /// A memory or long-poll permit, counted against both the connection and the node until dropped.
-pub(super) struct Reservation {
+pub(crate) struct Reservation {
     _of_connection: OwnedSemaphorePermit,
     _of_node: OwnedSemaphorePermit,
 }
 
 /// Exclusive right to reserve response memory. Only one response per connection waits for memory; the others wait
 /// for this lock.
-pub(super) struct ResponseLock<'a> {
+pub(crate) struct ResponseLock<'a> {
     _guard: MutexGuard<'a, ()>,
 }
 
 impl Share {
-    pub(super) fn new(budget: Arc<Budget>) -> Self {
+    pub(crate) fn new(budget: Arc<Budget>) -> Self {
         Self {
             budget,
             received: Arc::new(Semaphore::new(RECEIVED_SIZE_MAX)),
@@ -117,7 +119,7 @@ impl Share {
     }
 
     /// Tries to acquire a long-poll permit.
-    pub(super) fn try_wait(&self) -> Option<Reservation> {
+    pub(crate) fn try_wait(&self) -> Option<Reservation> {
         let requests = &self.budget.requests;
         let count_max = (requests.available_permits() / FREE_REQUESTS_PART).max(REQUEST_COUNT_LOW);
         let count = limits::CONNECTION_REQUEST_COUNT_MAX - self.waiting.available_permits();
@@ -128,29 +130,29 @@ impl Share {
     }
 
     /// Waits for memory to hold a request of `size` bytes.
-    pub(super) async fn received(&self, size: usize) -> Option<Reservation> {
+    pub(crate) async fn received(&self, size: usize) -> Option<Reservation> {
         let size = size.min(RECEIVED_SIZE_MAX);
         let of_connection = acquire(&self.received, size).await?;
         Some(Reservation { _of_connection: of_connection, _of_node: acquire(&self.budget.received, size).await? })
     }
 
     /// Takes the [`ResponseLock`] lock if no other response is waiting.
-    pub(super) fn try_lock_responses(&self) -> Option<ResponseLock<'_>> {
+    pub(crate) fn try_lock_responses(&self) -> Option<ResponseLock<'_>> {
         self.lock.try_lock().ok().map(|guard| ResponseLock { _guard: guard })
     }
 
     /// Waits for the [`ResponseLock`] lock.
-    pub(super) async fn lock_responses(&self) -> ResponseLock<'_> {
+    pub(crate) async fn lock_responses(&self) -> ResponseLock<'_> {
         ResponseLock { _guard: self.lock.lock().await }
     }
 
     /// The current target for the maximum response size, in bytes.
-    pub(super) fn response_size_max(&self) -> usize {
+    pub(crate) fn response_size_max(&self) -> usize {
         self.part().max(RESPONSE_SIZE_LOW)
     }
 
     /// Reserves memory for a response of `size` bytes, if available.
-    pub(super) fn try_reserve(&self, _lock: &ResponseLock<'_>, size: usize) -> Option<Reservation> {
+    pub(crate) fn try_reserve(&self, _lock: &ResponseLock<'_>, size: usize) -> Option<Reservation> {
         let size = size.min(SENDING_SIZE_MAX);
         let of_connection = try_acquire(&self.sending, self.free_for(size))?;
         Some(Reservation {
@@ -160,7 +162,7 @@ impl Share {
     }
 
     /// Waits for memory for a response of `size` bytes.
-    pub(super) async fn reserve(&self, _lock: &ResponseLock<'_>, size: usize) -> Option<Reservation> {
+    pub(crate) async fn reserve(&self, _lock: &ResponseLock<'_>, size: usize) -> Option<Reservation> {
         let size = size.min(SENDING_SIZE_MAX);
         let of_connection = shrink_to(acquire(&self.sending, self.free_for(size)).await?, size);
         Some(Reservation { _of_node: acquire(&self.budget.sending, size).await?, _of_connection: of_connection })
@@ -197,7 +199,7 @@ mod tests {
 
     #[test]
     fn stalled_connections_leave_memory_for_others() {
-        let budget = Arc::new(Budget::new());
+        let budget = Arc::new(Budget::default());
         let shares: Vec<_> = (0..64).map(|_| Share::new(budget.clone())).collect();
         let held: Vec<_> = shares.iter().map(take_all).collect();
         assert!(held.iter().all(|held| !held.is_empty()), "each connection holds a response");
@@ -211,7 +213,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn requests_of_all_connections_stay_within_the_budget() {
-        let budget = Arc::new(Budget::new());
+        let budget = Arc::new(Budget::default());
         let mut held = Vec::new();
         for _ in 0..limits::RECEIVED_TOTAL_MAX / RECEIVED_SIZE_MAX {
             held.push(Share::new(budget.clone()).received(usize::MAX).await);
@@ -229,7 +231,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_stall_timeout_is_shorter_under_memory_contention() {
-        let budget = Budget::new();
+        let budget = Budget::default();
         let held = budget.frame(limits::PARTIAL_FRAMES_TOTAL_MAX - 1).await;
         assert_eq!(budget.frame_stall_max(), STALL_MAX);
         let mut waiting = std::pin::pin!(budget.frame(2));
@@ -241,7 +243,7 @@ mod tests {
 
     #[test]
     fn connections_with_many_long_polls_leave_permits_for_others() {
-        let budget = Arc::new(Budget::new());
+        let budget = Arc::new(Budget::default());
         let take_all = |share: &Share| {
             let permits = (0..limits::CONNECTION_REQUEST_COUNT_MAX).map_while(|_| share.try_wait());
             permits.collect::<Vec<_>>()

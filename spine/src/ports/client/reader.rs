@@ -18,7 +18,7 @@ const RATE_MIN: u64 = 256 << 10;
 /// How far a frame may fall behind `RATE_MIN`.
 const LATE_MAX: Duration = Duration::from_secs(30);
 /// How often a frame's progress is checked while no data arrives.
-const PROGRESS_TICK: Duration = Duration::from_secs(1);
+pub(crate) const PROGRESS_TICK: Duration = Duration::from_secs(1);
 
 /// Why there is no next frame.
 #[derive(Debug)]
@@ -46,7 +46,7 @@ impl ReadError {
 }
 
 /// The receiving half of a connection, with or without TLS.
-pub(super) type Reader = Box<dyn AsyncRead + Send + Unpin>;
+pub(crate) type Reader = Box<dyn AsyncRead + Send + Unpin>;
 
 /// One frame.
 pub(super) struct Received {
@@ -121,20 +121,20 @@ impl FrameReader {
     }
 }
 
-// Tracks the progress of a partly received frame.
-struct Progress {
+/// Tracks the progress of a partly received frame.
+pub(crate) struct Progress {
     started: Instant,
     last_progress: Instant,
     size: u64,
 }
 
 impl Progress {
-    fn begin() -> Self {
+    pub(crate) fn begin() -> Self {
         let now = Instant::now();
         Self { started: now, last_progress: now, size: 0 }
     }
 
-    fn grow(&mut self, count: usize) {
+    pub(crate) fn grow(&mut self, count: usize) {
         self.last_progress = Instant::now();
         // The frame's timer starts with its first bytes.
         if self.size == 0 {
@@ -143,7 +143,7 @@ impl Progress {
         self.size += count as u64;
     }
 
-    fn is_stalled(&self, stall_max: Duration) -> bool {
+    pub(crate) fn is_stalled(&self, stall_max: Duration) -> bool {
         let time_max = LATE_MAX + Duration::from_millis(self.size * 1_000 / RATE_MIN);
         self.last_progress.elapsed() > stall_max || self.started.elapsed() > time_max
     }

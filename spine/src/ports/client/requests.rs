@@ -32,9 +32,9 @@ use crate::{
 const CREDIT_SIZE_MAX: usize = 1 << 30;
 const RETRY_AFTER_MS: u32 = 20;
 /// Memory overhead charged for each partition write, in bytes.
-const REQUEST_OVERHEAD_SIZE: usize = 1_536;
+pub(crate) const REQUEST_OVERHEAD_SIZE: usize = 1_536;
 /// Other requests, and responses without batches, only count against the memory budget above this size in bytes.
-pub(super) const SMALL_SIZE_MAX: usize = 4 << 10;
+pub(crate) const SMALL_SIZE_MAX: usize = 4 << 10;
 /// The size of a decoded request is at most this many times its size on the wire.
 const DECODED_FACTOR: usize = 8;
 

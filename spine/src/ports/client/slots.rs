@@ -6,22 +6,24 @@ use arqon_proto::limits;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Limits the number of connections, with separate pools for clients and Shields.
-pub(super) struct Slots {
+pub(crate) struct Slots {
     clients: Arc<Semaphore>,
     shields: Arc<Semaphore>,
 }
 
 /// A connection slot, released on drop.
-pub(super) struct Slot {
+pub(crate) struct Slot {
     _permit: OwnedSemaphorePermit,
     is_shield_slot: bool,
 }
 
-impl Slots {
-    pub(super) fn new() -> Self {
+impl Default for Slots {
+    fn default() -> Self {
         Self::with(limits::CONNECTION_COUNT_MAX, limits::SHIELD_CONNECTION_COUNT_MAX)
     }
+}
 
+impl Slots {
     fn with(clients: usize, shields: usize) -> Self {
         Self { clients: Arc::new(Semaphore::new(clients)), shields: Arc::new(Semaphore::new(shields)) }
     }
@@ -32,12 +34,12 @@ impl Slots {
     }
 
     /// Takes a slot for a connection that has not authenticated yet.
-    pub(super) fn enter(&self) -> Option<Slot> {
+    pub(crate) fn enter(&self) -> Option<Slot> {
         self.take(false).or_else(|| self.take(true))
     }
 
     /// Moves an authenticated connection to the right kind of slot.
-    pub(super) fn reassign(&self, slot: Slot, is_shield: bool) -> Option<Slot> {
+    pub(crate) fn reassign(&self, slot: Slot, is_shield: bool) -> Option<Slot> {
         match (slot.is_shield_slot, is_shield) {
             (false, true) => self.take(true).or(Some(slot)),
             (true, false) => self.take(false),

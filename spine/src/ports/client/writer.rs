@@ -33,7 +33,7 @@ const GATHER_KEPT_SIZE_MAX: usize = 64 << 10;
 const SLICE_COUNT_MAX: usize = 256;
 
 /// The sending half of a connection, with or without TLS.
-pub(super) type Writer = Box<dyn AsyncWrite + Send + Unpin>;
+pub(crate) type Writer = Box<dyn AsyncWrite + Send + Unpin>;
 
 /// A response, with the resources that it holds until it is sent.
 pub(super) struct Outgoing {
@@ -84,9 +84,13 @@ async fn with_stall_timeout<T>(budget: &Budget, operation: impl Future<Output = 
     }
 }
 
-// Sets `is_begun` once the client may have received part of the data.
-async fn write(gather: &Gather, stream: &mut Writer, budget: &Budget, is_begun: &mut bool) -> io::Result<()> {
-    let mut slices = gather.slices();
+/// Sets `is_begun` once the client may have received part of the data.
+pub(crate) async fn write(
+    mut slices: Vec<IoSlice<'_>>,
+    stream: &mut Writer,
+    budget: &Budget,
+    is_begun: &mut bool,
+) -> io::Result<()> {
     let mut rest = slices.as_mut_slice();
     while !rest.is_empty() {
         let count = rest.len().min(SLICE_COUNT_MAX);
@@ -127,7 +131,7 @@ pub(super) async fn run(
                 continue;
             }
             let mut is_begun = false;
-            if let Err(error) = write(&gather, &mut stream, &budget, &mut is_begun).await {
+            if let Err(error) = write(gather.slices(), &mut stream, &budget, &mut is_begun).await {
                 tracing::debug!(%error, "cannot write responses to a client");
                 if is_begun {
                     held.into_iter().for_each(Held::sent);

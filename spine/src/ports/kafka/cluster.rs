@@ -1,0 +1,158 @@
+//! Brokers, partition leaders and group coordinators.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use arqon_kafka::{Code, Refusal, messages::*};
+use arqon_proto::{Need, NodeId, Verb, check_topic, wire};
+
+use super::{
+    client::{Client, uuid_of},
+    deduplicate,
+    produce::no_transactions,
+};
+use crate::{
+    api::{GroupApi, check_group_name},
+    error::ErrorKind,
+    metadata::Topic,
+    partition::Partition,
+};
+
+const GROUP_KEY: i8 = 0;
+const TRANSACTION_KEY: i8 = 1;
+
+impl Client {
+    /// A node that is reachable and has a Kafka listener.
+    fn broker(&self, node: NodeId) -> Option<Broker> {
+        let published = self.router.metadata.published();
+        let settings = published.state.node_settings(node.0).filter(|_| self.router.host.peer_reachable(node))?;
+        let (host, port) = settings.kafka_address.rsplit_once(':')?;
+        let rack = Some(settings.zone.clone()).filter(|zone| !zone.is_empty());
+        Some(Broker {
+            id: node.0 as i32,
+            host: host.trim_matches(['[', ']']).to_owned(),
+            port: port.parse().ok()?,
+            rack,
+        })
+    }
+
+    fn brokers(&self) -> Vec<Broker> {
+        self.router.nodes().iter().filter_map(|info| self.broker(NodeId(info.node))).collect()
+    }
+
+    pub(super) fn describe_cluster(&self) -> DescribeClusterResponse {
+        let brokers =
+            self.brokers().into_iter().map(|Broker { id, host, port, rack }| ClusterBroker { id, host, port, rack });
+        let (brokers, cluster_id) = (brokers.collect::<Vec<_>>(), self.port.clients.cluster.clone());
+        // Any node takes administration requests.
+        let controller = brokers.first().map_or(-1, |first| first.id);
+        DescribeClusterResponse { cluster_id, controller, brokers, ..Default::default() }
+    }
+
+    pub(super) async fn metadata(&self, version: i16, request: MetadataRequest) -> MetadataResponse {
+        let (brokers, session, mut topics) = (self.brokers(), self.session(), Vec::new());
+        if let Some(mut wanted) = request.topics.filter(|wanted| version > 0 || !wanted.is_empty()) {
+            wanted.iter_mut().for_each(|topic| drop(topic.name.take_if(|_| topic.id != Uuid::default())));
+            deduplicate(&mut wanted, |topic| (topic.id, topic.name.clone()));
+            for WantedTopic { id, name } in wanted {
+                let found = match &name {
+                    Some(name) => self.find_or_create(name, request.allow_creation).await,
+                    None => self.topic_with_id(id).ok_or(Code::UnknownTopicId),
+                };
+                topics.push(match found {
+                    Ok(topic) => self.topic_metadata(&topic, &brokers),
+                    Err(code) => TopicMetadata { code, id, name: name.unwrap_or_default(), ..Default::default() },
+                });
+            }
+        } else {
+            let visible =
+                self.tenant_topics().into_iter().filter(|it| Need::AnyOfTopic(&it.config.name).is_met_by(&session));
+            topics.extend(visible.map(|topic| self.topic_metadata(&topic, &brokers)));
+        }
+        let (cluster_id, controller) =
+            (self.port.clients.cluster.clone(), brokers.first().map_or(-1, |first| first.id));
+        MetadataResponse { brokers, cluster_id, controller, topics, ..Default::default() }
+    }
+
+    async fn find_or_create(&self, name: &str, allow_creation: bool) -> Result<Arc<Topic>, Code> {
+        check_topic(name).or(Err(Code::InvalidTopic))?;
+        let may_create =
+            allow_creation && self.port.config.auto_create_topics && self.session().allows(Verb::Admin, name);
+        match self.topic(name) {
+            Err(cause) if cause.kind == ErrorKind::NotFound && may_create => {
+                match self.create_topic(&NewTopic { name: name.to_owned(), ..Default::default() }, false).await {
+                    Err(Refusal { code: Code::TopicAlreadyExists, .. }) => Err(Code::LeaderNotAvailable),
+                    created => created.map_err(|refusal| refusal.code),
+                }
+            }
+            found => Ok(found?),
+        }
+    }
+
+    fn topic_metadata(&self, topic: &Topic, brokers: &[Broker]) -> TopicMetadata {
+        let is_up = |id: &i32| brokers.iter().any(|broker| broker.id == *id);
+        let describe = |(index, placement): (u32, &wire::PartitionPlacement)| {
+            let leader = self.router.leader(placement).map(|leader| leader.0 as i32).filter(is_up);
+            let replicas: Vec<_> = placement.replicas.iter().map(|replica| replica.node as i32).collect();
+            let (in_sync, offline) = replicas.iter().copied().partition(is_up);
+            let code = if leader.is_some() { Code::None } else { Code::LeaderNotAvailable };
+            let (leader, leader_epoch) = (leader.unwrap_or(-1), placement.recoveries as i32);
+            PartitionMetadata { code, index, leader, leader_epoch, replicas, in_sync, offline }
+        };
+        let partitions = (0..).zip(&topic.partitions).map(describe).collect();
+        TopicMetadata { name: topic.config.name.clone(), id: uuid_of(topic), partitions, ..Default::default() }
+    }
+
+    pub(super) fn describe_log_dirs(&self, request: &DescribeLogDirsRequest) -> DescribeLogDirsResponse {
+        let listed = request.topics.iter().flatten();
+        let wanted: BTreeSet<_> = listed.flat_map(|it| it.partitions.iter().map(|index| (&it.name, *index))).collect();
+        let describe = |topic: Arc<Topic>| {
+            let name = &self.topic(&topic.config.name).ok()?.config.name.clone();
+            let local =
+                topic.partitions.iter().filter_map(|placement| self.router.replicas.get(placement.group.into()));
+            let local = local.filter(|it| request.topics.is_none() || wanted.contains(&(name, it.partition().0)));
+            let sizes = local.map(|it| ReplicaSize {
+                index: it.partition().0,
+                size: it.status().size as i64,
+                ..Default::default()
+            });
+            Some(ByName { name: name.clone(), partitions: sizes.collect() }).filter(|it| !it.partitions.is_empty())
+        };
+        let topics = self.tenant_topics().into_iter().filter_map(describe).collect();
+        DescribeLogDirsResponse {
+            dirs: vec![LogDir { path: "data".to_owned(), topics, ..Default::default() }],
+            ..Default::default()
+        }
+    }
+
+    fn coordinator_placement(&self, group: &str) -> Result<wire::PartitionPlacement, Code> {
+        let groups = self.api.groups.consumer_topic().or(Err(Code::CoordinatorNotAvailable))?;
+        Ok(GroupApi::coordinator(&groups, &self.session().tenant, group).clone())
+    }
+
+    /// The partition that coordinates a group, if this node leads it.
+    pub(super) fn coordinator(&self, group: &str) -> Result<Partition, Code> {
+        check_group_name(group).or(Err(Code::InvalidGroupId))?;
+        let local = self.router.replicas.get(self.coordinator_placement(group)?.group.into());
+        local.filter(|partition| partition.require_leader().is_ok()).ok_or(Code::NotCoordinator)
+    }
+
+    pub(super) fn find_coordinator(&self, request: FindCoordinatorRequest) -> FindCoordinatorResponse {
+        let find = |key: &str| match request.key_type {
+            GROUP_KEY => {
+                let leader = self.router.leader(&self.coordinator_placement(key)?);
+                Ok(leader.and_then(|leader| self.broker(leader)).ok_or(Code::CoordinatorNotAvailable)?)
+            }
+            TRANSACTION_KEY => Err(no_transactions()),
+            _ => Err(Code::InvalidRequest.because("the key type is not supported")),
+        };
+        let describe = |key: String| {
+            let found = find(&key);
+            let (error, Broker { id, host, port, .. }) =
+                (found.as_ref().err().cloned().unwrap_or_default(), found.unwrap_or_default());
+            Coordinator { key, id, host, port, error }
+        };
+        let Coordinator { id, host, port, error: Refusal { code, message }, .. } = describe(request.key);
+        let coordinators = request.keys.into_iter().map(describe).collect();
+        FindCoordinatorResponse { throttle_ms: 0, code, message, id, host, port, coordinators }
+    }
+}

@@ -1,0 +1,285 @@
+//! Topic administration.
+
+use std::sync::Arc;
+
+use arqon_kafka::{Code, Refusal, messages::*};
+use arqon_proto::{
+    Need, Verb, limits,
+    wire::{self, metadata_command::Command, trim_topic_request::Before},
+};
+
+use super::{
+    client::{Client, uuid_of},
+    deduplicate,
+    errors::of_topic_change,
+    settings,
+};
+use crate::{
+    api::authorize,
+    error::{Error, not_found},
+    metadata::{REPLICATION_DEFAULT, Topic},
+};
+
+/// Kinds of resource.
+const TOPIC: i8 = 2;
+const BROKER: i8 = 4;
+const GROUP: i8 = 32;
+/// Operations on a setting.
+const SET: i8 = 0;
+const DELETE: i8 = 1;
+
+fn no_assignments() -> Refusal {
+    Code::InvalidReplicaAssignment.because("ArqonBus places replicas itself; see `arqon cluster --help` to move them")
+}
+
+/// A positive count, or `default` for -1.
+fn count_or(count: i32, default: u32, code: Code) -> Result<u32, Refusal> {
+    match count {
+        -1 => Ok(default),
+        1.. => Ok(count as u32),
+        _ => Err(code.because(format_args!("the count is {count}; it must be at least 1"))),
+    }
+}
+
+impl Client {
+    fn default_replication(&self) -> u32 {
+        self.router.nodes().iter().filter(|info| !info.leaving).count().min(REPLICATION_DEFAULT) as u32
+    }
+
+    /// Tries a command on a copy of the metadata, and returns the topic as it would be.
+    fn validate(&self, name: &str, command: Command) -> Result<Arc<Topic>, Error> {
+        authorize(&self.session(), &Need::Topic(Verb::Admin, name))?;
+        let mut state = self.router.metadata.published().state.clone();
+        state.apply(wire::MetadataCommand { command: Some(command) })?.ok_or_else(|| not_found("topic", name))
+    }
+
+    pub(super) async fn create_topic(&self, new: &NewTopic, validate_only: bool) -> Result<Arc<Topic>, Refusal> {
+        if !new.assignments.is_empty() {
+            return Err(no_assignments());
+        }
+        let mut config = wire::TopicConfig {
+            tenant: self.session().tenant.clone(),
+            name: new.name.clone(),
+            class: self.port.config.default_class.clone(),
+            partitions: count_or(new.partition_count, self.port.config.default_partitions, Code::InvalidPartitions)?,
+            replication: count_or(new.replication.into(), self.default_replication(), Code::InvalidReplicationFactor)?,
+            retention_ms: limits::RETENTION_MS_DEFAULT,
+            partitioner: wire::Partitioner::Murmur2.into(),
+            ..Default::default()
+        };
+        settings::apply(&mut config, new.settings.iter().map(|it| (&*it.name, it.value.as_deref())))?;
+        let config = Some(config);
+        if validate_only {
+            let command = Command::CreateTopic(wire::CreateTopicCommand { config, ..Default::default() });
+            return self.validate(&new.name, command).map_err(of_topic_change);
+        }
+        let request = wire::CreateTopicRequest { config };
+        let created = self.audited("CreateTopicRequest", request, |api, session, request| async move {
+            api.topics.create(&session, request).await
+        });
+        created.await.and_then(|_| self.topic(&new.name)).map_err(of_topic_change)
+    }
+
+    pub(super) async fn create_topics(&self, request: CreateTopicsRequest) -> CreateTopicsResponse {
+        let mut response = CreateTopicsResponse::default();
+        let shorten = |DescribedSetting { name, value, is_read_only, source, is_sensitive, .. }| CreatedSetting {
+            name,
+            value,
+            is_read_only,
+            source,
+            is_sensitive,
+        };
+        for new in request.topics {
+            response.topics.push(match self.create_topic(&new, request.validate_only).await {
+                Ok(topic) => CreatedTopic {
+                    name: new.name,
+                    id: uuid_of(&topic),
+                    error: Refusal::default(),
+                    partition_count: topic.partitions.len() as i32,
+                    replication: topic.config.replication as i16,
+                    settings: settings::of_topic(&topic.config).into_iter().map(shorten).collect(),
+                },
+                Err(error) => CreatedTopic { name: new.name, error, ..Default::default() },
+            });
+            // Validation never waits.
+            tokio::task::yield_now().await;
+        }
+        response
+    }
+
+    pub(super) async fn delete_topics(&self, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
+        let mut response = DeleteTopicsResponse::default();
+        for name in request.names {
+            let request = wire::DeleteTopicRequest { topic: name.clone() };
+            let deleted = self.audited("DeleteTopicRequest", request, |api, session, request| async move {
+                api.topics.delete(&session, request).await
+            });
+            let Refusal { code, message } = deleted.await.err().map(Refusal::from).unwrap_or_default();
+            response.topics.push(DeletedTopic { name, code, message });
+        }
+        self.router.propagate_metadata().await;
+        response
+    }
+
+    async fn alter(&self, topic: &Topic, request: wire::AlterTopicRequest, validate_only: bool) -> Result<(), Refusal> {
+        let (tenant, name) = (topic.config.tenant.clone(), topic.config.name.clone());
+        if validate_only {
+            let command = wire::AlterTopicCommand {
+                tenant,
+                name,
+                topic_id: topic.id,
+                retention_ms: request.retention_ms,
+                retention_bytes: request.retention_bytes,
+                local_retention_ms: request.local_retention_ms,
+                local_retention_bytes: request.local_retention_bytes,
+                compression: request.compression,
+                attempts_max: request.attempts_max,
+                partitions: request.partitions,
+                empty: request.partitions.is_some() && self.api.topics.is_empty(&topic.config.tenant, topic).await?,
+                ..Default::default()
+            };
+            return self.validate(&topic.config.name, Command::AlterTopic(command)).map(drop).map_err(of_topic_change);
+        }
+        let request = wire::AlterTopicRequest { topic: name, ..request };
+        let altered = self.audited("AlterTopicRequest", request, |api, session, request| async move {
+            api.topics.alter(&session, request).await
+        });
+        altered.await.map_err(of_topic_change)?;
+        // The client may read the settings from any node.
+        self.router.propagate_metadata().await;
+        Ok(())
+    }
+
+    pub(super) async fn create_partitions(&self, request: CreatePartitionsRequest) -> CreatePartitionsResponse {
+        let mut response = CreatePartitionsResponse::default();
+        for NewPartitions { name, count, assignments } in request.topics {
+            let grown = match self.topic(&name) {
+                Err(cause) => Err(cause.into()),
+                Ok(_) if !assignments.is_empty() => Err(no_assignments()),
+                Ok(topic) if count <= topic.partitions.len() as i32 => Err(Code::InvalidPartitions
+                    .because(format_args!("{name} already has {} partitions", topic.partitions.len()))),
+                Ok(topic) => {
+                    let change = wire::AlterTopicRequest { partitions: Some(count as u32), ..Default::default() };
+                    self.alter(&topic, change, request.validate_only).await
+                }
+            };
+            response.topics.push(GrownTopic { name, error: grown.err().unwrap_or_default() });
+        }
+        response
+    }
+
+    pub(super) async fn delete_records(&self, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
+        let mut response = DeleteRecordsResponse::default();
+        for topic in request.topics {
+            let mut partitions = Vec::new();
+            for TrimPartition { index, offset } in topic.partitions {
+                let trimmed = self.trim(&topic.name, index, offset).await;
+                partitions.push(TrimmedPartition {
+                    index,
+                    log_start: trimmed.unwrap_or(-1),
+                    code: trimmed.err().unwrap_or_default(),
+                });
+            }
+            response.topics.push(ByName { name: topic.name, partitions });
+        }
+        response
+    }
+
+    async fn trim(&self, topic: &str, index: u32, offset: i64) -> Result<i64, Code> {
+        let before = match offset {
+            0.. => Before::BeforeOffset(offset as u64),
+            -1 => Before::BeforeTimeMs(i64::MAX as u64),
+            _ => return Err(Code::OffsetOutOfRange),
+        };
+        let request = wire::TrimTopicRequest { topic: topic.to_owned(), partition: Some(index), before: Some(before) };
+        let trimmed = self.audited("TrimTopicRequest", request, |api, session, request| async move {
+            api.topics.trim(&session, request).await
+        });
+        Ok(trimmed.await?.partitions[0].log_start as i64)
+    }
+
+    pub(super) fn describe_configs(&self, mut request: DescribeConfigsRequest) -> DescribeConfigsResponse {
+        deduplicate(&mut request.resources, |resource| (resource.kind, resource.name.clone()));
+        let describe = |Resource { kind, name, settings: wanted }: Resource<String>| {
+            let found = match kind {
+                TOPIC => self.topic(&name).map(|topic| settings::of_topic(&topic.config)).map_err(Refusal::from),
+                GROUP => Ok(settings::of_group()),
+                BROKER if name.is_empty() => Ok(Vec::new()),
+                BROKER if name == self.router.node.to_string() => {
+                    Ok(settings::of_broker(&self.port.config, self.default_replication()))
+                }
+                _ => Err(Code::InvalidRequest.because("only topics, groups and this broker have settings")),
+            };
+            let (error, mut settings) = (found.as_ref().err().cloned().unwrap_or_default(), found.unwrap_or_default());
+            settings.retain(|setting| wanted.is_empty() || wanted.contains(&setting.name));
+            DescribedResource { error, kind, name, settings }
+        };
+        DescribeConfigsResponse { throttle_ms: 0, resources: request.resources.into_iter().map(describe).collect() }
+    }
+
+    /// The older request, which resets every setting that it leaves out.
+    pub(super) async fn replace_configs(&self, request: AlterConfigsRequest<Setting>) -> AlterConfigsResponse {
+        let mut response = AlterConfigsResponse::default();
+        for Resource { kind, name, settings: given } in request.resources {
+            let reset = settings::MUTABLE.iter().filter(|_| kind == TOPIC).map(|(name, _)| (*name, None));
+            let changes = reset.chain(given.iter().map(|it| (&*it.name, it.value.as_deref()))).collect();
+            let error =
+                self.change_settings(kind, &name, changes, request.validate_only).await.err().unwrap_or_default();
+            response.resources.push(AlteredResource { error, kind, name });
+        }
+        response
+    }
+
+    pub(super) async fn alter_configs(&self, request: AlterConfigsRequest<SettingChange>) -> AlterConfigsResponse {
+        let mut response = AlterConfigsResponse::default();
+        for Resource { kind, name, settings: given } in request.resources {
+            let changes = given.iter().map(|it| match (it.operation, &it.value) {
+                (SET, Some(value)) => Ok((&*it.name, Some(&**value))),
+                (DELETE, _) => Ok((&*it.name, None)),
+                _ => Err(Code::InvalidConfig.because(format_args!("{:.100}: can only be set or deleted", it.name))),
+            });
+            let changes: Result<_, _> = changes.collect();
+            let changed = async { self.change_settings(kind, &name, changes?, request.validate_only).await }.await;
+            response.resources.push(AlteredResource { error: changed.err().unwrap_or_default(), kind, name });
+        }
+        response
+    }
+
+    async fn change_settings(
+        &self,
+        kind: i8,
+        name: &str,
+        changes: Vec<(&str, Option<&str>)>,
+        validate_only: bool,
+    ) -> Result<(), Refusal> {
+        fn changed<T: PartialEq>(old: T, new: T) -> Option<T> {
+            (old != new).then_some(new)
+        }
+        match kind {
+            TOPIC => _ = self.router.metadata.refresh().await,
+            GROUP => {
+                return changes.into_iter().try_for_each(|(name, value)| settings::check_group_setting(name, value));
+            }
+            _ => return Err(Code::InvalidRequest.because("a node's settings are in its configuration file")),
+        }
+        let topic = self.topic(name)?;
+        let (old, mut new) = (&topic.config, (*topic.config).clone());
+        settings::apply(&mut new, changes)?;
+        if (&new.class, new.partitioner) != (&old.class, old.partitioner) {
+            return Err(Code::InvalidConfig.because("arqonbus.class and arqonbus.partitioner cannot be changed"));
+        }
+        let request = wire::AlterTopicRequest {
+            retention_ms: changed(old.retention_ms, new.retention_ms),
+            retention_bytes: changed(old.retention_bytes, new.retention_bytes),
+            local_retention_ms: changed(old.local_retention_ms, new.local_retention_ms),
+            local_retention_bytes: changed(old.local_retention_bytes, new.local_retention_bytes),
+            compression: changed(old.compression, new.compression),
+            attempts_max: changed(old.attempts_max, new.attempts_max),
+            ..Default::default()
+        };
+        if new == **old {
+            return Ok(authorize(&self.session(), &Need::Topic(Verb::Admin, name))?);
+        }
+        self.alter(&topic, request, validate_only).await
+    }
+}
