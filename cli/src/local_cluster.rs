@@ -9,6 +9,7 @@
 //! ```
 
 mod archive;
+mod kafka;
 pub mod ports;
 mod process;
 
@@ -58,6 +59,8 @@ pub struct NodeAddresses {
     pub control: String,
     /// Metrics and health.
     pub admin: String,
+    /// The Kafka listener.
+    pub kafka: String,
 }
 
 impl Layout {
@@ -94,8 +97,13 @@ impl Layout {
             && path.exists()
         {
             let config = arqon_spine::Config::load(&path).map_err(|error| Failure::failed(error).at(path.display()))?;
-            let listen = config.listen;
-            addresses.push(NodeAddresses { client: listen.client, control: listen.control, admin: listen.admin });
+            let (listen, kafka) = (config.listen, config.kafka.map(|kafka| kafka.listen).unwrap_or_default());
+            addresses.push(NodeAddresses {
+                client: listen.client,
+                control: listen.control,
+                admin: listen.admin,
+                kafka,
+            });
         }
         if addresses.len() != usize::from(node_count) {
             let found = addresses.len();
@@ -112,6 +120,7 @@ impl Layout {
         let shield = format!("ws://{shield}/v1/ws");
         let signing_key = read_text(&data.join("token.pem"))?.into_bytes();
         let mut layout = Self { data, node_count, addresses, shield, token: String::new(), signing_key, is_new };
+        layout.add_kafka()?;
         layout.token = layout.mint("admin", "admin", &["admin:cluster"])?;
         write_secret(&layout.data.join("token"), layout.token.as_bytes())?;
         let shield = layout.mint("shield", "", &["shield:cluster"])?;
@@ -176,6 +185,7 @@ impl Layout {
         json!({
             "server": self.servers(),
             "shield": self.shield,
+            "kafka": self.kafka(),
             "console": console,
             "token": self.token,
             "data": self.data.display().to_string(),
@@ -235,7 +245,8 @@ impl LocalCluster {
         let lock = lock(data)?;
         let mut attempt = 1;
         loop {
-            let layout = Layout::open(data, node_count, prefer_default)?;
+            let mut layout = Layout::open(data, node_count, prefer_default)?;
+            layout.avoid_kafka_conflicts()?;
             let is_new = layout.is_new;
             match spawn_all(&layout).await {
                 Err(failure) if is_new && attempt < START_COUNT_MAX && failure.to_string().contains("in use") => {

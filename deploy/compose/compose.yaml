@@ -40,7 +40,10 @@ services:
   init:
     <<: *container
     profiles: [tools]
-    command: cluster init --host node-1 --host node-2 --host node-3 --shield-name shield --out /etc/arqonbus
+    # With ARQON_INIT_OPTIONS=--kafka, the nodes also serve Kafka clients in the Compose network, on port 9092.
+    command: >-
+      cluster init --host node-1 --host node-2 --host node-3 --shield-name shield --out /etc/arqonbus
+      ${ARQON_INIT_OPTIONS:-}
     volumes: ["config:/etc/arqonbus"]
 
   node-1:

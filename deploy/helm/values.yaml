@@ -54,6 +54,10 @@ archive:
   secret: ""                      # with credentials and backup.key; default: RELEASE-archive
   serviceAccount: ""              # an existing one with a role (web identity or EKS Pod Identity), instead of credentials
 
+# A listener for Kafka clients inside Kubernetes, on port 9092 of every node. Its settings go in nodes.config.kafka.
+kafka:
+  enabled: false                  # with network policies, networkPolicy.kafka must admit the clients
+
 shields:
   replicas: 2
   secret: ""                      # with token (permission shield:cluster) and admin.token; default: RELEASE-shield
@@ -114,6 +118,7 @@ networkPolicy:
     - namespaceSelector:
         matchLabels: {arqonbus/access: administration}
   console: []                     # reach the console; `kubectl port-forward` needs no entry
+  kafka: []                       # reach the nodes' Kafka port
   monitoring:                     # reach the admin ports: Prometheus and KEDA
     - namespaceSelector:
         matchLabels: {arqonbus/access: monitoring}

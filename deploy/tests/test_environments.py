@@ -138,7 +138,7 @@ def test_network_policies_allow_only_these_connections(rendered, stage):
         (source, target, port)
         for source in parties
         for target in parties
-        for port in (443, 3000, 7700, 7701, 7705, 7710, 7715, 7720)
+        for port in (443, 3000, 7700, 7701, 7705, 7710, 7715, 7720, 9092)
         if (source in own or target in own)
         and allows(policies, "Egress", parties[source], parties[target], port)
         and allows(policies, "Ingress", parties[target], parties[source], port)

@@ -16,6 +16,7 @@ from kube.sandbox import CHART, DIGEST, REPOSITORY, SCRIPTS, Sandbox, documents,
 SHIM = {"kind": "http", "version": "1", "config": {"url": "http://127.0.0.1:3000"}}
 PRODUCTION = {"stage": "production", "image": {"digest": DIGEST}}
 CONSOLE_URL = "https://ops.example.com/arqon"
+KAFKA = {"kafka": {"enabled": True}, "networkPolicy": {"kafka": [{"podSelector": {"matchLabels": {"app": "shop"}}}]}}
 
 
 def template(values, chart=CHART, namespace="default", **options):
@@ -31,7 +32,7 @@ def test_chart_passes_lint():
     values = {"global": {"team": "a"}, "operators": {"shim": SHIM}, "serviceMonitor": {"enabled": True}}
     values["console"] = {"enabled": True}
     run("helm", "lint", "--strict", CHART)
-    run("helm", "lint", "--strict", CHART, "--values=-", input=json.dumps(values))
+    run("helm", "lint", "--strict", CHART, "--values=-", input=json.dumps(values | KAFKA))
 
 
 @pytest.mark.parametrize(
@@ -51,6 +52,9 @@ def test_chart_passes_lint():
         ({"archive": {"url": "/var/lib/archive"}}, "/archive/url"),
         ({"archive": {"url": "s3://bus/a", "endpoint": "https://id:secret@minio"}}, "/archive/endpoint"),
         ({"archive": {"url": "s3://bus/a"}}, "add a rule to nodes.egress"),
+        ({"kafka": {"enabled": True}}, "add a peer to networkPolicy.kafka"),
+        ({"nodes": {"config": {"kafka": {"jobs_per_fetch": 5}}}}, "kafka.enabled is false"),
+        (KAFKA | {"nodes": {"config": {"kafka": {"listen": "0.0.0.0:1"}}}}, "kafka.listen is set by the chart"),
         ({"stage": "production"}, "image.digest is empty"),
         (
             PRODUCTION | {"operators": {"shim": {**SHIM, "worker": {"image": {"repository": "a", "tag": "1"}}}}},
@@ -130,8 +134,22 @@ def test_nodes_with_a_service_account_need_no_access_key():
     assert user["kind"] == "StatefulSet" and "archive.credentials" not in json.dumps(user)
 
 
+def test_the_kafka_port_is_optional_and_admits_only_its_own_peers():
+    assert "9092" not in template({"networkPolicy": KAFKA["networkPolicy"]})
+    rendered = render(KAFKA | {"nodes": {"config": {"kafka": {"jobs_per_fetch": 5}}}})
+    config = tomllib.loads(rendered["ConfigMap", "arqonbus-node"]["data"]["config.toml"])
+    assert config["kafka"] == {"listen": "0.0.0.0:9092", "jobs_per_fetch": 5}
+    [container] = rendered["StatefulSet", "arqonbus-node"]["spec"]["template"]["spec"]["containers"]
+    assert {"name": "kafka", "containerPort": 9092} in container["ports"]
+    for name in "arqonbus-node", "arqonbus-node-headless":
+        assert {"name": "kafka", "port": 9092, "targetPort": "kafka"} in rendered["Service", name]["spec"]["ports"]
+    rules = rendered["NetworkPolicy", "arqonbus-node"]["spec"]["ingress"]
+    peers = KAFKA["networkPolicy"]["kafka"]
+    assert [rule for rule in rules if {"port": 9092} in rule["ports"]] == [{"from": peers, "ports": [{"port": 9092}]}]
+
+
 def test_ipv6_applies_to_every_port():
-    values = {"operators": {"shim": SHIM}, "console": {"enabled": True}}
+    values = KAFKA | {"operators": {"shim": SHIM}, "console": {"enabled": True}}
     ipv4, ipv6 = template(values), template(values | {"ipv6": True})
     assert ipv6.count("[::]:") == ipv4.count("0.0.0.0:") > 0 and "0.0.0.0:" not in ipv6
 
@@ -151,14 +169,14 @@ def test_the_console_admits_only_its_own_peers():
     ]
 
 
-def test_values_from_before_the_console_can_be_reused(tmp_path):
+def test_values_from_before_the_console_and_kafka_can_be_reused(tmp_path):
     """`helm upgrade --reuse-values` replaces values.yaml with the values of the installed release."""
     chart = shutil.copytree(CHART, tmp_path / "chart")
     values = yaml.safe_load((chart / "values.yaml").read_text())
-    del values["console"], values["networkPolicy"]["console"]
+    del values["console"], values["networkPolicy"]["console"], values["kafka"], values["networkPolicy"]["kafka"]
     (chart / "values.yaml").write_text(yaml.safe_dump(values))
     assert render({}, chart) == render({})
-    enabled = {"console": {"enabled": True, "resources": {"requests": {"cpu": 1, "memory": "1Gi"}}}}
+    enabled = KAFKA | {"console": {"enabled": True, "resources": {"requests": {"cpu": 1, "memory": "1Gi"}}}}
     assert render(enabled, chart) == render(enabled)
 
 
@@ -166,7 +184,7 @@ class Installed(Release):
     def __init__(self, sandbox):
         sandbox.run("kubectl", "create", "--filename", REPOSITORY / "staging/namespace.yaml")
         super().__init__(sandbox, "arqonbus-staging")
-        values = {"certManager": {"issuerRef": {"name": "ca"}}, "shields": {"replicas": 1}, "ipv6": True}
+        values = {"certManager": {"issuerRef": {"name": "ca"}}, "shields": {"replicas": 1}, "ipv6": True} | KAFKA
         # In a container, the default seccomp profile blocks io_uring.
         values["nodes"] = {"config": {"storage": {"backend": "plain"}}}
         chart = ["arqonbus", CHART, "--namespace", self.namespace, "--values", "-"]
@@ -276,6 +294,17 @@ def test_the_namespace_enforces_the_restricted_level(release):
     del spec["containers"][0]["volumeMounts"], spec["securityContext"]["seccompProfile"]
     pod = json.dumps({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "lax"}, "spec": spec})
     assert 'violates PodSecurity "restricted' in release.kubectl("create", "--filename=-", input=pod, fails=True)
+
+
+def test_a_kafka_client_reaches_every_node_through_the_service(release):
+    release.arqon("topic", "create", "kafka.events", "--partitions=3")
+    tls = ["-Xsecurity.protocol=SASL_SSL", f"-Xssl.ca.location={release.ca}"]
+    sasl = ["-Xsasl.mechanism=PLAIN", "-Xsasl.username=token", f"-Xsasl.password={release.admin_token}"]
+    kcat = ["kcat", "-b", f"arqonbus-node.{release.domain}:9092", *tls, *sasl, "-t", "kafka.events"]
+    assert release.sandbox.run(*kcat, "-L").count(f".arqonbus-node-headless.{release.domain}:9092") >= 3
+    for partition in "012":
+        release.sandbox.run(*kcat, "-P", "-p", partition, input=f"{partition}\n")
+    assert sorted(release.sandbox.run(*kcat, "-C", "-e").split()) == list("012")
 
 
 def test_secrets_are_never_replaced_and_tokens_end_without_a_newline(release):

@@ -1,6 +1,7 @@
 """Builds the packages from ARQON_PROGRAM, checks them offline, and follows the manual with them.
 
-Needs root, and Debian's dpkg-dev, lintian, systemd, buildah, strace, iproute2 and Compose v2 as docker-compose.
+Needs root, and Debian's dpkg-dev, lintian, systemd, buildah, strace, iproute2, kcat and Compose v2 as
+docker-compose.
 """
 
 import json
@@ -148,9 +149,11 @@ def test_the_image_runs_the_demo_without_root(image, installed):
     print(installed(container(image, [*config["Entrypoint"], "demo", "--jobs", "60"], "mount -t tmpfs tmp tmp")))
 
 
-def test_the_compose_services_give_a_result(image, tmp_path):
+def test_the_compose_services_give_a_result(image, tmp_path, monkeypatch):
     """Runs the commands, mounts and health checks that Compose resolves, without an engine."""
     file = REPOSITORY / "deploy/compose/compose.yaml"
+    assert "kafka" not in run("docker-compose", "-f", file, "--profile", "tools", "config")
+    monkeypatch.setenv("ARQON_INIT_OPTIONS", "--kafka")
     services = json.loads(run("docker-compose", "-f", file, "--profile", "tools", "config", "--format", "json"))
     services, (root, config) = services["services"], image
     version = config["Labels"]["org.opencontainers.image.version"]
@@ -190,3 +193,7 @@ def test_the_compose_services_give_a_result(image, tmp_path):
         curl = f"curl -fsS --oauth2-bearer {token} --connect-to ::console:{port['target']}"
         url = f"http://localhost:{port['published']}/api/v1/topics/demo.events/events"
         assert "hello" in machines.run("tools", f"{curl} {url}")
+
+        tls = f"-X security.protocol=SASL_SSL -X ssl.ca.location={tmp_path}/volume-config/ca.pem"
+        sasl = f"-X sasl.mechanism=PLAIN -X sasl.username=token -X sasl.password={token}"
+        assert machines.run("tools", f"kcat -b node-1:9092 {tls} {sasl} -C -t demo.events -e -q") == "hello\n"

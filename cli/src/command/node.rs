@@ -150,6 +150,7 @@ pub async fn node(args: NodeArgs, log: LogArgs) -> Result<(), Failure> {
             "peer": addresses.peer.to_string(),
             "control": addresses.control.to_string(),
             "admin": admin,
+            "kafka": node.kafka_address().map(|address| address.to_string()),
         }))?;
         future::pending::<Result<(), Failure>>().await
     };

@@ -9,8 +9,8 @@ use arqon_console::{Config, Console, StartError};
 use arqon_spine::{IfStale, RestoreSource};
 use tokio::time::{Instant, sleep};
 
-use super::cluster::restore;
-use crate::connect::console_cluster;
+use super::cluster::{restore, status_before};
+use crate::connect::{Control, console_cluster};
 use crate::local_cluster::{Layout, LocalCluster, NODE_COUNT_MAX, ports::CONSOLE_STEP};
 use crate::signals::StopSignals;
 use crate::{Failure, output};
@@ -101,6 +101,7 @@ pub async fn up(args: UpArgs) -> Result<(), Failure> {
     if let Some(warning) = crate::version::DEVELOPMENT_WARNING {
         tracing::warn!("{warning}");
     }
+    warn_if_kafka_needs_upgrade(cluster.layout()).await;
     announce(cluster.layout(), &cluster.pids(), Some(&console), args.json)?;
     let result = tokio::select! {
         failure = keep_running(&mut cluster) => Err(failure),
@@ -137,6 +138,17 @@ async fn start_console(layout: &Layout) -> Result<Console, Failure> {
     .map_err(Failure::failed)
 }
 
+async fn warn_if_kafka_needs_upgrade(layout: &Layout) {
+    let Some(node) = layout.addresses().first() else { return };
+    let Ok(mut control) = Control::connect(&node.control, layout.token()).await else { return };
+    if status_before(&mut control).await.is_some_and(|status| status.format < arqon_proto::FORMAT_KAFKA) {
+        eprintln!(
+            "arqon: warning: Kafka clients cannot connect until you run `arqon cluster finish-upgrade`; to return to \
+             the earlier release instead, remove [kafka] from each node-N.toml"
+        );
+    }
+}
+
 /// Restarts processes that exit, as a service manager would, until that happens too often.
 async fn keep_running(cluster: &mut LocalCluster) -> Failure {
     let mut restarts: VecDeque<Instant> = VecDeque::new();
@@ -167,10 +179,14 @@ fn announce(layout: &Layout, pids: &[u32], console: Option<&Console>, json: bool
     }
     let console = login.map(|link| format!("  console  {link}  (signs you in once)\n")).unwrap_or_default();
     let admin = layout.addresses().first().map(|node| node.admin.as_str()).unwrap_or_default();
+    let kafka = layout.kafka();
     output::line(format_args!(
-        "{} in {}\n\n{console}  nodes    {}\n  shield   {}\n  metrics  http://{admin}/metrics\n\n\
+        "{} in {}\n\n{console}  nodes    {}\n  shield   {}\n  metrics  http://{admin}/metrics\n  kafka    {kafka}\n\n\
          In another terminal:\n\n  export ARQON_SERVER={}\n  export ARQON_TOKEN={}\n  \
-         export ARQONBUS_URL=$ARQON_SERVER ARQONBUS_TOKEN=$ARQON_TOKEN",
+         export ARQONBUS_URL=$ARQON_SERVER ARQONBUS_TOKEN=$ARQON_TOKEN\n\n\
+         Then, with a Kafka client:\n\n  \
+         echo hello | kcat -b {kafka} -X security.protocol=SASL_PLAINTEXT -X sasl.mechanism=PLAIN \\\n    \
+         -X sasl.username=token -X sasl.password=\"$ARQON_TOKEN\" -P -t greetings",
         output::counted(layout.addresses().len(), "node"),
         layout.data().display(),
         layout.servers(),

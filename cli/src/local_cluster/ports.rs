@@ -28,7 +28,11 @@ pub const PEER_STEP: u16 = 1;
 pub const ADMIN_STEP: u16 = 20;
 /// From the client port to the Shield's admin port.
 pub const SHIELD_ADMIN_STEP: u16 = 21;
-/// The offsets of all ports.
+/// Kafka's usual port, for a node that has the default ports.
+pub const KAFKA_DEFAULT: u16 = 9092;
+/// From the client port to the Kafka listener of any other node.
+pub const KAFKA_STEP: u16 = 2;
+/// The offsets of the ports that every node and its Shield need.
 pub const STEPS: [u16; 6] = [0, PEER_STEP, CONTROL_STEP, SHIELD_STEP, ADMIN_STEP, SHIELD_ADMIN_STEP];
 
 /// Distance between the bases of two nodes.
@@ -44,6 +48,11 @@ pub struct Ports {
 }
 
 impl Ports {
+    /// The default ports of the node at `index`.
+    pub fn default_of(index: u16) -> Self {
+        Self { base: BASE_DEFAULT + index * STRIDE }
+    }
+
     /// `host:port` for clients.
     pub fn client(self) -> String {
         loopback(self.base)
@@ -82,7 +91,7 @@ impl Ports {
     }
 }
 
-fn loopback(port: u16) -> String {
+pub(super) fn loopback(port: u16) -> String {
     SocketAddr::from((Ipv4Addr::LOCALHOST, port)).to_string()
 }
 
@@ -96,7 +105,7 @@ fn listen(port: u16) -> Option<TcpListener> {
 /// No free ports were found.
 pub fn find(count: u16, prefer_default: bool) -> Result<Vec<Ports>, Failure> {
     if prefer_default {
-        let ports: Vec<Ports> = (0..count).map(|node| Ports { base: BASE_DEFAULT + node * STRIDE }).collect();
+        let ports: Vec<Ports> = (0..count).map(Ports::default_of).collect();
         if ports.iter().all(|ports| ports.free()) {
             return Ok(ports);
         }

@@ -18,6 +18,7 @@ mod credentials;
 mod frozen;
 mod job_ends;
 mod job_listing;
+mod kafka;
 mod languages;
 mod large_payloads;
 mod lifecycle;

@@ -29,6 +29,7 @@ fn write_config(folder: &Path) -> [String; 3] {
     let listen = [("client", &client), ("peer", &peer), ("control", &control), ("admin", &admin)];
     let listen: toml::Table = listen.into_iter().map(|(key, at)| (key.to_owned(), at.clone().into())).collect();
     config.insert("listen".into(), listen.into());
+    config["kafka"]["listen"] = address(7702).into();
     let mut own = toml::Table::new();
     own.insert("node".into(), 4.into());
     for (key, at) in [("client", &client), ("peer", &peer), ("control", &control)] {

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 
+use rustls::pki_types::{CertificateDer, pem::PemObject};
 use serde_json::Value;
 
 use crate::running::{Role, arqon, documents, fail, own_host, run, succeed};
@@ -118,6 +119,32 @@ fn an_added_host_gets_the_edited_settings_and_their_files() {
 }
 
 #[test]
+fn the_kafka_listener_is_opt_in_and_survives_renewal_and_added_hosts() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = |host: &str| folder.path().join(host).join("node.toml");
+    let load = |host: &str| arqon_spine::Config::load(&file(host)).unwrap();
+    let edit = |host: &str, old: &str, new: &str| {
+        fs::write(file(host), fs::read_to_string(file(host)).unwrap().replace(old, new)).unwrap();
+    };
+    succeed(&mut init(folder.path(), "--host a --out one"), b"");
+    assert_eq!(load("one/hosts/a").kafka, None);
+    succeed(&mut init(folder.path(), "--from one --kafka --out two"), b"");
+    edit("two/hosts/a", "[[peers]]", "jobs_per_fetch = 7\n[[peers]]\nkafka = 'public.example:19092'");
+    succeed(&mut init(folder.path(), "--from two --host b:7730 --out three"), b"");
+    for (host, listen) in [("three/hosts/a", "0.0.0.0:9092"), ("three/hosts/b-7730", "0.0.0.0:7732")] {
+        let config = load(host);
+        let kafka = config.kafka.unwrap();
+        assert_eq!((kafka.listen.as_str(), kafka.jobs_per_fetch, kafka.auto_create_topics), (listen, 7, false));
+        assert_eq!(config.peers[0].kafka.as_deref(), Some("public.example:19092"));
+        let certificate = CertificateDer::from_pem_file(file(host).with_file_name("node/certificate.pem")).unwrap();
+        assert_eq!(String::from_utf8_lossy(&certificate).contains("public.example"), config.node == 1);
+    }
+    edit("two/hosts/a", "0.0.0.0:9092", "127.0.0.1:9092");
+    succeed(&mut init(folder.path(), "--from two --host b --out private"), b"");
+    assert_eq!(load("private/hosts/b").kafka.unwrap().listen, "127.0.0.1:9092");
+}
+
+#[test]
 fn renewal_respects_a_changed_audience_signing_key_and_secret() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
@@ -164,6 +191,7 @@ fn bad_input_is_named_and_changes_nothing() {
         ("--from mixed --out new", 1, "mixed/ca.pem: no certificate"),
         ("--from good --host A.example --out new", 2, "ports that node 1"),
         ("--host localhost --host 127.0.0.1:7701 --out new", 2, "ports 30 apart"),
+        ("--host a --host a:9091 --kafka --out new", 2, "needs port 9092"),
         ("--host a.example --host localhost --out new", 2, "cannot reach each other"),
         ("--host a.example:65530 --out new", 2, "use 1 to 65514"),
         ("--host a.example --name a/b --out new", 2, "--name"),

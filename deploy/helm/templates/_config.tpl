@@ -63,6 +63,9 @@
 {{- if eq .root.Values.stage "production" }}
   {{- $_ := set $own "auth" (dict "require_approval" true) }}
 {{- end }}
+{{- if (.root.Values.kafka).enabled }}
+  {{- $_ := set $own "kafka" (dict "listen" (print $any ":9092")) }}
+{{- end }}
 {{- if (.root.Values.archive).url }}
   {{- $archive := dict "credentials_file" "archive.credentials" "key_file" "backup.key" }}
   {{- if .root.Values.archive.serviceAccount }}

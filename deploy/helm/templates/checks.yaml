@@ -13,6 +13,13 @@
 {{- if and (.Values.archive).url .Values.networkPolicy.enabled (not .Values.nodes.egress) }}
   {{- fail "archive.url is set, but the network policy blocks the nodes' connections to the store; add a rule to nodes.egress" }}
 {{- end }}
+{{- if (.Values.kafka).enabled }}
+  {{- if and .Values.networkPolicy.enabled (not .Values.networkPolicy.kafka) }}
+    {{- fail "kafka.enabled is true, but the network policy blocks every Kafka client; add a peer to networkPolicy.kafka" }}
+  {{- end }}
+{{- else if hasKey (.Values.nodes.config | default dict) "kafka" }}
+  {{- fail "nodes.config.kafka is set, but kafka.enabled is false; enable it, or remove the settings" }}
+{{- end }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (print .Release.Name "-node") }}
   {{- $count := int $.Values.nodes.count }}
   {{- if and (lt $count (int .spec.replicas)) (not $.Values.nodes.allowScaleDown) }}

@@ -20,6 +20,9 @@ spec:
     - {name: client, port: 7700, targetPort: client}
     - {name: peer, port: 7701, targetPort: peer}
     - {name: control, port: 7705, targetPort: control}
+    {{- if (.root.Values.kafka).enabled }}
+    - {name: kafka, port: 9092, targetPort: kafka}
+    {{- end }}
     {{- end }}
 {{- end }}
 {{- end }}

@@ -30,6 +30,9 @@ spec:
     {{- include "arqonbus.ingress" (dict "from" (list $peers.node) "ports" (list 7701)) | nindent 4 }}
     {{- include "arqonbus.ingress" (dict "from" (list $peers.shield $peers.operator) "ports" (list 7700)) | nindent 4 }}
     {{- include "arqonbus.ingress" (dict "from" $policy.administration "ports" (list 7700 7705)) | nindent 4 }}
+    {{- if (.root.Values.kafka).enabled }}
+    {{- include "arqonbus.ingress" (dict "from" $policy.kafka "ports" (list 9092)) | nindent 4 }}
+    {{- end }}
     {{- if (.root.Values.console).enabled }}
     {{- include "arqonbus.ingress" (dict "from" (list $peers.console) "ports" (list 7700 7705)) | nindent 4 }}
     {{- end }}

@@ -54,6 +54,9 @@ spec:
             - {name: peer, containerPort: 7701}
             - {name: control, containerPort: 7705}
             - {name: admin, containerPort: 7720}
+            {{- if (.root.Values.kafka).enabled }}
+            - {name: kafka, containerPort: 9092}
+            {{- end }}
           volumeMounts:
             - {name: config, mountPath: /etc/arqonbus, readOnly: true}
             - {name: data, mountPath: /var/lib/arqonbus}
@@ -71,7 +74,7 @@ spec:
         resources:
           requests: {storage: {{ .values.storage.size }}}
 ---
-# For administration and KEDA: any node that is ready.
+# For administration, KEDA and the first connection of a Kafka client: any node that is ready.
 apiVersion: v1
 kind: Service
 metadata: {{- include "arqonbus.metadata" . | nindent 2 }}
@@ -80,6 +83,9 @@ spec:
   ports:
     - {name: client, port: 7700, targetPort: client}
     - {name: control, port: 7705, targetPort: control}
+    {{- if (.root.Values.kafka).enabled }}
+    - {name: kafka, port: 9092, targetPort: kafka}
+    {{- end }}
     - {name: admin, port: 7720, targetPort: admin}
 {{- end }}
 {{- include "arqonbus.each" (dict "root" . "role" "node" "template" "arqonbus.nodes") }}

@@ -73,6 +73,9 @@ pub struct InitArgs {
     /// Another name for the certificates of all Shields, such as a load balancer's; repeatable
     #[arg(long = "shield-name", value_name = "NAME", value_parser = inventory::parse_name)]
     shield_names: Vec<String>,
+    /// Give every node a listener for Kafka clients, on port 9092, or on PORT+2 if PORT is not 7700
+    #[arg(long)]
+    kafka: bool,
     /// Lifetime of the hosts' certificates and of the tokens; the CA lasts ten years
     #[arg(long, value_name = "TIME", default_value = "365d", value_parser = parse_duration)]
     ttl: Duration,
@@ -117,7 +120,14 @@ pub fn init(args: &InitArgs) -> Result<(), Failure> {
     for host in &inventory.hosts {
         let directory = Path::new("hosts").join(host.directory());
         authority.share(&mut tree, &directory);
-        for (role, usage, other_names) in [("node", Usage::Peer, &[][..]), ("shield", Usage::Server, &shield_names[..])]
+        let has_kafka = args.kafka || earlier.has_kafka(host)?;
+        if has_kafka {
+            inventory.check_kafka_port(host)?;
+        }
+        let kafka_name = earlier.kafka_name(host)?;
+        let kafka_name = kafka_name.as_deref();
+        for (role, usage, other_names) in
+            [("node", Usage::Peer, kafka_name.as_slice()), ("shield", Usage::Server, &shield_names[..])]
         {
             let (certificate, key) = authority.certificate(&host.host, other_names, usage, &validity)?;
             tree.public(directory.join(role).join("certificate.pem"), certificate);
@@ -125,7 +135,7 @@ pub fn init(args: &InitArgs) -> Result<(), Failure> {
         }
         let token = authority.token(&format!("shield-{}", host.node), "client", "shield:cluster", &validity)?;
         tree.private(directory.join("shield/token"), token);
-        earlier.write(&mut tree, host, "node.toml", &configs::node(&inventory, host))?;
+        earlier.write(&mut tree, host, "node.toml", &configs::node(&inventory, host, has_kafka))?;
         earlier.write(&mut tree, host, "shield.toml", &configs::shield(&inventory, host))?;
     }
     tree.write(&args.out)?;
@@ -152,11 +162,11 @@ pub fn init(args: &InitArgs) -> Result<(), Failure> {
             "arqon: warning: zone {zone} has at least half of the nodes, so the cluster is unavailable without it"
         );
     }
-    output::line(next_steps(&inventory, known_count, &out))
+    output::line(next_steps(&inventory, known_count, &out, args.kafka))
 }
 
 /// The commands to run next. The first `known_count` hosts come from an earlier run.
-fn next_steps(inventory: &Inventory, known_count: usize, out: &Path) -> String {
+fn next_steps(inventory: &Inventory, known_count: usize, out: &Path, adds_kafka: bool) -> String {
     let path = |name: &str| configs::shell_word(&out.join(name).to_string_lossy());
     let copy = |host: &Host, what: &str| {
         let directory = path(&format!("hosts/{}", host.directory()));
@@ -212,6 +222,12 @@ fn next_steps(inventory: &Inventory, known_count: usize, out: &Path) -> String {
     lines.push("  arqon cluster status\n".to_owned());
     if !known.is_empty() && !new.is_empty() {
         lines.push("Copy the new [[peers]] into node.toml on the other hosts, and remove any `bootstrap`.".to_owned());
+    }
+    if adds_kafka && !known.is_empty() {
+        lines.push("Copy [kafka] into node.toml on the existing hosts, and restart them one at a time.".to_owned());
+    }
+    if adds_kafka {
+        lines.push("Kafka clients use SASL_SSL with ca.pem, and PLAIN with a token as the password.".to_owned());
     }
     lines.push("Keep this directory private and back it up: it has the only keys for the CA and tokens.".to_owned());
     lines.join("\n")

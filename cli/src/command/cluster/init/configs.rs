@@ -8,11 +8,16 @@ use super::inventory::{Host, Inventory};
 use crate::local_cluster::ports::{ADMIN_STEP, CONTROL_STEP, PEER_STEP, SHIELD_ADMIN_STEP, SHIELD_STEP};
 
 /// `node.toml` of `host`.
-pub fn node(inventory: &Inventory, host: &Host) -> String {
+pub fn node(inventory: &Inventory, host: &Host, has_kafka: bool) -> String {
     let (node, cluster, data) = (host.node, &inventory.name, Value::from(host.data.as_str()));
     let [client, peer, control, admin] = [0, PEER_STEP, CONTROL_STEP, ADMIN_STEP].map(|step| host.listen_address(step));
     let bootstrap = if inventory.hosts.len() == 1 { "bootstrap = true  # remove before adding a node\n" } else { "" };
     let zone = host.zone.as_ref().map_or_else(String::new, |zone| format!("zone = \"{zone}\"\n"));
+    let kafka = if has_kafka {
+        format!("[kafka]\nlisten = \"{}\"\n\n", host.listen_address(host.kafka_step()))
+    } else {
+        String::new()
+    };
     let peers: Vec<String> = inventory.hosts.iter().map(peer_table).collect();
     let peers = peers.join("\n");
     format!(
@@ -43,7 +48,7 @@ certificate_file = "node/certificate.pem"
 key_file = "node/key.pem"
 ca_file = "ca.pem"
 
-{peers}"#
+{kafka}{peers}"#
     )
 }
 

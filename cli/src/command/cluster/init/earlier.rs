@@ -5,11 +5,12 @@
 
 use std::fs;
 use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::path::{Component, Path, PathBuf};
 
 use toml::{Table, Value};
 
-use super::inventory::Host;
+use super::inventory::{Address, Host};
 use super::tree::Tree;
 use crate::Failure;
 use crate::files::file_failed;
@@ -107,6 +108,20 @@ impl Earlier {
         Ok(())
     }
 
+    /// Whether the configuration that `host` starts from has a Kafka listener.
+    pub fn has_kafka(&self, host: &Host) -> Result<bool, Failure> {
+        Ok(self.source(host, "node.toml")?.is_some_and(|config| config.table.contains_key("kafka")))
+    }
+
+    /// The other name that `host` advertises to Kafka clients, which its certificate needs.
+    pub fn kafka_name(&self, host: &Host) -> Result<Option<String>, Failure> {
+        let Some(config) = self.source(host, "node.toml")? else { return Ok(None) };
+        let Some(address) = advertised_kafka(&config.table, &host.node.into()) else { return Ok(None) };
+        let place = format!("{}: peers.kafka", config.directory.join(config.name).display());
+        let address = address.parse::<Address>().map_err(|problem| Failure::failed(problem).at(place))?;
+        Ok(Some(address.host).filter(|name| *name != host.host))
+    }
+
     fn named(&self, name: &'static str) -> impl Iterator<Item = &Config> {
         self.configs.iter().filter(move |config| config.name == name)
     }
@@ -146,6 +161,17 @@ impl Earlier {
         };
         let mut table = source.table.clone();
         MEMBER_KEYS.iter().chain(own_keys).for_each(|key| replace(&mut table, &fresh, key));
+        for peer in table.get_mut("peers").and_then(Value::as_array_mut).into_iter().flatten() {
+            if let (Some(address), Value::Table(peer)) = (advertised_kafka(&source.table, &peer["node"]), peer) {
+                peer.insert("kafka".to_owned(), address.into());
+            }
+        }
+        if !table.contains_key("kafka") {
+            replace(&mut table, &fresh, "kafka");
+        } else if source.node != host.node && (is_kafka_public(&table) || !is_kafka_public(&fresh)) {
+            // A listener that the model keeps on loopback is not opened to the network.
+            replace(&mut table, &fresh, "kafka.listen");
+        }
         copy_files(&mut table, &source.directory, &directory, tree)?;
         if let Some(Value::String(url)) = table.get_mut("archive").and_then(|archive| archive.get_mut("url"))
             && !url.contains("://")
@@ -162,6 +188,16 @@ impl Earlier {
         }
         Ok(())
     }
+}
+
+/// The `kafka` address in the `[[peers]]` entry of `node`.
+fn advertised_kafka<'a>(table: &'a Table, node: &Value) -> Option<&'a str> {
+    table.get("peers")?.as_array()?.iter().find(|peer| peer.get("node") == Some(node))?.get("kafka")?.as_str()
+}
+
+fn is_kafka_public(table: &Table) -> bool {
+    let address = table.get("kafka").and_then(|kafka| kafka.get("listen")?.as_str()?.parse::<SocketAddr>().ok());
+    address.is_some_and(|address| !address.ip().is_loopback())
 }
 
 /// Reports the files of the host in `directory` that the copies at the top of `from` would overwrite.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::tree::read;
 use crate::Failure;
-use crate::local_cluster::ports::{BASE_DEFAULT, SHIELD_ADMIN_STEP, STEPS};
+use crate::local_cluster::ports::{BASE_DEFAULT, KAFKA_DEFAULT, KAFKA_STEP, SHIELD_ADMIN_STEP, STEPS};
 
 /// The inventory's file name.
 pub const FILE: &str = "cluster.toml";
@@ -39,7 +39,8 @@ pub fn parse_zone(text: &str) -> Result<String, String> {
 /// The value of `--host`.
 #[derive(Clone, Debug)]
 pub struct Address {
-    host: String,
+    /// DNS name or IP address.
+    pub host: String,
     port: u16,
 }
 
@@ -95,6 +96,15 @@ impl Host {
         SocketAddr::new(self.listen, self.port + step)
     }
 
+    /// From the client port to the Kafka listener.
+    pub fn kafka_step(&self) -> u16 {
+        if self.port == BASE_DEFAULT { KAFKA_DEFAULT - BASE_DEFAULT } else { KAFKA_STEP }
+    }
+
+    fn identity(&self) -> String {
+        loopback(&self.host).map_or(self.host.clone(), |ip| ip.to_string())
+    }
+
     /// The name of its directory under `hosts/`.
     pub fn directory(&self) -> String {
         if self.port == BASE_DEFAULT { self.host.clone() } else { format!("{}-{}", self.host, self.port) }
@@ -110,9 +120,8 @@ impl Host {
                 "{address} and {other_address} cannot reach each other; use loopback addresses for all hosts or none"
             ));
         }
-        let identity = |host: &Self| loopback(&host.host).map_or(host.host.clone(), |ip| ip.to_string());
         let is_shared = |step: &u16| STEPS.iter().any(|other_step| self.port + step == other.port + other_step);
-        if identity(self) == identity(other) && STEPS.iter().any(is_shared) {
+        if self.identity() == other.identity() && STEPS.iter().any(is_shared) {
             return Err(format!(
                 "{address} needs ports that node {} ({other_address}) uses; list a host once, or with ports 30 apart",
                 other.node
@@ -191,6 +200,20 @@ impl Inventory {
             }
         }
         self.check().map_err(|problem| Failure::usage(problem).at("--host"))
+    }
+
+    /// Checks that no other node on the machine of `host` needs the port of its Kafka listener.
+    pub fn check_kafka_port(&self, host: &Host) -> Result<(), Failure> {
+        let port = host.port + host.kafka_step();
+        for other in self.hosts.iter().filter(|other| other.node != host.node && other.identity() == host.identity()) {
+            if STEPS.into_iter().chain([other.kafka_step()]).any(|step| other.port + step == port) {
+                return Err(Failure::usage(format!(
+                    "node {} needs port {port} for Kafka clients, but node {} uses it; give one of them another PORT",
+                    host.node, other.node
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// A zone that has at least half of the nodes.
