@@ -63,6 +63,8 @@ apis! {
     44 IncrementalAlterConfigs(AlterConfigsRequest<SettingChange>), 0..=1, flexible 1;
     47 OffsetDelete(OffsetDeleteRequest), 0..=0, flexible NEVER;
     60 DescribeCluster(DescribeClusterRequest), 0..=1, flexible 0;
+    // Listed only to be refused: librdkafka would otherwise wait for it without an error.
+    68 ConsumerGroupHeartbeat(ConsumerGroupHeartbeatRequest), 0..=1, flexible 0;
     76 ShareGroupHeartbeat(ShareGroupHeartbeatRequest), 1..=1, flexible 0;
     77 ShareGroupDescribe(ShareGroupDescribeRequest), 1..=1, flexible 0;
     78 ShareFetch(ShareFetchRequest), 1..=2, flexible 0;

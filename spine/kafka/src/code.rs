@@ -35,7 +35,6 @@ pub enum Code {
     TopicAuthorizationFailed = 29,
     GroupAuthorizationFailed = 30,
     UnsupportedSaslMechanism = 33,
-    IllegalSaslState = 34,
     UnsupportedVersion = 35,
     TopicAlreadyExists = 36,
     InvalidPartitions = 37,

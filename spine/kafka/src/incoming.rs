@@ -50,6 +50,14 @@ pub struct IncomingBatch {
 }
 
 impl IncomingBatch {
+    /// The most that the native form of `bytes` can take, in bytes.
+    #[must_use]
+    pub fn converted_size_max(bytes: &[u8]) -> usize {
+        let is_compressed = bytes.get(22).is_some_and(|attributes| i16::from(*attributes) & CODEC_BITS != 0);
+        // A null header grows the most, from 2 bytes to 19.
+        if is_compressed { limits::BATCH_SIZE_MAX } else { limits::BATCH_SIZE_MAX.min(10 * bytes.len()) }
+    }
+
     /// # Errors
     /// `bytes` is not exactly one valid batch, is too large, or belongs to a transaction.
     pub fn decode(bytes: &Bytes) -> Result<Self, Refusal> {

@@ -1,6 +1,6 @@
 //! Builds a Kafka record batch from native records. `incoming.rs` has the layout.
 
-use arqon_proto::{RecordRef, wire::RecordExtension};
+use arqon_proto::{LARGE_PAYLOAD_HEADER, RecordRef, wire::RecordExtension};
 use bytes::{BufMut, Bytes};
 use prost::{Message, encoding::encoded_len_varint};
 
@@ -8,6 +8,9 @@ use crate::headers;
 
 const HEADER_SIZE: usize = 61;
 const CHECKED_FROM: usize = 21;
+/// Replaces a payload that is stored as an artifact, which would otherwise pass for an empty one.
+const LARGE_PAYLOAD: &[u8] =
+    br#"{"error":"LARGE_PAYLOAD: the value is the artifact in the header arqonbus-large-payload"}"#;
 
 /// An uncompressed batch that is being built.
 #[derive(Default)]
@@ -48,11 +51,13 @@ impl OutgoingBatch {
         }
         let key = Some(record.key).filter(|key| !key.is_empty() || extension.empty_key);
         let payload = Some(record.payload).filter(|payload| !payload.is_empty() || !extension.null_payload);
+        let is_large = record.payload.is_empty() && record.header(LARGE_PAYLOAD_HEADER).is_some();
+        let payload = if is_large { Some(LARGE_PAYLOAD) } else { payload };
         let header_count = self.encode_headers(record, added);
         let (time_delta, offset_delta) = (time_ms.wrapping_sub(self.base_time_ms), (offset - self.base_offset) as i64);
         let numbers = [time_delta, offset_delta, length(key), length(payload), header_count];
         let size = 1 + numbers.into_iter().map(varint_size).sum::<usize>();
-        let size = size + record.key.len() + record.payload.len() + self.headers.len();
+        let size = size + record.key.len() + payload.unwrap_or_default().len() + self.headers.len();
         if self.record_count > 0 && self.bytes.len() + varint_size(size as i64) + size > size_max {
             return false;
         }

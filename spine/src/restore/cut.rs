@@ -172,7 +172,7 @@ pub(super) fn make_consistent(tails: &mut [Tail], backup_ms: u64) -> Result<(), 
                 *highest = offset.max(*highest);
                 Ok::<_, DecodeError>(())
             };
-            if entry.header.time_ms >= backup_ms && TopicClass::of(&tail.topic.config.name) == TopicClass::Results {
+            if entry.header.time_ms >= backup_ms && tail.topic.config.class == TopicClass::Results.name() {
                 records(entry, add_step).map_err(failed)?;
             }
             // An older join cannot have lost a job, but its client may have named one that never existed.
@@ -291,7 +291,8 @@ mod tests {
         let state = metadata();
         let tail = |name: &str, next_offset, entries| {
             let mut topic = Topic::clone(state.topic("acme", "a.jobs").unwrap());
-            topic.config = wire::TopicConfig { name: name.into(), ..(*topic.config).clone() }.into();
+            let class = TopicClass::of(name).name().into();
+            topic.config = wire::TopicConfig { name: name.into(), class, ..(*topic.config).clone() }.into();
             let checkpoint = wire::Checkpoint { next_offset, ..Default::default() };
             let (backup, later) = (PartitionBackup::default(), vec![(Extent::default(), entries)]);
             Tail { backup, topic: topic.into(), partition: 0, checkpoint, earlier: Vec::new(), later }

@@ -204,7 +204,7 @@ fn state_of_format_3() -> PartitionState {
     };
     let target = |topic: &str, partition_count| {
         let topic_id = Bytes::from_static(b"topic of 16 byte");
-        Some(EdgeTarget { topic: topic.into(), topic_id, partition_count })
+        Some(EdgeTarget { topic: topic.into(), topic_id, partition_count, ..Default::default() })
     };
     let apply = |revision, partition_count| {
         let definition = EdgeDefinition {

@@ -21,6 +21,7 @@ auth = { keys = [{ algorithm = "EdDSA", public_key_file = "k" }], issuers = [{ i
 peers = [{ node = 1, peer = "p", client = "c", control = "c" }]
 tls = { certificate_file = "c", key_file = "k", ca_file = "a" }
 tracing = { endpoint = "e" }
+kafka = {}
 archive = { url = "" }
 "#;
 const SHIELD: &str = r#"
@@ -85,7 +86,7 @@ fn the_configuration_reference_is_current() {
     let shield: arqon_shield::Config = toml::from_str(SHIELD).unwrap();
     let shim: ShimConfig = toml::from_str(SHIM).unwrap();
     let (node_file, shield_file) = ("spine/src/config.rs", "shield/src/config.rs");
-    let tables: [(&str, &str, &dyn Debug); 21] = [
+    let tables: [(&str, &str, &dyn Debug); 22] = [
         ("## Node\n\n`arqon node --config FILE`", node_file, &node),
         ("### `[listen]`", node_file, &node.listen),
         ("### `[[peers]]`", node_file, &node.peers[0]),
@@ -94,6 +95,7 @@ fn the_configuration_reference_is_current() {
         ("### `[[auth.issuers]]`", "proto/src/token/issuer.rs", &node.auth.issuers[0]),
         ("### `[tls]`", "spine/src/config/tls.rs", node.tls.as_ref().unwrap()),
         ("### `[admin]`", "spine/src/config/admin.rs", &node.admin),
+        ("### `[kafka]`", "spine/src/config/kafka.rs", node.kafka.as_ref().unwrap()),
         ("### `[tracing]`", "spine/src/config/traces.rs", node.tracing.as_ref().unwrap()),
         ("### `[archive]`", "spine/src/config/archive.rs", node.archive.as_ref().unwrap()),
         ("### `[storage]`", node_file, &node.storage),

@@ -23,6 +23,20 @@ messages! {
     }
     encode ShareAssignment<T> { topics: Vec<T> }
 
+    // KIP-848. Its response has the layout of the one above.
+    decode ConsumerGroupHeartbeatRequest {
+        group: String,
+        member: String,
+        epoch: i32,
+        instance: Option<String>,
+        rack: Option<String>,
+        rebalance_ms: i32,
+        topics: Vec<String>,
+        pattern: Option<String> [1..],
+        assignor: Option<String>,
+        owned: Vec<ById<u32>>,
+    }
+
     decode ShareGroupDescribeRequest { groups: Vec<String>, with_operations: bool }
     encode ShareGroupDescribeResponse { throttle_ms: i32, groups: Vec<DescribedShareGroup> }
     encode DescribedShareGroup {

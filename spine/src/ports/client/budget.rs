@@ -97,8 +97,15 @@ pub(crate) struct Share {
 
 /// A memory or long-poll permit, counted against both the connection and the node until dropped.
 pub(crate) struct Reservation {
-    _of_connection: OwnedSemaphorePermit,
-    _of_node: OwnedSemaphorePermit,
+    of_connection: OwnedSemaphorePermit,
+    of_node: OwnedSemaphorePermit,
+}
+
+impl Reservation {
+    /// Releases all but `size` bytes.
+    pub(crate) fn shrink_to(self, size: usize) -> Self {
+        Self { of_connection: shrink_to(self.of_connection, size), of_node: shrink_to(self.of_node, size) }
+    }
 }
 
 /// Exclusive right to reserve response memory. Only one response per connection waits for memory; the others wait
@@ -126,14 +133,14 @@ impl Share {
         if count >= count_max {
             return None;
         }
-        Some(Reservation { _of_node: try_acquire(requests, 1)?, _of_connection: try_acquire(&self.waiting, 1)? })
+        Some(Reservation { of_node: try_acquire(requests, 1)?, of_connection: try_acquire(&self.waiting, 1)? })
     }
 
     /// Waits for memory to hold a request of `size` bytes.
     pub(crate) async fn received(&self, size: usize) -> Option<Reservation> {
         let size = size.min(RECEIVED_SIZE_MAX);
         let of_connection = acquire(&self.received, size).await?;
-        Some(Reservation { _of_connection: of_connection, _of_node: acquire(&self.budget.received, size).await? })
+        Some(Reservation { of_connection, of_node: acquire(&self.budget.received, size).await? })
     }
 
     /// Takes the [`ResponseLock`] lock if no other response is waiting.
@@ -156,8 +163,8 @@ impl Share {
         let size = size.min(SENDING_SIZE_MAX);
         let of_connection = try_acquire(&self.sending, self.free_for(size))?;
         Some(Reservation {
-            _of_node: try_acquire(&self.budget.sending, size)?,
-            _of_connection: shrink_to(of_connection, size),
+            of_node: try_acquire(&self.budget.sending, size)?,
+            of_connection: shrink_to(of_connection, size),
         })
     }
 
@@ -165,7 +172,7 @@ impl Share {
     pub(crate) async fn reserve(&self, _lock: &ResponseLock<'_>, size: usize) -> Option<Reservation> {
         let size = size.min(SENDING_SIZE_MAX);
         let of_connection = shrink_to(acquire(&self.sending, self.free_for(size)).await?, size);
-        Some(Reservation { _of_node: acquire(&self.budget.sending, size).await?, _of_connection: of_connection })
+        Some(Reservation { of_node: acquire(&self.budget.sending, size).await?, of_connection })
     }
 
     // Bytes of responses that this connection may hold.

@@ -6,7 +6,10 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use arqon_kafka::{Encode, Request, RequestHeader, messages::Uuid};
+use arqon_kafka::{
+    Code, Encode, Request, RequestHeader,
+    messages::{ShareGroupHeartbeatResponse, Uuid},
+};
 use arqon_proto::{Session, limits, wire};
 use prost::Message;
 
@@ -145,6 +148,11 @@ impl Client {
             Request::OffsetCommit(request) => reply(&self.commit_offsets(request).await),
             Request::OffsetFetch(request) => reply(&self.fetch_offsets(version, request).await),
             Request::OffsetDelete(request) => reply(&self.delete_offsets(request).await),
+            Request::ConsumerGroupHeartbeat(_) => {
+                let error =
+                    Code::UnsupportedVersion.because("ArqonBus does not support group.protocol=consumer; use classic");
+                reply(&ShareGroupHeartbeatResponse { error, ..Default::default() })
+            }
             Request::ShareGroupHeartbeat(request) => reply(&self.share_heartbeat(header, request)),
             Request::ShareGroupDescribe(request) => reply(&self.describe_share_groups(request)),
             Request::ShareAcknowledge(request) => reply(&self.share_acknowledge(request).await),

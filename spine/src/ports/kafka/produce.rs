@@ -122,8 +122,10 @@ impl Client {
         if usage.converted_size >= limits::KAFKA_PRODUCE_SIZE_MAX {
             return Err(Code::NotEnoughReplicas.because("the request decompresses to too much; send this batch again"));
         }
+        let size_max = IncomingBatch::converted_size_max(&sent.records);
+        let memory = self.share.received(size_max + REQUEST_OVERHEAD_SIZE).await;
         // A batch that fails may have been decompressed up to the limit.
-        usage.converted_size += limits::BATCH_SIZE_MAX;
+        usage.converted_size += size_max;
         let mut incoming = IncomingBatch::decode(&sent.records)?;
         // Only a leader has applied enough to widen the sequence.
         let leading = partition.require_leader();
@@ -134,7 +136,7 @@ impl Client {
         let is_first = incoming.producer.is_some_and(|producer| producer.base_sequence == 0);
         let mut batch =
             incoming.convert(event_type, incoming.producer.map_or_else(|| random_id() as u64, |_| group))?;
-        usage.converted_size -= limits::BATCH_SIZE_MAX - batch.records.len();
+        usage.converted_size -= size_max.saturating_sub(batch.records.len());
         if event_type == EventType::Job {
             check_placement(&topic, index, &batch).map_err(of_produce)?;
         }
@@ -145,7 +147,7 @@ impl Client {
         drop(incoming);
         batch.compress(if is_result { Compression::None } else { compression });
 
-        let memory = self.share.received(batch.header.batch_size() + REQUEST_OVERHEAD_SIZE).await;
+        let memory = memory.map(|memory| memory.shrink_to(batch.header.batch_size() + REQUEST_OVERHEAD_SIZE));
         let partitioner = topic.config.partitioner;
         let request = wire::Produce { topic: name.to_owned(), partition: index, partitioner, ..Default::default() };
         let client = self.clone();

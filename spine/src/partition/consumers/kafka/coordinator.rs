@@ -141,7 +141,8 @@ impl Coordinator {
                 && self.groups.values().map(Group::size).sum::<usize>() < limits::KAFKA_GROUP_SIZE_TOTAL
         };
         let topics = member.topics.iter().map(|topic| (&topic.topic_id, topic.partition_count));
-        let is_known = self.groups.get(&caller.name()).is_some_and(|group| group.size() > 0);
+        // Ordinary members must be able to join again when the partition is full.
+        let is_known = !caller.member.is_empty() && member.encoded_len() <= limits::CONSUMER_METADATA_SIZE_MAX;
         if caller.has_room(all, topics) && (is_known || has_room_for_group()) {
             Ok(())
         } else {
