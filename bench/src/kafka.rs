@@ -1,4 +1,5 @@
-//! Apache Kafka as a system to compare with: its brokers in KRaft mode, and its own Java client.
+//! Apache Kafka as a system to compare with: its brokers in KRaft mode, and its own Java client, which can also
+//! drive ArqonBus's Kafka listener.
 //!
 //! ```text
 //!   Kafka ─┬─ brokers ── java kafka.Kafka, one for each node
@@ -15,6 +16,7 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
+use arqon_jepsen::Cluster;
 pub use jars::Jars;
 use serde::de::DeserializeOwned;
 
@@ -29,7 +31,12 @@ pub struct Kafka {
     client: Process,
     pipes: Mutex<(ChildStdin, BufReader<ChildStdout>)>,
     log: PathBuf,
-    brokers: Brokers,
+    servers: Servers,
+}
+
+enum Servers {
+    Kafka(Brokers),
+    ArqonBus(Box<Cluster>),
 }
 
 impl Kafka {
@@ -42,20 +49,36 @@ impl Kafka {
         std::fs::create_dir_all(dir).map_err(failed)?;
         let mut brokers = Brokers::start(jars, dir, count)?;
         brokers.wait_ready()?;
+        Self::connect(jars, dir, brokers.addresses(), Servers::Kafka(brokers))
+    }
+
+    /// Starts the same client on the Kafka listeners of `cluster`.
+    ///
+    /// # Errors
+    /// Java cannot be run, or does not find all nodes.
+    pub fn on_arqon(jars: &Jars, dir: &Path, cluster: Cluster) -> Result<Self, String> {
+        Self::connect(jars, dir, cluster.kafka(), Servers::ArqonBus(Box::new(cluster)))
+    }
+
+    fn connect(jars: &Jars, dir: &Path, addresses: String, servers: Servers) -> Result<Self, String> {
+        let failed = |error: std::io::Error| format!("{}: {error}", dir.display());
         let (source, log) = (dir.join("Client.java"), dir.join("client.log"));
         std::fs::write(&source, CLIENT).map_err(failed)?;
         let mut command = jars.java();
-        command.arg(&source).args([brokers.addresses(), count.to_string()]);
+        command.arg(&source).arg(addresses);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(std::fs::File::create(&log).map_err(failed)?);
         let mut client = Process::start(&mut command)?;
         let pipes = client.0.stdin.take().zip(client.0.stdout.take().map(BufReader::new));
-        let kafka = Self { pipes: Mutex::new(pipes.ok_or("the Kafka client has no pipes")?), client, log, brokers };
+        let kafka = Self { pipes: Mutex::new(pipes.ok_or("the Kafka client has no pipes")?), client, log, servers };
         kafka.request::<u64>("ready").map(|_| kafka)
     }
 
     /// Process ids of the brokers.
     pub fn pids(&self) -> Vec<u32> {
-        self.brokers.pids()
+        match &self.servers {
+            Servers::Kafka(brokers) => brokers.pids(),
+            Servers::ArqonBus(cluster) => cluster.pids(),
+        }
     }
 
     /// Process id of the client.

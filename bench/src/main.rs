@@ -82,7 +82,8 @@ impl Command {
     /// Runs the benchmark and returns its report.
     async fn run(self) -> Result<String, String> {
         // Failover times depend on timeouts rather than on this binary's speed. Its report labels development builds.
-        if !matches!(self, Self::Failover(_)) {
+        // The comparison with Kafka checks later, because its chosen sides may all use the Java client.
+        if !matches!(self, Self::Failover(_) | Self::Comparison(compare::Comparison::Kafka(_))) {
             release::check_self()?;
         }
         match self {

@@ -46,6 +46,7 @@ pub use anomalies::ANOMALIES;
 pub(crate) use circuit::derives;
 pub use failover::FailoverMs;
 pub(crate) use fault_target::{CRASH_POINT_FAULT, FILE_FAULTS};
+pub(crate) use group::KAFKA_TOPIC;
 pub use liveness::{CONVERGE_SECONDS_MAX, RESUME_SECONDS_MAX};
 pub use memory_growth::MemoryMib;
 pub(crate) use read_error::damaged_offsets;

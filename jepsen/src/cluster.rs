@@ -92,6 +92,28 @@ pub struct Options<'a> {
     pub tls: bool,
     /// Whether the nodes write without io_uring.
     pub plain_io: bool,
+    /// Whether the nodes listen for Kafka clients. On loopback, those need no token.
+    pub kafka: bool,
+}
+
+impl Options<'_> {
+    /// Nodes on loopback with plain directories.
+    #[must_use]
+    pub fn local(arqon: PathBuf, dir: &Path, node_count: u32) -> Self {
+        Self {
+            arqon,
+            binary: PathBuf::new(),
+            dir: dir.to_owned(),
+            node_count,
+            spare_count: 0,
+            disk: DiskKind::Plain,
+            claim: None,
+            faketime: None,
+            tls: false,
+            plain_io: false,
+            kafka: false,
+        }
+    }
 }
 
 /// One node.
@@ -106,6 +128,7 @@ struct Node {
     peer: String,
     control: String,
     admin: String,
+    kafka: Option<String>,
     child: Option<Child>,
 }
 
@@ -130,32 +153,7 @@ impl Cluster {
     /// # Errors
     /// The binary cannot be run, its configuration is unusable, or a node does not start.
     pub async fn start(arqon: PathBuf, dir: &Path, node_count: u32) -> Result<Self, Error> {
-        Self::start_with_backend(arqon, dir, node_count, false).await
-    }
-
-    /// Like [`Cluster::start`]. With `plain_io`, the nodes write without io_uring.
-    ///
-    /// # Errors
-    /// As [`Cluster::start`].
-    pub async fn start_with_backend(
-        arqon: PathBuf,
-        dir: &Path,
-        node_count: u32,
-        plain_io: bool,
-    ) -> Result<Self, Error> {
-        let options = Options {
-            arqon,
-            binary: PathBuf::new(),
-            dir: dir.to_owned(),
-            node_count,
-            spare_count: 0,
-            disk: DiskKind::Plain,
-            claim: None,
-            faketime: None,
-            tls: false,
-            plain_io,
-        };
-        Self::start_on(&options).await
+        Self::start_on(&Options::local(arqon, dir, node_count)).await
     }
 
     /// Prepares the nodes, starts the initial members, and waits until they are ready.
@@ -204,6 +202,7 @@ impl Cluster {
                 data: disk.data(),
                 tls: options.tls,
                 plain_io: options.plain_io,
+                kafka: options.kafka,
             };
             let (config, listen) = config::relocate(dir, *number, &placement)?;
             nodes.push(Node {
@@ -216,6 +215,7 @@ impl Cluster {
                 peer: listen.peer,
                 control: listen.control,
                 admin: listen.admin,
+                kafka: listen.kafka,
                 child: None,
             });
         }
@@ -251,6 +251,12 @@ impl Cluster {
     #[must_use]
     pub fn server(&self) -> &str {
         &self.server
+    }
+
+    /// Comma-separated addresses of the members' Kafka listeners.
+    #[must_use]
+    pub fn kafka(&self) -> String {
+        self.members().filter_map(|node| node.kafka.as_deref()).collect::<Vec<_>>().join(",")
     }
 
     /// Path to the PEM private key that signs the cluster's tokens.

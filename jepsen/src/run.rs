@@ -360,6 +360,7 @@ impl Attempt {
             claim: guard.map(ClaimGuard::claim),
             tls: self.choice.faults.contains(&Fault::ForeignCa),
             plain_io: false,
+            kafka: self.args.workload.contains(&workload::Kind::Kafka),
             faketime: self.machine.faketime().filter(|_| has_clock).map(Path::to_owned),
         };
         let mut cluster = Cluster::start_on(&options).await.map_err(|error| error.to_string())?;
@@ -400,6 +401,7 @@ impl Attempt {
         let quiet = self.args.json;
         let setup = Setup {
             server: cluster.server().to_owned(),
+            kafka: cluster.kafka(),
             controls: cluster.controls(),
             ca: cluster.ca().map(<[u8]>::to_vec),
             token: cluster.token().to_owned(),

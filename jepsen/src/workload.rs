@@ -6,6 +6,7 @@
 //!   queue      jobs, crashing workers, results                   ─┤  and linearizable tail reads
 //!   expiry     a topic with a retention shorter than clock jumps ─┤  (append, producers, expiry)
 //!   group      a consumer group whose members join and leave     ─┤
+//!   kafka      a Kafka producer and consumer group, in Python    ─┤
 //!   circuit    events, and a circuit that derives from them      ─┤
 //!   jobs       delays, priorities, keys, ids, pauses, retries     │  (checked by testing/queue-checks/)
 //!   replay     past jobs rerun on another version                 │
@@ -24,6 +25,7 @@ mod expiry;
 mod gateways;
 mod group;
 mod jobs;
+mod kafka;
 mod metadata;
 mod producers;
 mod queue;
@@ -47,6 +49,7 @@ use tokio::{
 };
 
 use crate::{
+    check::KAFKA_TOPIC,
     history::{Line, Writer},
     payload,
 };
@@ -95,11 +98,13 @@ pub enum Kind {
     Replay,
     /// An exclusive queue with dying gateways, a budget and stops.
     Rig,
+    /// An idempotent Kafka producer and a consumer group; needs python3 with confluent-kafka.
+    Kafka,
 }
 
 impl Kind {
     /// All workloads.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Append,
         Self::Producers,
         Self::Queue,
@@ -112,6 +117,7 @@ impl Kind {
         Self::Composed,
         Self::Replay,
         Self::Rig,
+        Self::Kafka,
     ];
 
     /// The name used on the command line.
@@ -130,6 +136,7 @@ impl Kind {
             Self::Composed => "composed",
             Self::Replay => "replay",
             Self::Rig => "rig",
+            Self::Kafka => "kafka",
         }
     }
 
@@ -151,6 +158,7 @@ impl Kind {
             Self::Composed => "the jobs workload with routing, fairness, limits, joins, job logs and a schedule",
             Self::Replay => "replay past jobs on another version of their operator, alongside live jobs",
             Self::Rig => "an exclusive queue with a budget, stops, and gateways that die in mid-pulse",
+            Self::Kafka => "an idempotent Kafka producer and a consumer group; needs python3 with confluent-kafka",
         }
     }
 
@@ -194,6 +202,8 @@ const RIG_TOPIC: &str = "jepsen.rig.jobs";
 pub struct Setup {
     /// Comma-separated client addresses of the nodes.
     pub server: String,
+    /// The same for their Kafka listeners.
+    pub kafka: String,
     /// Addresses of the nodes' control planes, `host:port`, in the order of `nodes`.
     pub controls: Vec<String>,
     /// The CA certificate in PEM, if the nodes use TLS.
@@ -233,6 +243,7 @@ impl Setup {
             Kind::Composed => &[COMPOSED_TOPIC],
             Kind::Replay => &[REPLAYED_TOPIC],
             Kind::Rig => &[RIG_TOPIC],
+            Kind::Kafka => &[KAFKA_TOPIC],
         };
         topics.iter().map(|topic| (*topic).to_owned()).collect()
     }
@@ -343,6 +354,10 @@ impl Shared {
         self.next_value.fetch_add(1, Ordering::Relaxed)
     }
 
+    fn acked_ends(&self) -> Vec<u64> {
+        self.ends.iter().map(|end| end.load(Ordering::Acquire)).collect()
+    }
+
     fn is_healed(&self) -> bool {
         self.healed.load(Ordering::Acquire)
     }
@@ -411,6 +426,7 @@ enum Consumers {
     Workers(queue::Workers),
     Members(group::Members),
     Clients(jobs::Clients),
+    Kafka(kafka::Clients),
 }
 
 /// A running workload. Dropping it aborts its tasks.
@@ -454,6 +470,7 @@ impl Workload {
             Kind::Expiry => expiry::start(&shared, &control, &mut tasks)?,
             Kind::Circuit => circuit::start(&shared, &control, &mut tasks).await?,
             Kind::Group => consumers = Some(Consumers::Members(group::start(&shared, &mut tasks)?)),
+            Kind::Kafka => consumers = Some(Consumers::Kafka(kafka::start(&shared, &mut tasks).await?)),
             Kind::Jobs | Kind::Composed | Kind::Replay | Kind::Rig => {}
         }
         Ok(Self { kind, shared, tasks, consumers })
@@ -481,10 +498,11 @@ impl Workload {
         // Every operation has a timeout, so every task ends.
         finish(&mut self.tasks).await;
         let shared = &self.shared;
-        let ends: Vec<u64> = shared.ends.iter().map(|end| end.load(Ordering::Acquire)).collect();
+        let ends = shared.acked_ends();
         match self.consumers {
             Some(Consumers::Workers(workers)) => workers.finish(shared, &ends).await,
             Some(Consumers::Members(members)) => members.finish(shared, &ends).await,
+            Some(Consumers::Kafka(clients)) => clients.finish(shared).await,
             Some(Consumers::Clients(clients)) => {
                 clients.finish().await;
                 Ok(())

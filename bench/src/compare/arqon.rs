@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_jepsen::Cluster;
+use arqon_jepsen::{Cluster, ClusterOptions};
 use arqon_sdk::{Client, NewEvent, Options, ProducerOptions, Start, WorkerOptions};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
@@ -75,7 +75,8 @@ impl ArqonBus {
     /// A server fails to start.
     pub async fn start(build: Build, dir: &Path, nodes: usize, with_shield: bool) -> Result<Self, String> {
         let Build { arqon, plain_io, .. } = build;
-        let cluster = Cluster::start_with_backend(arqon.clone(), dir, nodes as u32, plain_io).await.map_err(text)?;
+        let options = ClusterOptions { plain_io, ..ClusterOptions::local(arqon.clone(), dir, nodes as u32) };
+        let cluster = Cluster::start_on(&options).await.map_err(text)?;
         let data = newest_cluster(dir)?;
         let client = connect(cluster.server(), cluster.token()).await?;
         let shield = match with_shield {

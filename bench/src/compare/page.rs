@@ -28,7 +28,7 @@ pub fn write(dir: &Path, report: &Report) -> Result<(), String> {
 fn group(row: &Row) -> Group {
     let bars = row.sides.iter().map(|(&side, figures)| {
         let value = figures.msgs_per_s;
-        Bar { label: side.to_owned(), value, text: format!("{value:.0}"), is_arqon: side == "arqon" }
+        Bar { label: side.to_owned(), value, text: format!("{value:.0}"), is_arqon: side.starts_with("arqon") }
     });
     Group { title: row.name.to_owned(), bars: bars.collect() }
 }
@@ -53,11 +53,17 @@ pub fn markdown(report: &Report) -> String {
         });
         table(title, &format!("Case|Side|{header}"), rows.collect())
     };
+    let new_groups = report.cases.iter().flat_map(|row| &row.sides).filter_map(|(side, figures)| {
+        let times: Vec<_> =
+            figures.rounds.iter().flat_map(|round| &round.first_record_ms).map(u64::to_string).collect();
+        (!times.is_empty()).then(|| format!("{side}|{}", times.join(", ")))
+    });
     [
         format!("- {}.\n", notes.join(".\n- ")),
         table("Ratios", "Case|Figure|Compared|Ratio|Range", ratios.collect()),
         by_side("Rate and latency", "msg/s|MB/s|p50 µs|p99 µs|p99.9 µs|Client", speed),
         by_side("Resources", "Disk share|Written / payload|CPU µs/msg|Client CPU µs/msg|Memory MB", resources),
+        table("New consumer groups", "Side|From subscribe to the first record, ms", new_groups.collect()),
         by_side("Rate of each second", "Slowest / median|Seconds, from zero to the fastest", seconds),
     ]
     .concat()

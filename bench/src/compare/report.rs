@@ -9,6 +9,8 @@ use crate::report::{date_now, median};
 
 /// The side that runs the first side's binary again.
 pub const CONTROL: &str = "control";
+/// The side that runs Kafka's client on ArqonBus. It is also compared with Kafka's sides.
+pub const ARQON_KAFKA: &str = "arqon_kafka";
 /// How far the control's ratio may be from 1.
 const CONTROL_TOLERANCE: f64 = 0.1;
 /// For ranges, each round is cut into this many intervals.
@@ -199,6 +201,11 @@ impl Report {
             for (&side, figures) in &row.sides {
                 if let Some(own) = row.sides.get(first).filter(|_| side != first) {
                     self.ratios.push(Ratio::new(&row.case, (first, own), (side, figures)));
+                }
+                if let Some(own) =
+                    row.sides.get(ARQON_KAFKA).filter(|_| first != ARQON_KAFKA && side.starts_with("kafka"))
+                {
+                    self.ratios.push(Ratio::new(&row.case, (ARQON_KAFKA, own), (side, figures)));
                 }
                 if let Some(base) = base.and_then(|base| Some((base.name, base.sides.get(side)?))) {
                     self.ratios.push(Ratio::new(&row.case, (side, figures), base));

@@ -36,6 +36,9 @@ pub async fn run(comparison: Comparison) -> Result<String, String> {
         _ => {}
     }
     let systems = systems(&comparison, args).await?;
+    if !systems.iter().all(System::has_java_client) {
+        release::check_self()?;
+    }
     // A thousand workers have a connection each.
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).map_err(text)?;
@@ -122,10 +125,19 @@ async fn systems(comparison: &Comparison, args: &RunArgs) -> Result<Vec<System>,
     }
     if has_kafka {
         let jars = blocking(move || Jars::find(libs.as_deref())).await?;
+        systems.push(System::ArqonKafka(jars.clone(), arqon.clone()));
         systems.extend(syncs.iter().map(|sync| System::Kafka(jars.clone(), *sync)));
     }
     if has_nats && has_kafka {
         systems.push(ours(CONTROL));
+    }
+    let names: Vec<_> = systems.iter().map(System::name).collect();
+    if let Some(side) = peers.sides.iter().find(|side| !names.contains(&side.as_str())) {
+        return Err(format!("--sides {side}: no such side; with these options, the sides are {}", names.join(", ")));
+    }
+    systems.retain(|system| peers.sides.is_empty() || peers.sides.iter().any(|side| side == system.name()));
+    if systems[0].name() != "arqon" && systems.iter().any(|system| system.name() == CONTROL) {
+        return Err("--sides control: the control is compared with arqon; add that side".to_owned());
     }
     Ok(systems)
 }

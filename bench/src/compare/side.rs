@@ -1,7 +1,12 @@
 //! A system under test, and how it runs each workload.
 
-use std::{fmt, path::Path, sync::Arc};
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
+use arqon_jepsen::{Cluster, ClusterOptions};
 use arqon_sdk::Compression;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
@@ -9,7 +14,7 @@ use serde_json::json;
 use super::{
     arqon::{ArqonBus, Build},
     cases::{Case, PUBLISH, Work},
-    report::CONTROL,
+    report::{ARQON_KAFKA, CONTROL},
     text,
 };
 use crate::{
@@ -26,6 +31,8 @@ const TOPIC: &str = "bench";
 const RESULTS: &str = "results";
 /// The linger in ms and batch size in KiB that the Kafka producer tries, starting with its defaults.
 const KAFKA_BATCHING: [(u32, usize); 4] = [(5, 16), (1, 64), (5, 256), (20, 256)];
+/// Several, because the first group makes the cluster create its topic for offsets.
+const NEW_GROUP_COUNT: usize = 3;
 
 /// What a side runs.
 #[derive(Clone)]
@@ -33,6 +40,8 @@ pub enum System {
     ArqonBus(Build),
     Nats(NatsBinary, Sync),
     Kafka(Jars, Sync),
+    /// Kafka's client on this `arqon` binary.
+    ArqonKafka(Jars, PathBuf),
 }
 
 impl System {
@@ -44,7 +53,13 @@ impl System {
             Self::Nats(_, Sync::Always) => "nats_fsync",
             Self::Kafka(_, Sync::Default) => "kafka",
             Self::Kafka(_, Sync::Always) => "kafka_fsync",
+            Self::ArqonKafka(..) => ARQON_KAFKA,
         }
+    }
+
+    /// Whether its client is Kafka's. The others are part of this binary.
+    pub fn has_java_client(&self) -> bool {
+        matches!(self, Self::Kafka(..) | Self::ArqonKafka(..))
     }
 
     /// The product, and what its acknowledgement guarantees.
@@ -55,6 +70,10 @@ impl System {
             Self::ArqonBus(_) => "ArqonBus, which acknowledges after an fsync on a quorum".to_owned(),
             Self::Nats(binary, sync) => format!("NATS {}, which acknowledges {}", binary.version, source(sync)),
             Self::Kafka(jars, sync) => format!("Kafka {}, which acknowledges {}", jars.version, source(sync)),
+            Self::ArqonKafka(jars, _) => format!(
+                "ArqonBus with the Java client of Kafka {}; it acknowledges after an fsync on a quorum",
+                jars.version
+            ),
         }
     }
 
@@ -63,7 +82,7 @@ impl System {
         match self {
             Self::ArqonBus(build) => build.name != CONTROL || !has_peers || case.name == PUBLISH.name,
             Self::Nats(..) => case.on_nats,
-            Self::Kafka(..) => case.on_kafka,
+            Self::Kafka(..) | Self::ArqonKafka(..) => case.on_kafka,
         }
     }
 
@@ -73,8 +92,10 @@ impl System {
             (Self::ArqonBus(_), _) => vec![Setting::Sdk],
             (Self::Nats(..), Work::Publish) => publish::METHODS.map(Setting::Nats).to_vec(),
             (Self::Nats(..), _) => vec![Setting::Nats("windowed")],
-            (Self::Kafka(..), Work::Publish) => KAFKA_BATCHING.map(|(ms, kib)| Setting::Kafka(ms, kib)).to_vec(),
-            (Self::Kafka(..), _) => vec![Setting::Kafka(0, 16)],
+            (Self::Kafka(..) | Self::ArqonKafka(..), Work::Publish) => {
+                KAFKA_BATCHING.map(|(ms, kib)| Setting::Kafka(ms, kib)).to_vec()
+            }
+            (Self::Kafka(..) | Self::ArqonKafka(..), _) => vec![Setting::Kafka(0, 16)],
         }
     }
 }
@@ -132,6 +153,15 @@ impl Side {
         let payloads =
             Arc::new(if case.json.is_some() { Payloads::events(1, case.size) } else { Payloads::new(1, case.size) });
         let (dir, retention_size) = (dir.to_owned(), retention_size / u64::from(case.partitions));
+        let prepare_kafka = |kafka: Kafka, sync: Sync| {
+            let (file, mut samples) = (dir.join("payloads"), Vec::new());
+            (0..EVENT_COUNT).for_each(|index| payloads.append(index, &mut samples));
+            std::fs::write(&file, samples).map_err(text)?;
+            kafka.request::<u64>(&format!("payloads {} {}", case.size, file.display()))?;
+            let fsyncs = sync == Sync::Always;
+            kafka.request::<u64>(&format!("create {TOPIC} {} {fsyncs} {retention_size}", case.partitions))?;
+            Ok::<_, String>(Servers::Kafka(Arc::new(kafka)))
+        };
         // Nothing else runs on this thread, so the other systems may block it.
         let servers = match system {
             System::ArqonBus(build) => {
@@ -152,15 +182,11 @@ impl Side {
                 }
                 Servers::Nats(Arc::new(servers), connection.create_stream_with(TOPIC, case.nodes, &settings)?)
             }
-            System::Kafka(jars, sync) => {
-                let (kafka, mut samples) = (Kafka::start(&jars, &dir, case.nodes)?, Vec::new());
-                (0..EVENT_COUNT).for_each(|index| payloads.append(index, &mut samples));
-                let file = dir.join("payloads");
-                std::fs::write(&file, samples).map_err(text)?;
-                kafka.request::<u64>(&format!("payloads {} {}", case.size, file.display()))?;
-                let fsyncs = sync == Sync::Always;
-                kafka.request::<u64>(&format!("create {TOPIC} {} {fsyncs} {retention_size}", case.partitions))?;
-                Servers::Kafka(Arc::new(kafka))
+            System::Kafka(jars, sync) => prepare_kafka(Kafka::start(&jars, &dir, case.nodes)?, sync)?,
+            System::ArqonKafka(jars, arqon) => {
+                let options = ClusterOptions { kafka: true, ..ClusterOptions::local(arqon, &dir, case.nodes as u32) };
+                let cluster = Cluster::start_on(&options).await.map_err(text)?;
+                prepare_kafka(Kafka::on_arqon(&jars, &dir, cluster)?, Sync::Default)?
             }
         };
         Ok(Self { servers, payloads })
@@ -180,6 +206,17 @@ impl Side {
             Servers::Kafka(kafka) => kafka.client_pid(),
             _ => std::process::id(),
         }
+    }
+
+    /// For several new Kafka groups, the time from subscribing to the first record. Empty for other clients.
+    ///
+    /// # Errors
+    /// A group receives nothing.
+    pub async fn first_record_ms(&self) -> Result<Vec<u64>, String> {
+        let Servers::Kafka(kafka) = &self.servers else { return Ok(Vec::new()) };
+        let kafka = kafka.clone();
+        blocking(move || (0..NEW_GROUP_COUNT).map(|_| kafka.request::<u64>(&format!("subscribe {TOPIC}"))).collect())
+            .await
     }
 
     /// Runs one load, from the end of the topic.

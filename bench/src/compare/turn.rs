@@ -25,7 +25,7 @@ use crate::{
 const STEP: Schedule = Schedule { warm_up: Duration::ZERO, seconds: 3, rate: None };
 /// A slow side is measured before its topic is full.
 const FILL_TIME_MAX: Duration = Duration::from_secs(180);
-/// Kafka's topic is filled for at least this many warm-up times, while the JVMs compile their code.
+/// With Kafka's client, a topic is filled for at least this many warm-up times, while the JVMs compile their code.
 const JVM_WARM_UP_COUNT: u32 = 8;
 /// Small, because jobs fill a queue slowly. Two segments, so that the jobs in flight never block retention.
 const QUEUE_RETENTION_SIZE: u64 = 128 << 20;
@@ -43,6 +43,9 @@ pub struct Round {
     pub client: String,
     /// The topic had not reached its retention size, so the round did not begin in a steady state.
     pub is_underfilled: bool,
+    /// For each new Kafka group, the time from subscribing to its first record.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub first_record_ms: Vec<u64>,
 }
 
 /// Creates the cgroup of one server.
@@ -126,7 +129,11 @@ impl Turn {
                 return Err(format!("nothing was completed in {} s", schedule.seconds));
             }
             eprintln!("  {:.0} msg/s; by second: {:?}", timeline.msgs_per_s(), timeline.msgs_by_second);
-            rounds.push(Round { timeline, usage, client: setting.to_string(), is_underfilled });
+            rounds.push(Round { timeline, usage, client: setting.to_string(), is_underfilled, ..Round::default() });
+        }
+        // Last, so that the groups cannot affect a load.
+        if first.name == PUBLISH.name {
+            rounds[0].first_record_ms = side.first_record_ms().await?;
         }
         Ok(rounds)
     }
@@ -140,7 +147,7 @@ impl Turn {
         };
         // The last setting has the largest batches.
         let setting = *self.system.settings(&filling).last().expect("there is at least one setting");
-        let time_min = self.args.warm_up * if matches!(self.system, System::Kafka(..)) { JVM_WARM_UP_COUNT } else { 0 };
+        let time_min = self.args.warm_up * if self.system.has_java_client() { JVM_WARM_UP_COUNT } else { 0 };
         let (begin, mut size) = (Instant::now(), 0);
         while begin.elapsed() < if size < fill_size { FILL_TIME_MAX } else { time_min } {
             size += side.run(filling, setting, STEP).await?.messages() * case.size as u64;

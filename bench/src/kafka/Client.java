@@ -24,7 +24,7 @@ import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 import org.apache.kafka.common.serialization.ByteArraySerializer;
 
 /**
- * The Kafka side of `arqon-bench kafka`. Its arguments are the brokers' addresses and their number.
+ * The client of `arqon-bench kafka`, for both Kafka and ArqonBus. Its argument is the addresses of all brokers.
  *
  * <p>It reads one command per line, and answers with JSON or an error:
  *
@@ -34,6 +34,7 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
  * create TOPIC PARTITIONS FSYNC RETENTION_BYTES
  * leader TOPIC (answers with the broker id of the first partition)
  * send TOPIC
+ * subscribe TOPIC (answers with the milliseconds until a new group has its first record)
  * publish TOPIC LINGER_MS BATCH_SIZE COMPRESSION WINDOW WARM_UP_MS SECONDS RATE LAG_MAX (answers with a timeline)
  * </pre>
  */
@@ -54,14 +55,14 @@ public final class Client {
     /** The producer of `send`, which has the default settings. */
     private KafkaProducer<byte[], byte[]> sender;
 
-    private Client(String servers, int brokerCount) {
+    private Client(String servers) {
         this.servers = servers;
-        this.brokerCount = brokerCount;
+        this.brokerCount = servers.split(",").length;
         this.admin = Admin.create(config());
     }
 
     public static void main(String[] arguments) throws Exception {
-        Client client = new Client(arguments[0], Integer.parseInt(arguments[1]));
+        Client client = new Client(arguments[0]);
         BufferedReader input = new BufferedReader(new InputStreamReader(System.in));
         for (String line = input.readLine(); line != null; line = input.readLine()) {
             try {
@@ -91,6 +92,9 @@ public final class Client {
                     sender = new KafkaProducer<>(config(), new ByteArraySerializer(), new ByteArraySerializer());
                 }
                 sender.send(new ProducerRecord<>(words[1], new byte[1])).get();
+            }
+            case "subscribe" -> {
+                return "" + firstRecordTime(words[1]) / MILLISECOND;
             }
             case "publish" -> {
                 try (var producer = producer(words[1], words[2], words[3], words[4])) {
@@ -132,6 +136,19 @@ public final class Client {
         admin.createTopics(List.of(new NewTopic(topic, partitions, (short) brokerCount).configs(settings))).all().get();
         partitionCounts.put(topic, partitions);
         await("the leaders of " + topic, () -> storedCount(topic) == 0);
+    }
+
+    private long firstRecordTime(String topic) throws Exception {
+        Map<String, Object> config = config();
+        config.putAll(Map.of("group.id", "bench-" + System.nanoTime(), "auto.offset.reset", "earliest"));
+        try (var consumer = new KafkaConsumer<>(config, new ByteArrayDeserializer(), new ByteArrayDeserializer())) {
+            long begin = System.nanoTime();
+            consumer.subscribe(List.of(topic));
+            if (consumer.poll(Duration.ofNanos(TIMEOUT)).isEmpty()) {
+                throw new TimeoutException("a new group received no record for a minute");
+            }
+            return System.nanoTime() - begin;
+        }
     }
 
     private long storedCount(String topic) throws Exception {

@@ -12,7 +12,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Anomaly, Key};
-use crate::history::{GroupAction, GroupEvent, KeyHistory};
+use crate::history::{GroupAction, GroupEvent, History, KeyHistory};
+
+/// The topic of the `kafka` workload.
+pub(crate) const KAFKA_TOPIC: &str = "jepsen.kafka";
 
 /// One epoch of a partition.
 #[derive(Default)]
@@ -27,6 +30,16 @@ struct Epoch {
 pub(super) fn handovers(key: &KeyHistory) -> u64 {
     let epochs: BTreeSet<u64> = key.group_events.iter().map(|group_event| group_event.epoch).collect();
     epochs.len().saturating_sub(1) as u64
+}
+
+/// A Kafka group that is stuck has no anomaly, so it must have committed every acknowledged record.
+pub(super) fn inconclusive_reasons(history: &History) -> impl Iterator<Item = String> {
+    history.keys.iter().filter(|(name, _)| name.starts_with(KAFKA_TOPIC)).filter_map(|(name, key)| {
+        let end = key.appends.iter().filter_map(|append| Some(append.acked()?.0 + 1)).max()?;
+        let commits = key.group_events.iter().filter(|event| event.action == GroupAction::Commits);
+        let committed = commits.map(|event| event.offset).max().unwrap_or(0);
+        (committed < end).then(|| format!("the group of {name} stopped committing at offset {committed} of {end}"))
+    })
 }
 
 pub(super) fn check(key: &Key<'_>) -> Vec<Anomaly> {

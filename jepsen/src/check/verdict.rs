@@ -184,6 +184,7 @@ fn inconclusive_reasons(history: &History, verdict: &Verdict) -> Vec<String> {
         }
     }
     reason.extend(tokens::inconclusive_reasons(history));
+    reason.extend(group::inconclusive_reasons(history));
     if !history.topics.is_empty() && !history.listings.iter().any(|listing| listing.last) {
         reason.push("the topics were not listed at the end".to_owned());
     }
@@ -247,6 +248,7 @@ fn acked_around_faults(history: &History) -> (u64, u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::Line;
 
     /// One key on one node. The leader is killed at time 100 and healed about 2 ms later.
     const RUN: &str = r#"
@@ -362,6 +364,18 @@ mod tests {
             assert_eq!(verdict.not_counted.first().map(String::as_str).unwrap_or(""), reason);
             assert_eq!(verdict.valid, reason.is_empty());
         }
+    }
+
+    #[test]
+    fn a_kafka_group_must_commit_every_acknowledged_record() {
+        let run = RUN.replace("t/0", "jepsen.kafka/0");
+        let with_commit = |offset| {
+            let line = Line { time: 3_000_000, ..Line::group("group-commits", "jepsen.kafka/0", 7, 1, offset) };
+            checked(&format!("{run}{}", serde_json::to_string(&line).unwrap()))
+        };
+        assert!(!checked(&run).valid);
+        assert_eq!(with_commit(1).not_counted, ["the group of jepsen.kafka/0 stopped committing at offset 1 of 2"]);
+        assert!(with_commit(2).valid);
     }
 
     #[test]

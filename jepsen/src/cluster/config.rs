@@ -19,6 +19,8 @@ pub(super) struct Placement {
     pub tls: bool,
     /// Whether to write without io_uring.
     pub plain_io: bool,
+    /// Whether to keep the Kafka listener.
+    pub kafka: bool,
 }
 
 /// A node's listen addresses.
@@ -28,6 +30,7 @@ pub(super) struct Listen {
     pub peer: String,
     pub control: String,
     pub admin: String,
+    pub kafka: Option<String>,
 }
 
 /// Rewrites the configuration of node `number` in `dir`. Returns its path and the listen addresses.
@@ -43,7 +46,11 @@ pub(super) fn relocate(dir: &Path, number: u64, placement: &Placement) -> Result
     let listen: Listen = listen.try_into().map_err(|error: toml::de::Error| to_error(error.message()))?;
     let text = toml::to_string(&config).map_err(|error| to_error(&error.to_string()))?;
     std::fs::write(&path, text).map_err(|error| to_error(&error.to_string()))?;
-    Ok((path, listen))
+    let kafka = config.get("kafka").and_then(|kafka| kafka.get("listen")?.as_str()).map(str::to_owned);
+    if placement.kafka && kafka.is_none() {
+        return Err(to_error("has no [kafka]; use a version of arqon with a Kafka listener"));
+    }
+    Ok((path, Listen { kafka, ..listen }))
 }
 
 /// Returns `None` if an expected key is missing.
@@ -56,6 +63,9 @@ fn move_to(config: &mut Table, number: u64, placement: &Placement) -> Option<()>
         let storage = config.entry("storage").or_insert_with(|| Table::new().into()).as_table_mut()?;
         storage.insert("backend".to_owned(), "plain".into());
     }
+    if !placement.kafka {
+        config.remove("kafka");
+    }
     if let Some(hosts) = &placement.hosts {
         // Outside dev mode, a node needs certificates to listen on anything but loopback.
         config.insert("dev".to_owned(), Value::Boolean(true));
@@ -66,6 +76,11 @@ fn move_to(config: &mut Table, number: u64, placement: &Placement) -> Option<()>
             let node = u64::try_from(peer.get("node")?.as_integer()?).ok()?;
             rehost(peer, host_of(node)?);
         }
+        if let Some(Value::Table(kafka)) = config.get_mut("kafka") {
+            rehost(kafka, host_of(number)?);
+        }
+    } else if let Some(Value::Table(kafka)) = config.get_mut("kafka") {
+        kafka.insert("anonymous_token_file".to_owned(), "token".into());
     }
     if number <= placement.members
         && let Some(peers) = config.get_mut("peers").and_then(Value::as_array_mut)
@@ -117,7 +132,7 @@ peer = "127.0.0.1:21"
         let (path, listen) = relocate(
             dir.path(),
             number,
-            &Placement { members, hosts, data: "/disk/data".into(), tls: false, plain_io: false },
+            &Placement { members, hosts, data: "/disk/data".into(), tls: false, plain_io: false, kafka: false },
         )
         .unwrap();
         assert_eq!(listen.admin, format!("10.0.0.{number}:13"));
@@ -141,7 +156,7 @@ peer = "127.0.0.1:21"
         let error = relocate(
             dir.path(),
             1,
-            &Placement { members: 1, hosts: None, data: "d".into(), tls: false, plain_io: false },
+            &Placement { members: 1, hosts: None, data: "d".into(), tls: false, plain_io: false, kafka: false },
         )
         .unwrap_err();
         assert!(error.to_string().contains("node-1.toml"), "{error}");

@@ -15,6 +15,7 @@ impl Cluster {
     pub(crate) async fn start_copy(&mut self, number: u64, limit: Duration) -> Result<Option<Exit>, Error> {
         let index = self.index(number)?;
         let (mut config, path) = self.config(index)?;
+        config.remove("kafka");
         let data = path.with_extension("copy");
         config.insert("data".to_owned(), Value::String(data.display().to_string()));
         for (_, address) in config.get_mut("listen").and_then(Value::as_table_mut).into_iter().flatten() {
