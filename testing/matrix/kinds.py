@@ -88,7 +88,7 @@ def follows_its_jobs(run, job):
 
 
 def set_schedule(run):
-    sent = run.expect("scheduled", priority=2, needs=["gpu"])
+    sent = run.expect("scheduled", priority=2, needs=run.schedule_needs)
     with run.cluster.connect() as admin:
         admin.set_schedule(run.name, run.jobs, sent.payload, cron="* * * * * *", **sent.options)
         admin.pause_schedule(run.name)
@@ -106,7 +106,8 @@ def fire_schedule(run):
 
 def is_scheduled(run, job):
     kept = any(it.name == run.name for it in run.admin.schedules())
-    return kept and (job.status.priority, job.status.needs) == (2, ["gpu"]) and "arqonbus-schedule" in job.event.headers
+    has_options = (job.status.priority, job.status.needs) == (2, run.schedule_needs)
+    return kept and has_options and "arqonbus-schedule" in job.event.headers
 
 
 def task_of(run):

@@ -5,6 +5,7 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
+import kafka_paths
 import requests
 import workers
 from arqonbus import BusError
@@ -237,6 +238,8 @@ PATHS = {
     "arqon work": partial(direct, worker=workers.command),
     "HTTP shim": partial(direct, worker=workers.http_shim),
     "gRPC shim": partial(direct, worker=workers.grpc_shim),
+    "Kafka producer": kafka_paths.producer,
+    "share consumer": kafka_paths.share_consumer,
     "edge that copies": edge,
     "edge that maps": partial(edge, mapped=b'{"mapped":true}'),
     "retry": retry,

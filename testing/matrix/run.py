@@ -26,7 +26,7 @@ class Run:
         # A path changes these where it differs from the direct way.
         self.send = lambda payload, **options: self.bus.submit(self.jobs, payload, **options)
         self.payload_of = lambda event: event.payload
-        self.group, self.first_offset = "workers", 0
+        self.group, self.first_offset, self.schedule_needs = "workers", 0, ["gpu"]
         self.replaced_payload, self.is_retry, self.is_replay = None, False, False
 
     def use(self, cluster, url=None):

@@ -46,6 +46,8 @@ Python task          + + + + + + + + + + + + + + + + + T + +
 arqon work           + + + + + + + + + + + + + + + + + + + +
 HTTP shim            + + + + + + + + + + + + + + + + B + + +
 gRPC shim            + + + + + + + + + + + + + + + + B + + +
+Kafka producer       + K + + + + + + + + + + + + + + + + + +
+share consumer       + N K + + + + + + + N + + + + + + X + +
 edge that copies     + + + + + + + + + + + + + + + + + + + +
 edge that maps       + + + + + + + + + + + + + + + + + + + +
 retry                + + + + + + + + + + + + + + + + + + + +
@@ -73,6 +75,18 @@ REASONS = {
     "T": (
         "is exclusive",
         "A task records no pulses, so its worker does not start. Use a handler with `job.fire`.",
+    ),
+    "K": (
+        "MSG_SIZE_TOO_LARGE",
+        "A Kafka client does not turn a payload above 1 MiB into an artifact, so the write is refused. Use an SDK.",
+    ),
+    "N": (
+        "left for a native worker",
+        "A share consumer has no labels and cannot load a large payload, so the job waits for a native worker.",
+    ),
+    "X": (
+        "Invalid request",
+        "A share consumer records no pulses, so it cannot join. Use a handler with `job.fire`.",
     ),
     "B": (
         "batch_size",

@@ -1,0 +1,131 @@
+"""Requests that no client library sends, written byte by byte."""
+
+import gzip
+import re
+import socket
+import struct
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from clients import result
+from cluster import TIMEOUT
+from confluent_kafka import KafkaError
+from confluent_kafka.admin import NewTopic
+from kafka.record.util import calc_crc32c
+
+PRODUCE, METADATA, FIND_COORDINATOR, JOIN_GROUP, SASL_HANDSHAKE, API_VERSIONS, SASL_AUTHENTICATE = (
+    0,
+    3,
+    10,
+    11,
+    17,
+    18,
+    36,
+)
+INT_MAX = struct.pack(">i", 2**31 - 1)
+
+
+def string(text):
+    return struct.pack(">h", len(text)) + text.encode()
+
+
+def sized(data):
+    return struct.pack(">i", len(data)) + data
+
+
+def frame(key, version, body=b""):
+    return sized(struct.pack(">hhi", key, version, 1) + string("test") + body)
+
+
+def call(connection, *request):
+    connection.sendall(frame(*request))
+    with connection.makefile("rb") as stream:
+        return stream.read(*struct.unpack(">i", stream.read(4)))[4:]
+
+
+def assert_closes(connection, data):
+    # Shorter than the listener's own timeouts, which would close the connection too.
+    connection.settimeout(4)
+    with suppress(ConnectionError):
+        connection.sendall(data)
+        assert connection.recv(1) == b""
+
+
+def batch(records, codec=0, count=1):
+    checked = struct.pack(">hiqqqhii", codec, count - 1, 0, 0, -1, -1, -1, count) + records
+    return bytes(8) + sized(struct.pack(">ibI", -1, 2, calc_crc32c(checked)) + checked)
+
+
+@pytest.fixture
+def dial(brokers, stack):
+    def dial(token=None, node=1):
+        connection = stack.enter_context(socket.create_connection(brokers.addresses[node - 1].split(":"), TIMEOUT))
+        if token:
+            assert call(connection, SASL_HANDSHAKE, 1, string("PLAIN"))[:2] == bytes(2)
+            assert call(connection, SASL_AUTHENTICATE, 0, sized(f"\0token\0{token}".encode()))[:2] == bytes(2)
+        return connection
+
+    return dial
+
+
+MALFORMED = {
+    "huge frame": INT_MAX,
+    "negative size": b"\xff" * 4,
+    "empty frame": bytes(4),
+    "HTTP": b"GET / HTTP/1.1\r\n\r\n",
+    "unknown API": frame(999, 0),
+    "unknown version": frame(METADATA, 99),
+    "huge array": frame(METADATA, 1, INT_MAX),
+    "huge byte string": frame(SASL_AUTHENTICATE, 0, INT_MAX),
+    "truncated string": frame(SASL_HANDSHAKE, 1, string("PLAIN")[:-1]),
+    "endless varint": frame(METADATA, 9, b"\xff" * 20),
+}
+
+
+@pytest.mark.parametrize("is_authenticated", [False, True])
+@pytest.mark.parametrize("case", MALFORMED)
+def test_a_malformed_frame_closes_only_its_connection(brokers, dial, case, is_authenticated):
+    other = dial(brokers.token)
+    assert_closes(dial(brokers.token if is_authenticated else None), MALFORMED[case])
+    assert call(other, API_VERSIONS, 0)[:2] == bytes(2)
+
+
+def test_metadata_and_large_frames_need_authentication(dial):
+    assert_closes(dial(), frame(METADATA, 0, bytes(4)))
+    assert_closes(dial(), struct.pack(">i", 1_000_000))
+
+
+def test_bad_batches_and_a_compression_bomb_are_refused(kafka, brokers, dial, name):
+    def produce(records):
+        body = struct.pack(">hhii", -1, -1, 30_000, 1) + string(name) + struct.pack(">ii", 1, 0) + sized(records)
+        return struct.unpack_from(">hq", call(connection, PRODUCE, 3, body), 14 + len(name))
+
+    def peak_size():
+        status = Path(f"/proc/{brokers.nodes[leader - 1].pid}/status").read_text()
+        return int(re.search(r"VmHWM:\s*(\d+)", status)[1]) << 10
+
+    # With one replica, the leader cannot change.
+    result(kafka.admin.create_topics([NewTopic(name, 1, 1)]))
+    kafka.write(name, b"first")
+    [leader] = kafka.admin.list_topics(name, TIMEOUT).topics[name].partitions[0].replicas
+    connection, before = dial(brokers.token, leader), peak_size()
+    record = b"\x0e\0\0\0\x01\x02a\0"
+    assert produce(batch(gzip.compress(bytes(8 << 20)) * 64, codec=1)) == (KafkaError.MSG_SIZE_TOO_LARGE, -1)
+    for bad in batch(record)[:-2] + b"b\0", batch(record[:-1]), batch(record, count=2**31 - 1), batch(record, codec=4):
+        code, offset = produce(bad)
+        assert code > 0 and offset == -1
+    assert peak_size() - before < 64 << 20
+    assert produce(batch(record)) == (0, 1)
+
+
+def test_a_group_without_topics_needs_its_own_permission(brokers, dial, group):
+    def join(permission):
+        token = brokers.issue(permission)
+        _, coordinator = struct.unpack_from(">hi", call(dial(token), FIND_COORDINATOR, 0, string(group)))
+        protocols = struct.pack(">i", 1) + string("default") + sized(b"")
+        body = string(group) + struct.pack(">i", 10_000) + string("") + string("connect") + protocols
+        return int.from_bytes(call(dial(token, coordinator), JOIN_GROUP, 0, body)[:2])
+
+    assert join("subscribe:groups/other") == KafkaError.GROUP_AUTHORIZATION_FAILED
+    assert join(f"subscribe:groups/{group}") == 0

@@ -1,0 +1,80 @@
+"""Topic administration."""
+
+import pytest
+from clients import refused, result, values
+from cluster import TIMEOUT, wait_until
+from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, NewTopic
+
+
+def settings(kafka, topic):
+    entries = result(kafka.admin.describe_configs([ConfigResource("topic", topic)]))
+    return {key: entry.value for key, entry in entries.items()}
+
+
+def alter(kafka, topic, key, value):
+    entry = ConfigEntry(key, value, incremental_operation=AlterConfigOpType.SET)
+    result(kafka.admin.incremental_alter_configs([ConfigResource("topic", topic, incremental_configs=[entry])]))
+
+
+def test_the_cluster_lists_its_three_brokers(kafka, brokers):
+    nodes = kafka.admin.describe_cluster().result(TIMEOUT).nodes
+    assert {node.id: f"{node.host}:{node.port}" for node in nodes} == dict(enumerate(brokers.addresses, 1))
+
+
+def test_a_topic_is_created_altered_grown_and_deleted(kafka, name):
+    def topics():
+        return kafka.admin.list_topics(timeout=TIMEOUT).topics
+
+    result(kafka.admin.create_topics([NewTopic(name, 1)], validate_only=True))
+    kafka.create(name, config={"retention.ms": "3600000", "segment.bytes": "1048576"})
+    with refused("TOPIC_ALREADY_EXISTS"):
+        kafka.create(name)
+
+    alter(kafka, name, "compression.type", "zstd")
+    expected = {"retention.ms": "3600000", "compression.type": "zstd", "arqonbus.partitioner": "murmur2"}
+    wait_until(lambda: settings(kafka, name).items() >= expected.items(), "the new setting")
+    for key, value in ("cleanup.policy", "compact"), ("arqonbus.partitioner", "xxh3"):
+        with refused("INVALID_CONFIG", key):
+            alter(kafka, name, key, value)
+
+    result(kafka.admin.create_partitions([NewPartitions(name, 2)]))
+    wait_until(lambda: [len(it.replicas) for it in topics()[name].partitions.values()] == [3, 3], "the new partition")
+    with refused("INVALID_PARTITIONS"):
+        result(kafka.admin.create_partitions([NewPartitions(name, 1)]))
+
+    result(kafka.admin.delete_topics([name]))
+    wait_until(lambda: name not in topics(), "the deletion")
+    with refused("UNKNOWN_TOPIC_OR_PART"):
+        result(kafka.admin.delete_topics([name]))
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        ("cleanup.policy", "compact"),
+        ("message.timestamp.type", "LogAppendTime"),
+        ("min.insync.replicas", "3"),
+        ("unclean.leader.election.enable", "true"),
+        ("retention.ms", "soon"),
+        ("no.such.setting", "1"),
+    ],
+)
+def test_a_setting_that_cannot_be_honoured_is_refused(kafka, name, key, value):
+    with refused("INVALID_CONFIG", key):
+        kafka.create(name, config={key: value})
+
+
+def test_an_invalid_name_or_replication_factor_is_refused(kafka, name):
+    with refused("TOPIC_EXCEPTION"):
+        kafka.create("two words")
+    with refused("INVALID_REPLICATION_FACTOR"):
+        result(kafka.admin.create_topics([NewTopic(name, 1, 4)]))
+
+
+@pytest.mark.parametrize("suffix", ["jobs", "features"])
+def test_a_created_topic_holds_events_whatever_its_name(kafka, name, suffix):
+    topic = f"{name}.{suffix}"
+    kafka.create(topic)
+    kafka.write(topic, b"row")
+    assert values(kafka.read(topic, 1)) == [b"row"]
+    assert settings(kafka, topic)["arqonbus.class"] == "events"
