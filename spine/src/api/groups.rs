@@ -212,7 +212,7 @@ impl GroupApi {
     }
 
     /// A topic that consumer groups may read.
-    pub(crate) fn consumable_topic(&self, tenant: &str, name: &str) -> Result<Arc<Topic>, Error> {
+    fn consumable_topic(&self, tenant: &str, name: &str) -> Result<Arc<Topic>, Error> {
         let topic = self.router.current_topic(tenant, name)?;
         if topic.config.class == TopicClass::Jobs.name() {
             let message = format!(

@@ -17,7 +17,8 @@ pub struct Kafka {
     /// Address to listen on, as `ip:port`. Outside development mode, a non-loopback address requires TLS. Default:
     /// `127.0.0.1:9092`.
     pub listen: String,
-    /// Creates a topic when a client that has `admin:` on it first uses it. Default: `false`.
+    /// Creates a topic when a client that has `admin:` on it first uses it, except an events topic whose name implies
+    /// another class, such as `a.jobs`. Default: `false`.
     pub auto_create_topics: bool,
     /// Partitions of a topic that a Kafka client creates without a count. Default: 1.
     pub default_partitions: u32,

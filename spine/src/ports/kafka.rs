@@ -30,7 +30,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use tokio::net::TcpListener;
+use tokio::{net::TcpListener, time::Instant};
 
 use super::client::{ClientPort, admission::accept};
 use crate::config::{ConfigError, Kafka, certificates::Certificates};
@@ -41,6 +41,8 @@ struct KafkaPort {
     config: Kafka,
     anonymous_token: Option<String>,
     share_members: Mutex<share::Members>,
+    /// When a connection last saw this node reach a majority.
+    connected_at: Mutex<Option<Instant>>,
 }
 
 /// The bound listener of a node that is starting.
@@ -68,8 +70,13 @@ impl Listener {
     /// Accepts clients until the node stops.
     pub(crate) async fn serve(self, clients: Arc<ClientPort>, certificates: Option<Arc<Certificates>>) {
         let Self { socket, config, anonymous_token, .. } = self;
-        let port =
-            Arc::new(KafkaPort { clients: clients.clone(), config, anonymous_token, share_members: Mutex::default() });
+        let port = Arc::new(KafkaPort {
+            clients: clients.clone(),
+            config,
+            anonymous_token,
+            share_members: Mutex::default(),
+            connected_at: Mutex::default(),
+        });
         accept(&clients, socket, certificates, move |accepted| connection::run(port.clone(), accepted)).await;
     }
 }

@@ -70,6 +70,13 @@ pub struct Lease {
     pub history: History,
 }
 
+impl Lease {
+    /// As [`Pending::started`], including this delivery.
+    pub fn started(&self) -> u32 {
+        self.attempt.saturating_sub(self.history.unstarted())
+    }
+}
+
 /// A job that was delivered and is waiting for its next attempt.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Pending {

@@ -49,14 +49,13 @@ impl<'a> HeldLeases<'a> {
         let (replica, owner) = (self.replica, &lease.owner);
         let (batch, job) = (read_batch_containing(replica, offset).await?, read_record(replica, offset).await?);
         let stamps = decode_stamps(&batch.stamps, batch.header.record_count).ok().flatten().unwrap_or_default();
-        let started = lease.attempt.saturating_sub(lease.history.unstarted());
         let first = replica.machine.lock().state.jobs().original_offset(offset);
         let claims = wire::LeaseClaims {
             first,
             hops: stamps.at(offset - batch.header.base_offset.0).map_or(0, |stamp| stamp.source.hops),
             operator: owner.operator.to_string(),
             operator_version: owner.operator_version.clone(),
-            ..claims(replica, self.group, self.floor, offset, started, replica.topic.results_topic.clone())
+            ..claims(replica, self.group, self.floor, offset, lease.started(), replica.topic.results_topic.clone())
         };
         #[expect(clippy::disallowed_methods, reason = "event ids must be unique")]
         let result = Record {

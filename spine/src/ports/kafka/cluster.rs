@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use arqon_kafka::{Code, Refusal, messages::*};
-use arqon_proto::{Need, NodeId, Verb, check_topic, wire};
+use arqon_proto::{Need, NodeId, TopicClass, Verb, check_topic, wire};
 
 use super::{
     client::{Client, uuid_of},
@@ -77,6 +77,8 @@ impl Client {
         check_topic(name).or(Err(Code::InvalidTopic))?;
         let may_create =
             allow_creation && self.port.config.auto_create_topics && self.session().allows(Verb::Admin, name);
+        // A client that starts before its queue exists must not take the name for an events topic.
+        let may_create = may_create && !TopicClass::is_overridden(name, &self.port.config.default_class);
         match self.topic(name) {
             Err(cause) if cause.kind == ErrorKind::NotFound && may_create => {
                 match self.create_topic(&NewTopic { name: name.to_owned(), ..Default::default() }, false).await {
@@ -95,7 +97,8 @@ impl Client {
             let replicas: Vec<_> = placement.replicas.iter().map(|replica| replica.node as i32).collect();
             let (in_sync, offline) = replicas.iter().copied().partition(is_up);
             let code = if leader.is_some() { Code::None } else { Code::LeaderNotAvailable };
-            let (leader, leader_epoch) = (leader.unwrap_or(-1), placement.recoveries as i32);
+            // librdkafka validates its offset only if a new epoch comes with a leader.
+            let (leader, leader_epoch) = leader.map_or((-1, -1), |leader| (leader, placement.recoveries as i32));
             PartitionMetadata { code, index, leader, leader_epoch, replicas, in_sync, offline }
         };
         let partitions = (0..).zip(&topic.partitions).map(describe).collect();
@@ -124,7 +127,7 @@ impl Client {
         }
     }
 
-    fn coordinator_placement(&self, group: &str) -> Result<wire::PartitionPlacement, Code> {
+    pub(super) fn coordinator_placement(&self, group: &str) -> Result<wire::PartitionPlacement, Code> {
         let groups = self.api.groups.consumer_topic().or(Err(Code::CoordinatorNotAvailable))?;
         Ok(GroupApi::coordinator(&groups, &self.session().tenant, group).clone())
     }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{
     sync::{OwnedSemaphorePermit, mpsc, oneshot},
-    time::{sleep, sleep_until, timeout},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 
 use super::{
@@ -19,6 +19,7 @@ use super::{
     client::Client,
     fingerprint,
     frames::{CLOSED, End, Frames},
+    lock,
     sasl::{self, Authentication, REJECTED},
 };
 use crate::{
@@ -36,6 +37,8 @@ use crate::{
 const PIPELINE_LENGTH_MAX: usize = 64;
 /// How often a connection checks its token, and that the node can serve.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// An overloaded node may miss its peers briefly, and reconnecting clients would add to its load.
+const ISOLATION_GRACE: Duration = Duration::from_secs(3);
 /// How long a closing connection may take to send its pending responses.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Added to the native timeout, because a Java consumer continues its handshake only while the application polls.
@@ -103,7 +106,7 @@ pub(super) async fn run(port: Arc<KafkaPort>, accepted: Accepted) -> End {
     let reading = async {
         let frames = Frames::new(reader, clients.budget.clone());
         let mut connection = Connection { port: port.clone(), address, frames, responses: Responses(responses) };
-        check_node(clients)?;
+        check_node(&port)?;
         let opened = handshake_step(deadline + HANDSHAKE_EXTENSION, &permit, connection.open()).await;
         let (session, client_id, first) = opened.ok_or("handshake timed out")??;
         let _slot = admit(clients, &mut permit, slot, &session).or(Err("connection limit reached"))?;
@@ -129,10 +132,14 @@ pub(super) async fn run(port: Arc<KafkaPort>, accepted: Accepted) -> End {
 }
 
 /// Clients would believe a node whose view is outdated. A closed connection sends them to another one.
-fn check_node(clients: &ClientPort) -> Result<(), End> {
-    let (router, state) = (&clients.router, &clients.router.metadata.published().state);
+fn check_node(port: &KafkaPort) -> Result<(), End> {
+    let (router, state) = (&port.clients.router, &port.clients.router.metadata.published().state);
+    if !router.is_isolated() {
+        *lock(&port.connected_at) = Some(Instant::now());
+    }
+    let is_isolated = lock(&port.connected_at).is_none_or(|at| at.elapsed() > ISOLATION_GRACE);
     let is_forming = state.format() < FORMAT_KAFKA && !state.had_topics();
-    if router.metadata.is_starting() || is_forming || router.is_isolated() {
+    if router.metadata.is_starting() || is_forming || is_isolated {
         return Err("the node is starting, or is cut off from the others");
     }
     Ok(())
@@ -149,7 +156,7 @@ fn check_token(client: &Client) -> Result<(), End> {
 async fn watch(client: &Client) -> Result<(), End> {
     loop {
         sleep(CHECK_INTERVAL).await;
-        check_token(client).and(check_node(&client.port.clients))?;
+        check_token(client).and(check_node(&client.port))?;
     }
 }
 

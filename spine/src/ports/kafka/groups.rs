@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use arqon_kafka::{Code, RequestHeader, consumer, messages::*};
-use arqon_proto::{Need, Session, Verb, limits, wire};
+use arqon_proto::{Need, Session, TopicClass, Verb, limits, wire};
 use bytes::Bytes;
 
 use super::{
@@ -114,6 +114,12 @@ impl Client {
         for protocol in request.protocols.iter().filter(|_| request.protocol_type == consumer::PROTOCOL_TYPE) {
             names.extend(consumer::subscribed_topics(&protocol.metadata).ok_or(Code::InconsistentGroupProtocol)?);
         }
+        // Such a client means to be a worker. One whose pattern also matches a queue must keep running.
+        let is_queue =
+            |name: &String| self.topic(name).is_ok_and(|topic| topic.config.class == TopicClass::Jobs.name());
+        if !names.is_empty() && names.iter().all(is_queue) {
+            return Err(Code::InvalidTopic);
+        }
         let copy = |it: &Protocol| wire::KafkaProtocol {
             name: it.name.clone(),
             metadata: Bytes::copy_from_slice(&it.metadata),
@@ -139,11 +145,8 @@ impl Client {
     fn subscription(&self, group: &str, topic: String) -> Result<wire::KafkaSubscription, Code> {
         let session = self.session();
         authorize(&session, &Need::Group(Verb::Subscribe, &topic, group)).or(Err(Code::GroupAuthorizationFailed))?;
-        let (topic_id, partition_count) = match self.api.groups.consumable_topic(&session.tenant, &topic) {
-            Ok(known) => (known.uuid(), known.partitions.len() as u32),
-            Err(cause) if cause.kind == ErrorKind::Invalid => return Err(Code::InvalidTopic),
-            Err(_) => Default::default(),
-        };
+        let known = self.router.topic(&session, &topic);
+        let (topic_id, partition_count) = known.map(|it| (it.uuid(), it.partitions.len() as u32)).unwrap_or_default();
         Ok(wire::KafkaSubscription { topic, topic_id, partition_count, assigned: Vec::new() })
     }
 

@@ -1,6 +1,6 @@
 //! The committed offsets of classic groups.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use arqon_kafka::{Code, messages::*};
 use arqon_proto::{Need, Verb, limits, wire};
@@ -8,9 +8,9 @@ use arqon_proto::{Need, Verb, limits, wire};
 use super::{client::Client, deduplicate, lock};
 use crate::{
     error::ErrorKind,
-    metadata::Topic,
+    metadata::{ExpectedTopic, Topic},
     partition::{GroupCaller, GroupView},
-    routing::placement,
+    routing::{leader_requests::ListConsumers, placement},
 };
 
 /// A negative offset deletes the committed one.
@@ -29,6 +29,17 @@ fn commit_of(topic: &Topic, new: &NewOffset) -> Result<wire::ConsumerCommit, Cod
     Ok(wire::ConsumerCommit { partition: new.index, position, ..Default::default() })
 }
 
+fn committed(index: u32, position: &wire::ConsumerPosition) -> CommittedOffset {
+    let metadata = String::from_utf8_lossy(&position.metadata).into_owned();
+    CommittedOffset {
+        index,
+        offset: position.offset as i64,
+        leader_epoch: position.recoveries as i32,
+        metadata,
+        code: Code::None,
+    }
+}
+
 impl Client {
     /// A topic for which the client has one of these permissions in `group`.
     fn topic_of_group(&self, name: &str, group: &str, verbs: &[Verb]) -> Result<Arc<Topic>, Code> {
@@ -36,8 +47,7 @@ impl Client {
         if !verbs.iter().any(|verb| Need::Group(*verb, name, group).is_met_by(&session)) {
             return Err(Code::GroupAuthorizationFailed);
         }
-        let topic = self.api.groups.consumable_topic(&session.tenant, name);
-        topic.map_err(|cause| if cause.kind == ErrorKind::Invalid { Code::InvalidTopic } else { cause.into() })
+        Ok(self.router.topic(&session, name)?)
     }
 
     /// Commits the valid offsets in one entry.
@@ -136,11 +146,15 @@ impl Client {
     }
 
     async fn group_offsets(&self, group: String, wanted: Option<Vec<ByName<u32>>>) -> GroupOffsets {
-        let view = self.group(&group).await.map(Option::unwrap_or_default);
-        let code = view.as_ref().err().copied().unwrap_or_default();
-        let mut stored = self.stored_offsets(&view.unwrap_or_default());
+        let stored = match (self.group(&group).await, &wanted) {
+            (Err(Code::NotCoordinator), Some(wanted)) => {
+                self.remote_offsets(&group, wanted).await.ok_or(Code::NotCoordinator)
+            }
+            (view, _) => view.map(|view| self.stored_offsets(&view.unwrap_or_default())),
+        };
+        let (code, mut stored) = (stored.as_ref().err().copied().unwrap_or_default(), stored.unwrap_or_default());
         let Some(wanted) = wanted else { return GroupOffsets { group, topics: stored, code } };
-        let (session, mut topics, mut seen) = (self.session(), Vec::new(), std::collections::BTreeSet::new());
+        let (session, mut topics, mut seen) = (self.session(), Vec::new(), BTreeSet::new());
         for topic in &wanted {
             let code =
                 if Need::AnyOfTopic(&topic.name).is_met_by(&session) { code } else { Code::TopicAuthorizationFailed };
@@ -155,29 +169,35 @@ impl Client {
         GroupOffsets { group, topics, code }
     }
 
+    /// Asks the new coordinator, because librdkafka retries only briefly, and then leaves its partitions unread.
+    async fn remote_offsets(&self, group: &str, wanted: &[ByName<u32>]) -> Option<Vec<ByName<CommittedOffset>>> {
+        let (session, coordinator, mut topics) = (self.session(), self.coordinator_placement(group).ok()?, Vec::new());
+        let names: BTreeSet<_> = wanted.iter().map(|topic| &topic.name).collect();
+        for name in names.into_iter().filter(|name| Need::AnyOfTopic(name).is_met_by(&session)) {
+            let (tenant, topic_id) = (session.tenant.clone(), self.topic(name).ok()?.uuid());
+            let request = wire::ListConsumersRequest { group: coordinator.group, tenant, topic_id };
+            let all = self.router.call_at_leader::<ListConsumers>(&coordinator, &request).await.ok()?.groups;
+            let own = all.iter().filter(|it| it.key.as_ref().is_some_and(|key| key.name == group));
+            let partitions =
+                own.flat_map(|it| &it.shares).filter_map(|it| Some(committed(it.partition, it.position.as_ref()?)));
+            topics.push(ByName { name: name.clone(), partitions: partitions.collect() });
+        }
+        Some(topics)
+    }
+
     /// The offsets that the client may see, without those of deleted topics.
     fn stored_offsets(&self, view: &GroupView) -> Vec<ByName<CommittedOffset>> {
         let (session, mut topics) = (self.session(), Vec::new());
         for (key, group) in view.topics.iter().filter(|(_, group)| Need::AnyOfTopic(&group.topic).is_met_by(&session)) {
             // A topic that this node has yet to hear of keeps its offsets, or the client would reset them.
-            let expected =
-                crate::metadata::ExpectedTopic { topic_id: &key.topic_id, partition: u32::MAX, recoveries: 0 };
+            let expected = ExpectedTopic { topic_id: &key.topic_id, partition: u32::MAX, recoveries: 0 };
             let checked =
                 self.router.metadata.published().state.check_expected(&session.tenant, &group.topic, expected);
             if checked.is_err_and(|cause| matches!(cause.kind, ErrorKind::NotFound | ErrorKind::TopicRecreated)) {
                 continue;
             }
-            let partitions = group.shares().filter_map(|(index, share)| {
-                let wire::ConsumerPosition { offset, recoveries, metadata } = share.position.as_ref()?;
-                let metadata = String::from_utf8_lossy(metadata).into_owned();
-                Some(CommittedOffset {
-                    index,
-                    offset: *offset as i64,
-                    leader_epoch: *recoveries as i32,
-                    metadata,
-                    code: Code::None,
-                })
-            });
+            let partitions =
+                group.shares().filter_map(|(index, share)| Some(committed(index, share.position.as_ref()?)));
             topics.push(ByName { name: group.topic.clone(), partitions: partitions.collect() });
         }
         topics.retain(|topic| !topic.partitions.is_empty());

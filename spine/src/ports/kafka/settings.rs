@@ -14,6 +14,10 @@ const FOREVER_MS: u64 = 36_500 * 24 * 3_600_000;
 /// Where a value comes from.
 const SET_ON_TOPIC: i8 = 1;
 const DEFAULT: i8 = 5;
+/// Types of value.
+const BOOLEAN: i8 = 1;
+const STRING: i8 = 2;
+const LONG: i8 = 5;
 
 /// The settings that can be changed, with their defaults.
 pub(super) const MUTABLE: [(&str, &str); 5] = [
@@ -119,13 +123,13 @@ fn set(config: &mut TopicConfig, name: &str, value: Option<&str>) -> Result<(), 
 }
 
 fn read_only((name, value): (&str, impl ToString)) -> DescribedSetting {
-    DescribedSetting {
-        name: name.to_owned(),
-        value: value.to_string(),
-        is_read_only: true,
-        source: DEFAULT,
-        ..Default::default()
-    }
+    let (name, value) = (name.to_owned(), value.to_string());
+    let value_type = match &*value {
+        "true" | "false" => BOOLEAN,
+        number if number.parse::<i64>().is_ok() => LONG,
+        _ => STRING,
+    };
+    DescribedSetting { name, value, value_type, is_read_only: true, source: DEFAULT, ..Default::default() }
 }
 
 pub(super) fn of_topic(config: &TopicConfig) -> Vec<DescribedSetting> {

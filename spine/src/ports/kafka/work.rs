@@ -29,6 +29,9 @@ const REJECT: i8 = 3;
 const RENEW: i8 = 4;
 
 const LEASE_MS: u32 = limits::LEASE_MS_DEFAULT;
+/// The delay after a failed attempt doubles from the first of these to the second, as in the SDKs.
+const RETRY_DELAY_MS: u32 = 1_000;
+const RETRY_DELAY_MS_MAX: u32 = 60_000;
 const ORPHAN_GRACE: Duration = Duration::from_millis(LEASE_MS as u64);
 const ORPHAN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const PARTITION_COUNT_MAX: usize = 2 * limits::PARTITION_COUNT_MAX as usize;
@@ -208,13 +211,19 @@ impl<'a> Worker<'a> {
                 jobs.renew(credentials, &WorkerConnection::open(), request).await
             }
             _ => {
+                let settled = held
+                    .leases
+                    .iter()
+                    .filter(|(offset, _)| leases.binary_search_by_key(offset, |it| it.offset).is_ok());
+                let attempt = settled.map(|(_, lease)| lease.started()).min().unwrap_or(1);
+                let delay_ms = RETRY_DELAY_MS_MAX.min(RETRY_DELAY_MS << attempt.saturating_sub(1).min(16));
                 let reason = format!(
                     "the share consumer {} the job",
                     if kind == RELEASE { "released" } else { "did not acknowledge" }
                 );
                 jobs.nack(
                     credentials,
-                    wire::Nack { topic, partition, group, leases, queue_id, reason, ..Default::default() },
+                    wire::Nack { topic, partition, group, leases, queue_id, reason, delay_ms, unstarted: false },
                 )
                 .await
             }
@@ -279,8 +288,10 @@ impl<'a> Worker<'a> {
         }
         self.partitions = Some(states);
         for (key, mut error) in errors {
-            // Java would pass a timeout on to the application.
-            error.code = if error.code == Code::RequestTimedOut { Code::NotLeaderOrFollower } else { error.code };
+            // Java would throw these without their message. A heartbeat reports an unsuitable topic with its reason.
+            if matches!(error.code, Code::RequestTimedOut | Code::InvalidRequest) {
+                error.code = Code::NotLeaderOrFollower;
+            }
             self.responses.entry(key).or_default().error = error;
         }
         let (key, (leased, batches, receipt)) = granted?;
