@@ -11,10 +11,9 @@ pytestmark = pytest.mark.full
 # The tests of pkg/kgo that use a broker, by the class of their topics. docs/reference/kafka-clients.md lists the others.
 TESTS = {
     "events": """
-        AddRemovePartitions Client_Produce ConsumeTopicRetrieval ConsumeTopicRetrieval_Many
-        DirectPartitionPurge GroupETL GroupSimple HookPollStart Issue325 Issue337 Issue434 Issue523 Issue648 Issue769
-        Issue810 Issue831 Issue865 Issue1034
-        IssueProduceSyncManualPartitionNegativeDoesNotPanic PauseIssue489 PauseIssueOct2023 Ping
+        AddRemovePartitions Client_Produce ConsumeTopicRetrieval ConsumeTopicRetrieval_Many DirectPartitionPurge
+        GroupETL GroupSimple HookPollStart Issue325 Issue337 Issue434 Issue523 Issue648 Issue769 Issue810 Issue831
+        Issue865 Issue1034 IssueProduceSyncManualPartitionNegativeDoesNotPanic PauseIssue489 PauseIssueOct2023 Ping
         UnknownGroupOffsetFetchPinned
     """,
     "jobs": "ShareGroup ShareGroupAckOnClose",

@@ -114,6 +114,14 @@ def test_a_group_on_a_queue_is_refused(kafka, jobs, group):
         receive(kafka.member(jobs, group))
 
 
+def test_a_pattern_that_also_matches_a_queue_keeps_running(kafka, topic, jobs, group):
+    kafka.write(topic, b"a")
+    member = kafka.member(f"^{topic}([.]jobs)?$", group)
+    assert values(receive(member)) == [b"a"]
+    member.commit(asynchronous=False)
+    assert kafka.committed(topic, group) == 1
+
+
 def test_the_new_group_protocol_fails_instead_of_timing_out(kafka, stack, topic, group):
     member = stack.enter_context(Consumer(kafka.config(group_id=group, group_protocol="consumer")))
     member.subscribe([topic])

@@ -71,6 +71,13 @@ def test_an_invalid_name_or_replication_factor_is_refused(kafka, name):
         result(kafka.admin.create_topics([NewTopic(name, 1, 4)]))
 
 
+def test_first_use_creates_a_topic_unless_it_is_named_like_a_queue(kafka, name):
+    producer = kafka.producer()
+    assert producer.list_topics(f"{name}.jobs", TIMEOUT).topics[f"{name}.jobs"].error.name() == "UNKNOWN_TOPIC_OR_PART"
+    assert kafka.write(name, b"a")[0].offset() == 0
+    assert f"{name}.jobs" not in producer.list_topics(timeout=TIMEOUT).topics
+
+
 @pytest.mark.parametrize("suffix", ["jobs", "features"])
 def test_a_created_topic_holds_events_whatever_its_name(kafka, name, suffix):
     topic = f"{name}.{suffix}"
