@@ -139,7 +139,7 @@ impl Cluster {
         let bound: Vec<Listeners> = (0..count).map(|_| Listeners::bind(&any).unwrap()).collect();
         let addresses: Vec<ListenAddresses> = bound.iter().map(|bound| bound.addresses().unwrap()).collect();
         let peer = |(index, at): (usize, &ListenAddresses)| Peer {
-kafka: None,
+            kafka: None,
             node: index as u64 + 1,
             client: at.client.to_string(),
             peer: at.peer.to_string(),
@@ -157,7 +157,7 @@ kafka: None,
             is_node_supplied: false,
             admin: arqon_spine::Admin::default(),
             tracing: None,
-kafka: None,
+            kafka: None,
             archive: None,
             threads: None,
             cluster_secret: Some(Secret("a secret for tests of 32 bytes or more".into())),
@@ -236,7 +236,7 @@ kafka: None,
         let addresses = bound.addresses().unwrap();
         let node = self.nodes.len() as u64 + 1;
         let peer = Peer {
-kafka: None,
+            kafka: None,
             node,
             client: addresses.client.to_string(),
             peer: addresses.peer.to_string(),

@@ -102,7 +102,7 @@ pub async fn promote(
             |id: &str, version: &str| wire::Promotion::admit(&earlier, &promotion.operator_type, id, version, true);
         let produced = producers
             .iter()
-            .filter(|(id, version)| !id.is_empty() && is_active(id, version))
+            .filter(|(id, version)| !version.is_empty() && is_active(id, version))
             .map(|(_, version)| version);
         let old: BTreeSet<_> = produced.chain(last.map(|last| &last.version)).cloned().collect();
         promotion.retires = old.into_iter().filter(|version| *version != promotion.version).collect();

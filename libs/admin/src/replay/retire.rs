@@ -40,8 +40,8 @@ pub(super) async fn unmet_needs(
 /// What is known about the old versions before `promotion` is submitted.
 pub(super) struct Retirement<'a> {
     pub promotion: &'a Promotion,
-    /// The ID and version of each operator that produced original results. The ID is empty for a worker without an
-    /// operator.
+    /// The ID and version of each operator that produced original results. The ID is empty for a worker that is not
+    /// registered, such as a share consumer. So is the version, unless its token names one.
     pub producers: &'a BTreeSet<(String, String)>,
     /// Empty if the token may not list operators.
     pub known: &'a [OperatorStatus],
@@ -79,7 +79,7 @@ impl Retirement<'_> {
         if retires.contains(new) {
             return Err(format!("--retire {new} names the version being promoted"));
         }
-        if self.producers.iter().all(|(id, _)| id.is_empty()) {
+        if self.producers.iter().all(|(_, version)| version.is_empty()) {
             return Ok(Some(
                 "the original results came from workers without an operator; a promotion does not stop those \
                  workers"
@@ -95,7 +95,7 @@ impl Retirement<'_> {
         let keeps_running = |(id, version): &&(String, String)| {
             let liveness: Vec<_> = self.registrations(id, version).map(|(_, live)| live).collect();
             let is_active = Promotion::admit(self.earlier, &self.type_of(id, version), id, version, true);
-            !id.is_empty()
+            !version.is_empty()
                 && !retires.contains(version)
                 && is_active
                 && (liveness.is_empty() || liveness.contains(&true))
@@ -110,7 +110,15 @@ impl Retirement<'_> {
             (None, Some(still_active)) => {
                 Ok(Some(format!("version {still_active:?} is not retired and can still receive jobs from {topic}")))
             }
-            (None, None) => Ok(None),
+            // Results do not say which type such a worker had.
+            (None, None) => {
+                let unregistered =
+                    self.producers.iter().find(|(id, version)| id.is_empty() && retires.contains(version));
+                Ok(unregistered.map(|(_, version)| {
+                    let name = &self.promotion.operator_type;
+                    format!("workers that are not registered stop only if their token has execute:{name}@{version}")
+                }))
+            }
         }
     }
 }
@@ -138,6 +146,22 @@ mod tests {
         assert!(check(&["1.1", "1.2"], &known, &[]).unwrap().unwrap().contains(r#""1.2" is not a known version"#));
         assert_eq!(check(&["1.1"], &known, &[]), Ok(None));
         assert_eq!(check(&["1.1"], &[], &[promotion("generic", "1.1", &["1.0"])]), Ok(None));
+    }
+
+    #[test]
+    fn a_version_that_only_a_token_names_counts() {
+        let producers = [(String::new(), "1".to_owned())].into();
+        let check = |retires: &[&str]| {
+            Retirement {
+                promotion: &promotion("generic", "2", retires),
+                producers: &producers,
+                known: &[],
+                earlier: &[],
+            }
+            .check()
+        };
+        assert!(check(&[]).unwrap().unwrap().contains(r#""1" is not retired"#));
+        assert!(check(&["1"]).unwrap().unwrap().contains("execute:generic@1"));
     }
 
     #[test]
