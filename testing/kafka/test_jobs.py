@@ -91,3 +91,18 @@ def test_heartbeats_keep_a_job_beyond_its_lease_of_30_s(kafka, bus, jobs, result
     answer(kafka.producer(), job, b"late")
     settle(worker, job)
     assert [it.payload for it in stored(bus, results)] == [b"late"]
+
+
+def test_a_completed_canary_retires_a_share_consumer(brokers, connect, bus, stack, tmp_path, name, jobs, results):
+    clients = connect(brokers, brokers.issue(f"subscribe:{jobs}", f"publish:{results}", f"execute:{name}@1"))
+    bus.submit(jobs, b"job")
+    worker = clients.worker(jobs)
+    [job] = receive(worker)
+    answer(clients.producer(), job, b"job")
+    settle(worker, job)
+
+    candidate = f"work {jobs} --group workers --operator {name}@2 --replays only --replay-safe --exec cat"
+    stack.callback(brokers.spawn([brokers.program, *candidate.split()], tmp_path / "candidate.log").kill)
+    wait_until(lambda: name in brokers.run("operator", "list"), "the candidate to register")
+    brokers.run("replay", "start", "--source", jobs, "--operator", f"{name}@2", "--name", name, "--wait")
+    assert "retired version 1" in brokers.run("replay", "promote", name, "--canary", "100%")
