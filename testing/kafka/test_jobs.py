@@ -1,5 +1,7 @@
 """Producers that submit jobs, and share consumers as workers. testing/matrix covers each job option."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 from clients import answer, receive, refused, send, settle, stored
 from cluster import TIMEOUT, wait_until
@@ -105,4 +107,10 @@ def test_a_completed_canary_retires_a_share_consumer(brokers, connect, bus, stac
     stack.callback(brokers.spawn([brokers.program, *candidate.split()], tmp_path / "candidate.log").kill)
     wait_until(lambda: name in brokers.run("operator", "list"), "the candidate to register")
     brokers.run("replay", "start", "--source", jobs, "--operator", f"{name}@2", "--name", name, "--wait")
+    # A canary starts only while both versions ask for jobs.
+    with ThreadPoolExecutor() as pool:
+        started = pool.submit(brokers.run, "replay", "promote", name, "--canary", "25%")
+        while not started.done():
+            assert not worker.poll(0.1)
+    started.result()
     assert "retired version 1" in brokers.run("replay", "promote", name, "--canary", "100%")
