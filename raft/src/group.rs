@@ -319,7 +319,13 @@ impl Group {
             rejection = &mut reply => match rejection {
                 Ok(Err(ClientWriteError::ForwardToLeader(to))) => Ok(Err(to)),
                 Ok(Err(other)) => Err(unknown(&other.to_string())),
-                Ok(Ok(_)) | Err(_) => Err(unknown(&stopped(raft).unwrap_or_else(|| "the replica stopped".into()))),
+                // Other threads can append and apply the entry between the polls of the two branches.
+                Ok(applied @ Ok(_)) => {
+                    let (outcome, reply) = oneshot::channel();
+                    outcome.send(applied).ok();
+                    Ok(Ok(Proposal { reply, raft: raft.clone() }))
+                }
+                Err(_) => Err(unknown(&stopped(raft).unwrap_or_else(|| "the replica stopped".into()))),
             },
         }
     }

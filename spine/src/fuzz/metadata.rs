@@ -32,7 +32,7 @@ fn hint(state: &MetadataState, random: &mut Random, message: &str, field: &str) 
         },
         ("TopicConfig", "class") if random.one_in(8) => random.text(&["jobs", "events", "streams", "results"]),
         ("TopicConfig", "results_topic" | "artifacts_of") if random.one_in(8) => random.text(TOPICS),
-        ("TopicConfig", "class" | "results_topic" | "artifacts_of" | "attempts_max")
+        ("TopicConfig", "class" | "results_topic" | "artifacts_of" | "attempts_max" | "partitioner")
         | ("EdgeSpec", "when" | "map" | "key" | "schema" | "results" | "operator" | "job")
         | (_, "topic_id" | "expected_revision" | "rollback_to" | "request_id")
             if !random.one_in(8) =>
