@@ -338,7 +338,11 @@ paths:
     post:
       operationId: publishEvent
       summary: Publish an event
-      parameters: [{ $ref: "#/components/parameters/key" }, { $ref: "#/components/parameters/schema" }, { $ref: "#/components/parameters/header" }]
+      parameters:
+        - { $ref: "#/components/parameters/key" }
+        - { $ref: "#/components/parameters/schema" }
+        - { $ref: "#/components/parameters/header" }
+        - { name: tombstone, in: query, schema: { type: boolean }, description: Deletes the key from a compacted topic. The body must be empty. }
       requestBody: { $ref: "#/components/requestBodies/Payload" }
       responses:
         "201":
@@ -778,6 +782,7 @@ components:
         schema: { type: string }
         outcome: { type: [string, "null"], description: "For a result: succeeded, failed, cancelled, expired or dead-lettered." }
         payload_size: { type: [integer, "null"], description: Null with payload_artifact. }
+        tombstone: { type: boolean, description: "Present if the payload is null, which in a compacted topic deletes the key." }
         payload: { type: string }
         payload_artifact: { type: string, description: "Instead of payload, if that is large and was not loaded. getPayload downloads it." }
         payload_base64: { type: string, description: "Instead of payload, if that is not UTF-8." }

@@ -40,6 +40,12 @@ pub fn first_index(start: Option<LogStart>) -> u64 {
     start.map_or(0, |start| start.index + 1)
 }
 
+/// The first entry that a backup needs in addition to its checkpoint.
+#[must_use]
+pub fn needed_index(partition: &arqon_proto::wire::PartitionBackup) -> u64 {
+    partition.checkpoint.as_ref().map_or(0, |_| partition.checkpoint_index + 1)
+}
+
 /// The extent of `entries`, with which `object` starts. `None` if there are none.
 #[must_use]
 pub fn of_entries(entries: &[Batch], object: ArchiveObject) -> Option<Extent> {

@@ -13,12 +13,14 @@
 //! | `python` | the Python SDK, compared with the Rust SDK and nats-py |
 //! | `scale` | many partitions, restarts, catch-up readers and misbehaving clients |
 //! | `archive` | the cost of archiving to MinIO, and of reading from it |
+//! | `compaction` | the size of a compacted topic, and the cost of a pass |
 //!
 //! The commands share `load` (load generators), `payload`, `cpu`, `disk`, `machine`, `process`, `topics` and
 //! `report`.
 
 mod archive;
 mod circuits;
+mod compaction;
 mod compare;
 mod cpu;
 mod disk;
@@ -64,6 +66,8 @@ enum Command {
     Scale(scale::ScaleArgs),
     /// Measure the cost of archiving to a local MinIO, and of reading from it
     Archive(archive::ArchiveArgs),
+    /// Measure the size of a compacted topic, and the memory and publish latency during a pass
+    Compaction(compaction::CompactionArgs),
     /// Measure how long a producer waits when its leader freezes, dies or shuts down, beside NATS and Kafka
     Failover(failover::FailoverArgs),
     /// Measure throughput, latency and idle cost of circuits
@@ -81,9 +85,9 @@ enum Command {
 impl Command {
     /// Runs the benchmark and returns its report.
     async fn run(self) -> Result<String, String> {
-        // Failover times depend on timeouts rather than on this binary's speed. Its report labels development builds.
+        // Failover times and compacted sizes do not depend on this binary's speed. Their reports label development builds.
         // The comparison with Kafka checks later, because its chosen sides may all use the Java client.
-        if !matches!(self, Self::Failover(_) | Self::Comparison(compare::Comparison::Kafka(_))) {
+        if !matches!(self, Self::Failover(_) | Self::Compaction(_) | Self::Comparison(compare::Comparison::Kafka(_))) {
             release::check_self()?;
         }
         match self {
@@ -94,6 +98,10 @@ impl Command {
             Self::Archive(args) => {
                 let as_json = args.json;
                 archive::run(args).await.map(|table| if as_json { table.json() } else { table.table() })
+            }
+            Self::Compaction(args) => {
+                let as_json = args.json;
+                compaction::run(args).await.map(|table| if as_json { table.json() } else { table.table() })
             }
             Self::Comparison(comparison) => compare::run(comparison).await,
             Self::Failover(args) => {

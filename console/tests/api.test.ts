@@ -50,6 +50,24 @@ before(async () => {
 });
 after(() => cluster.stop());
 
+test("a compacted topic is browsed over its gaps in both directions", async () => {
+  await cluster.arqon(["topic", "create", "table", "--compact"]);
+  for (const key of "abc") await cluster.arqon(["publish", "table", "--key", key], "x\n".repeat(2_000));
+  await call("POST", "/topics/table/events?key=b&tombstone=true");
+  await cluster.arqon(["topic", "compact", "table"]);
+  for (const order of ["oldest", "newest"]) {
+    const seen = [];
+    for (let cursor: string | null = ""; cursor !== null;) {
+      const page: Events = await call<Events>("GET", `/topics/table/events?limit=2&order=${order}&cursor=${cursor}`);
+      seen.push(...page.events.map((event) => event.tombstone ?? event.offset));
+      cursor = page.cursor;
+    }
+    assert.deepEqual(order === "oldest" ? seen : seen.toReversed(), ["1999", "5999", true]);
+  }
+  assert.match((await call("GET", "/topics/table/events/0/7")).message, /removed by compaction/);
+  await cluster.arqon(["topic", "delete", "table", "--yes"]);
+});
+
 test("a script submits a job and waits for its result", async () => {
   await cluster.arqon(["topic", "create", "upper.jobs"]);
   const waiting = await call<Schemas["Job"]>("POST", "/queues/upper.jobs/jobs?id=first&wait=10ms", "early");

@@ -155,6 +155,16 @@ const CONTROLS: &[Control] = &[
         &[Attempt::Simulation(&["--archive"])],
     ),
     bug("archive-gap", "a new leader's first upload skips an entry", &[Attempt::Simulation(&["--archive"])]),
+    bug(
+        "tombstone-dropped-early",
+        "a compaction pass drops new tombstones",
+        &[Attempt::Simulation(&["--compaction", "--basic"]), runs("kill,pause", &["compaction"])],
+    ),
+    bug(
+        "trim-past-base",
+        "a compacted log is trimmed past its surviving records",
+        &[Attempt::Simulation(&["--compaction", "--basic"]), runs("kill,pause", &["compaction"])],
+    ),
 ];
 
 /// Renders the planted bugs and their tests for the results page.

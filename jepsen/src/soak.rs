@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The workload combinations, used in rotation.
-const WORKLOADS: [&[&str]; 10] = [
+const WORKLOADS: [&[&str]; 11] = [
     &["append", "queue"],
     &["producers"],
     &["append", "metadata"],
@@ -34,6 +34,7 @@ const WORKLOADS: [&[&str]; 10] = [
     &["append", "jobs"],
     &["replay"],
     &["append", "rig"],
+    &["append", "compaction"],
 ];
 /// Time limit for a script, including its workload and final read.
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(900);

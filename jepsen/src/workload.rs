@@ -11,6 +11,7 @@
 //!   jobs       delays, priorities, keys, ids, pauses, retries     │  (checked by testing/queue-checks/)
 //!   replay     past jobs rerun on another version                 │
 //!   rig        an exclusive queue: dying gateways, budget, stops  │
+//!   compaction keyed writes, tombstones and frequent passes       │
 //!   metadata   topics created, altered, moved, deleted, listed    │
 //!                                                                 └─ drain: reads every replica to its end
 //! ```
@@ -100,11 +101,13 @@ pub enum Kind {
     Rig,
     /// An idempotent Kafka producer and a consumer group; needs python3 with confluent-kafka.
     Kafka,
+    /// A compacted topic with tombstones, frequent passes and a lagging reader.
+    Compaction,
 }
 
 impl Kind {
     /// All workloads.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Append,
         Self::Producers,
         Self::Queue,
@@ -118,6 +121,7 @@ impl Kind {
         Self::Replay,
         Self::Rig,
         Self::Kafka,
+        Self::Compaction,
     ];
 
     /// The name used on the command line.
@@ -137,6 +141,7 @@ impl Kind {
             Self::Replay => "replay",
             Self::Rig => "rig",
             Self::Kafka => "kafka",
+            Self::Compaction => "compaction",
         }
     }
 
@@ -159,6 +164,7 @@ impl Kind {
             Self::Replay => "replay past jobs on another version of their operator, alongside live jobs",
             Self::Rig => "an exclusive queue with a budget, stops, and gateways that die in mid-pulse",
             Self::Kafka => "an idempotent Kafka producer and a consumer group; needs python3 with confluent-kafka",
+            Self::Compaction => "a compacted topic with tombstones, frequent passes and a lagging reader",
         }
     }
 
@@ -169,6 +175,7 @@ impl Kind {
             Self::Composed => Some(arqon_queue_checks::Kind::Composed),
             Self::Replay => Some(arqon_queue_checks::Kind::Replay),
             Self::Rig => Some(arqon_queue_checks::Kind::Rig),
+            Self::Compaction => Some(arqon_queue_checks::Kind::Compaction),
             _ => None,
         }
     }
@@ -190,6 +197,8 @@ pub(crate) const SOURCE_TOPIC: &str = "jepsen.circuit";
 const DERIVED_TOPIC: &str = "jepsen.circuit.derived";
 /// The topic of [`Kind::Group`].
 const GROUP_TOPIC: &str = "jepsen.group";
+/// The topic of [`Kind::Compaction`].
+pub(crate) const COMPACTED_TOPIC: &str = "jepsen.compacted";
 
 /// The topics of [`Kind::Jobs`], [`Kind::Composed`], [`Kind::Replay`] and [`Kind::Rig`].
 const JOB_OPTIONS_TOPIC: &str = "jepsen.promised.jobs";
@@ -244,6 +253,7 @@ impl Setup {
             Kind::Replay => &[REPLAYED_TOPIC],
             Kind::Rig => &[RIG_TOPIC],
             Kind::Kafka => &[KAFKA_TOPIC],
+            Kind::Compaction => &[COMPACTED_TOPIC],
         };
         topics.iter().map(|topic| (*topic).to_owned()).collect()
     }
@@ -471,7 +481,7 @@ impl Workload {
             Kind::Circuit => circuit::start(&shared, &control, &mut tasks).await?,
             Kind::Group => consumers = Some(Consumers::Members(group::start(&shared, &mut tasks)?)),
             Kind::Kafka => consumers = Some(Consumers::Kafka(kafka::start(&shared, &mut tasks).await?)),
-            Kind::Jobs | Kind::Composed | Kind::Replay | Kind::Rig => {}
+            Kind::Jobs | Kind::Composed | Kind::Replay | Kind::Rig | Kind::Compaction => {}
         }
         Ok(Self { kind, shared, tasks, consumers })
     }

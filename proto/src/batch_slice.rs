@@ -1,10 +1,10 @@
-//! Slices a batch into smaller batches, for a worker that gets only some of its jobs.
+//! Slices a batch into smaller batches, for a worker that gets only some of its jobs, and for compaction.
 
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 
-use crate::{Batch, BatchKind, Compression, Offset, RecordCursor, StampIndex};
+use crate::{Batch, BatchKind, Compression, DecodeError, Offset, RecordCursor, RecordRef, StampIndex};
 
 /// The overhead of an extra batch is about that of sending this many unwanted bytes.
 const GAP_SIZE_MIN: usize = 2 << 10;
@@ -32,23 +32,54 @@ impl Batch {
             return None;
         }
         let mut encoded = BytesMut::new();
-        let part = |run: Run| {
-            let records = self.records.slice(run.bytes);
-            let mut header = self.header.clone();
-            header.base_offset.0 += run.records.start as u64;
-            header.base_sequence += if header.has_producer() { run.records.start as u64 } else { 0 };
-            header.record_count = run.records.len() as u32;
-            header.records_size = records.len() as u32;
-            header.records_size_plain = header.records_size;
-            header.records_crc = crc32fast::hash(&records);
-            let mut part = Self { header, stamps: Bytes::new(), records };
-            if let Some(stamps) = stamps {
-                stamps.encode_part(run.records, &mut encoded);
-                part.set_stamps(encoded.split().freeze());
+        Some(runs.into_iter().map(|run| self.slice(run, stamps, &mut encoded)).collect())
+    }
+
+    /// Calls `emit` with the records that `keep` selects by offset, as uncompressed batches of consecutive records. A
+    /// batch ends once it has `size` bytes of records. Records keep their offsets, times, sequences and stamps.
+    ///
+    /// # Errors
+    /// The records or stamps are malformed.
+    pub fn filter(
+        &self,
+        size: usize,
+        mut keep: impl FnMut(u64, &RecordRef<'_>) -> bool,
+        emit: impl FnMut(Self),
+    ) -> Result<(), DecodeError> {
+        let (plain, stamps) = (self.decompressed()?, StampIndex::new(&self.stamps, self.header.record_count)?);
+        let (mut cursor, mut runs) = (RecordCursor::new(&plain)?, Vec::<Run>::new());
+        for index in 0.. {
+            let begin = cursor.position();
+            let Some((record, _)) = cursor.read()? else { break };
+            if !keep(self.header.base_offset.0 + index as u64, &record) {
+                continue;
             }
-            part
-        };
-        Some(runs.into_iter().map(part).collect())
+            match runs.last_mut().filter(|last| last.records.end == index && last.bytes.len() < size) {
+                Some(last) => (last.records.end, last.bytes.end) = (index + 1, cursor.position()),
+                None => runs.push(Run { records: index..index + 1, bytes: begin..cursor.position() }),
+            }
+        }
+        let mut encoded = BytesMut::new();
+        runs.into_iter().map(|run| plain.slice(run, stamps.as_ref(), &mut encoded)).for_each(emit);
+        Ok(())
+    }
+
+    /// `encoded` is a buffer for the stamps.
+    fn slice(&self, run: Run, stamps: Option<&StampIndex>, encoded: &mut BytesMut) -> Self {
+        let records = self.records.slice(run.bytes);
+        let mut header = self.header.clone();
+        header.base_offset.0 += run.records.start as u64;
+        header.base_sequence += if header.has_producer() { run.records.start as u64 } else { 0 };
+        header.record_count = run.records.len() as u32;
+        header.records_size = records.len() as u32;
+        header.records_size_plain = header.records_size;
+        header.records_crc = crc32fast::hash(&records);
+        let mut part = Self { header, stamps: Bytes::new(), records };
+        if let Some(stamps) = stamps {
+            stamps.encode_part(run.records, encoded);
+            part.set_stamps(encoded.split().freeze());
+        }
+        part
     }
 
     /// The runs that cover the records at `offsets`. Gaps of less than `gap_size_min` bytes are included.

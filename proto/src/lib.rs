@@ -43,6 +43,7 @@
 mod artifact;
 mod batch;
 mod batch_slice;
+mod compaction;
 mod compression;
 mod error;
 mod frame;
@@ -91,6 +92,7 @@ pub use artifact::{
     BadArtifactName, PAST_ARTIFACTS_HEADER, artifacts_topic_of, digest_text, named_artifacts,
 };
 pub use batch::{BATCH_HEADER_SIZE, Batch, BatchKind, Compression, FORMAT_VERSION, Header, chain_start};
+pub use compaction::{TOMBSTONE_EXTENSION, is_tombstone};
 pub use error::{DecodeError, code_name};
 pub use frame::{decode_frame, encode_frame, encode_frame_of, frame_client, frame_size};
 pub use frame_buffer::FrameBuffer;
@@ -137,8 +139,8 @@ pub use token::{
 #[cfg(feature = "server")]
 pub use verdicts::VerdictSums;
 pub use version::{
-    CLIENT_VERSIONS, FORMAT_ARCHIVE, FORMAT_ARTIFACTS, FORMAT_CANARIES, FORMAT_CIRCUITS, FORMAT_IDENTITY, FORMAT_JOBS,
-    FORMAT_KAFKA, FORMAT_NEWEST, FORMAT_OPEN_PULSES, FORMAT_OUTCOMES, FORMAT_POLICIES, FORMAT_QUOTAS, FORMAT_RETRIES,
-    FORMAT_RIGS, FORMAT_SCHEDULES, FORMAT_ZONES, PEER_VERSIONS, VersionRange,
+    CLIENT_VERSIONS, FORMAT_ARCHIVE, FORMAT_ARTIFACTS, FORMAT_CANARIES, FORMAT_CIRCUITS, FORMAT_COMPACTION,
+    FORMAT_IDENTITY, FORMAT_JOBS, FORMAT_KAFKA, FORMAT_NEWEST, FORMAT_OPEN_PULSES, FORMAT_OUTCOMES, FORMAT_POLICIES,
+    FORMAT_QUOTAS, FORMAT_RETRIES, FORMAT_RIGS, FORMAT_SCHEDULES, FORMAT_ZONES, PEER_VERSIONS, VersionRange,
 };
 pub use work_request_id::{RetryLayer, WorkRequestId};

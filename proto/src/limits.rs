@@ -166,6 +166,12 @@ pub const RETENTION_MS_DEFAULT: u64 = 7 * 24 * 3_600_000;
 pub const PARTITION_COUNT_MAX: u32 = 1_000;
 /// Topic, group, tenant, worker and operator names.
 pub const NAME_SIZE_MAX: usize = 200;
+/// Default of the longest time between two compaction passes of a partition that has work, in milliseconds.
+pub const COMPACTION_DELAY_MS_DEFAULT: u64 = 24 * 3_600_000;
+/// Default of how long a tombstone stays after its first compaction pass, in milliseconds.
+pub const TOMBSTONE_MS_DEFAULT: u64 = 24 * 3_600_000;
+/// Memory for the keys of a compaction pass, in bytes. With more keys, it reads the log several times.
+pub const COMPACTION_KEYS_SIZE_MAX: usize = 128 << 20;
 /// Producer deduplication scopes per partition. The least recently used is evicted.
 pub const PRODUCER_COUNT_MAX: usize = 100_000;
 /// An idle deduplication scope expires after this many milliseconds, measured in batch time.

@@ -112,6 +112,7 @@ needs! {
     CreateTopicRequest(request) => create_need(request.config.as_ref()),
     DeleteTopicRequest(request) => Need::Topic(Verb::Admin, &request.topic),
     AlterTopicRequest(request) => Need::Topic(Verb::Admin, &request.topic),
+    CompactTopicRequest(request) => Need::Topic(Verb::Admin, &request.topic),
     TrimTopicRequest(request) => Need::Topic(Verb::Admin, &request.topic),
     DeleteGroupRequest(request) => Need::Group(Verb::Admin, &request.topic, &request.group),
     ListConsumerGroupsRequest(request) => Need::AnyOfTopic(&request.topic),

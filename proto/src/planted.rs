@@ -59,11 +59,15 @@ pub enum Bug {
     ArchiveGap,
     /// Releasing a rig drops its unreported pulse, so an emergency stop reports silence while the hardware is on.
     ForgetsOpenPulse,
+    /// A compaction pass drops new tombstones, so a reader that has seen the value never learns of its deletion.
+    TombstoneDroppedEarly,
+    /// The log of a compacted partition is trimmed past the entries of its base.
+    TrimPastBase,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 23] = [
         Self::AckBeforeFlush,
         Self::NoSharedFlush,
         Self::CutAtDamage,
@@ -85,6 +89,8 @@ impl Bug {
         Self::TrimBeforeUpload,
         Self::ArchiveGap,
         Self::ForgetsOpenPulse,
+        Self::TombstoneDroppedEarly,
+        Self::TrimPastBase,
     ];
 
     /// As it is written in [`BUG_VARIABLE`].
@@ -112,6 +118,8 @@ impl Bug {
             Self::TrimBeforeUpload => "trim-before-upload",
             Self::ArchiveGap => "archive-gap",
             Self::ForgetsOpenPulse => "forgets-open-pulse",
+            Self::TombstoneDroppedEarly => "tombstone-dropped-early",
+            Self::TrimPastBase => "trim-past-base",
         }
     }
 }
@@ -145,6 +153,9 @@ pub const CRASH_POINTS: &[&str] = &[
     "retention-checkpoint",
     "purge-in-manifest",
     "purge-removed",
+    // A compaction pass.
+    "base-part-written",
+    "base-installed",
     // Moving purged segment files into the pool.
     "retire-renamed",
     "retire-removed",

@@ -10,7 +10,7 @@ pub const CLIENT_VERSIONS: VersionRange = VersionRange::new(1, 1);
 pub const PEER_VERSIONS: VersionRange = VersionRange::new(1, 2);
 
 /// The newest cluster format. `arqon cluster finish-upgrade` raises a cluster's format once every node supports it.
-pub const FORMAT_NEWEST: u32 = 16;
+pub const FORMAT_NEWEST: u32 = 17;
 /// From this format on, anything that outlives a topic refers to it by id, and queues have their own ids.
 pub const FORMAT_IDENTITY: u32 = 2;
 /// Since this format there are circuits and consumer groups.
@@ -41,6 +41,8 @@ pub const FORMAT_CANARIES: u32 = 14;
 pub const FORMAT_ZONES: u32 = 15;
 /// Adds Kafka groups and listeners, the partitioner of a topic, and events topics under any name.
 pub const FORMAT_KAFKA: u32 = 16;
+/// Adds compacted topics.
+pub const FORMAT_COMPACTION: u32 = 17;
 
 /// The inclusive range of versions that one side supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -244,7 +244,7 @@ impl Client {
         list_offsets(self.router(), topic, partition, from, None, ExpectedTopic::default()).await
     }
 
-    /// Sends one wire-level fetch, to the leader unless `any_replica` is set.
+    /// Sends one wire-level fetch, to the leader unless `any_replica` is set. A compacted topic needs `accepts_gaps`.
     ///
     /// # Errors
     /// `OFFSET_OUT_OF_RANGE`, unknown topic or partition, missing permission, corrupt data, or timeout.

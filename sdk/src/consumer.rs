@@ -42,7 +42,8 @@ pub struct ConsumerOptions {
     pub partitions: Option<Vec<u32>>,
     /// Read the records applied by the replica on this node instead of reading from the leader (TCP only).
     pub any_replica_of: Option<u64>,
-    /// Stop at the end offset that each partition had when the consumer started.
+    /// Stop at the end offset that each partition had when the consumer started. If compaction passes that offset
+    /// meanwhile, the consumer reads on to the end of the compacted events, so that it misses no key.
     pub stop_at_end: bool,
     /// Fetch size in bytes. Two fetches per partition are prefetched.
     pub bytes_max: u32,
@@ -64,7 +65,7 @@ impl Default for ConsumerOptions {
     }
 }
 
-/// Reads one topic, in order within each partition and without gaps or duplicates.
+/// Reads one topic, in order within each partition and without duplicates. Only compaction leaves gaps.
 ///
 /// Partitions added later are read too, unless [`ConsumerOptions::partitions`] is set, and per-key order is preserved
 /// across the change. After a server failure, the consumer waits and resumes where it stopped.

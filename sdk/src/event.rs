@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use arqon_proto::{
     Batch, DecodeError, EventType, JOB_ID_HEADER, LARGE_PAYLOAD_HEADER, RecordCursor, RecordParts, StampIndex,
-    StampView, may_have_causes, wire,
+    StampView, TOMBSTONE_EXTENSION, may_have_causes, wire,
 };
 use bytes::Bytes;
 use uuid::Builder;
@@ -80,6 +80,12 @@ impl Event {
         if self.payload.is_empty() { self.headers.get(LARGE_PAYLOAD_HEADER).map(String::as_str) } else { None }
     }
 
+    /// Whether the payload is null, which in a compacted topic deletes the key. An empty payload is a value.
+    #[must_use]
+    pub fn is_tombstone(&self) -> bool {
+        self.payload.is_empty() && self.headers.contains_key(TOMBSTONE_HEADER)
+    }
+
     /// The version of the operator that produced this result, if a registered operator did.
     #[must_use]
     pub fn operator_version(&self) -> Option<&str> {
@@ -111,6 +117,10 @@ impl From<Event> for wire::Event {
 
 const TRACEPARENT: &str = "traceparent";
 
+/// Marks an [`Event`] or [`NewEvent`] with an empty payload as a tombstone, so a copy with the same headers is one too.
+/// It is stored as a null payload, never as a header.
+pub const TOMBSTONE_HEADER: &str = "arqonbus-tombstone";
+
 /// An event to be published.
 ///
 /// ```
@@ -124,7 +134,8 @@ pub struct NewEvent {
     ///
     /// A producer remembers its last 16,384 ids. Sending one of them again writes nothing and returns the original
     /// receipt. Without an id, an identical event is deduplicated only after an `UNKNOWN_OUTCOME`: while the producer
-    /// is still resolving the outcome, and for one minute afterwards.
+    /// is still resolving the outcome, and for one minute afterwards. In a compacted topic it never is, because it
+    /// may set a key back to an earlier value.
     pub id: Option<[u8; 16]>,
     /// Schema name with a version, as in `arqonbus.nvm.job.v1`, or empty.
     pub schema: String,
@@ -144,6 +155,11 @@ impl NewEvent {
     /// An event with `payload` and nothing else.
     pub fn new(payload: impl Into<Bytes>) -> Self {
         Self { payload: payload.into(), ..Self::default() }
+    }
+
+    /// An event with a null payload, which deletes `key` from a compacted topic.
+    pub fn tombstone(key: impl Into<Bytes>) -> Self {
+        Self::default().key(key).header(TOMBSTONE_HEADER, "true")
     }
 
     /// Sets the schema's name.
@@ -225,6 +241,14 @@ impl NewEvent {
             let others = self.headers.iter().filter(|(name, _)| name != TRACEPARENT).cloned();
             traced = others.chain([(TRACEPARENT.to_owned(), self.traceparent.clone())]).collect();
             record.headers = &traced;
+        }
+        let stored: Vec<_>;
+        if record.headers.iter().any(|(name, _)| name == TOMBSTONE_HEADER) {
+            stored = record.headers.iter().filter(|(name, _)| name != TOMBSTONE_HEADER).cloned().collect();
+            record.headers = &stored;
+            if self.payload.is_empty() {
+                record.extension = TOMBSTONE_EXTENSION;
+            }
         }
         record.check().map_err(|error| invalid_event(error, record.headers))?;
         Ok(with(record))
@@ -355,9 +379,12 @@ impl Events {
         for (name, value) in record.headers() {
             if name == TRACEPARENT {
                 event.traceparent = value.to_owned();
-            } else {
+            } else if name != TOMBSTONE_HEADER {
                 event.headers.insert(name.to_owned(), value.to_owned());
             }
+        }
+        if record.is_tombstone() {
+            event.headers.insert(TOMBSTONE_HEADER.to_owned(), "true".to_owned());
         }
         Ok(event)
     }

@@ -85,7 +85,7 @@ pub use credentials::Credentials;
 #[doc(hidden)]
 pub use credentials::warn_if_public;
 pub use error::Error;
-pub use event::{Event, NewEvent};
+pub use event::{Event, NewEvent, TOMBSTONE_HEADER};
 pub use job_scope::JobScope;
 pub use jobs::{
     dead_letters::DeadLetters,
@@ -107,7 +107,7 @@ pub use producer::{
 };
 pub use silence::{HookGuard, SilenceHook};
 pub use streams::{StreamItem, StreamOptions, StreamReader, StreamReaderOptions, StreamWriter};
-pub use topic::{QueueOptions, TopicOptions};
+pub use topic::{CompactedTopicOptions, QueueOptions, TopicOptions};
 pub use transport::fetch::Fetched;
 #[doc(hidden)]
 #[expect(deprecated, reason = "the old name stays available")]

@@ -189,6 +189,7 @@ struct Inner {
     layouts: Arc<Layouts>,
     /// The cluster format version at the last lookup; `None` if this is not a jobs topic.
     jobs_format: Option<AtomicU32>,
+    is_compacted: bool,
 }
 
 impl Drop for Inner {
@@ -233,7 +234,8 @@ impl Producer {
         }
         let holds_jobs = description.class == TopicClass::Jobs.name();
         let jobs_format = holds_jobs.then(|| AtomicU32::new(description.format));
-        Ok(Self { inner: Arc::new(Inner { router, results, layouts, jobs_format }), store: None })
+        let is_compacted = description.compaction.is_some();
+        Ok(Self { inner: Arc::new(Inner { router, results, layouts, jobs_format, is_compacted }), store: None })
     }
 
     pub(crate) fn with_store(self, store: StorePayload) -> Self {
@@ -319,6 +321,11 @@ impl Producer {
     }
 
     async fn queue(&self, event: &NewEvent) -> Result<Delivery, Error> {
+        // The broker would reject the whole batch.
+        if self.inner.is_compacted && event.key.is_empty() {
+            let reason = format!("is missing; {} is compacted, so every event needs one", self.shared().topic);
+            return Err(Error::invalid("key", reason));
+        }
         if event.has_job_options() {
             self.check_job_options(event).await?;
         }
@@ -343,6 +350,7 @@ impl Producer {
     fn add(&self, event: &NewEvent, record: &RecordParts<'_>, permit: SemaphorePermit<'_>) -> Result<Delivery, Error> {
         let (layouts, shared) = (&self.inner.layouts, self.shared());
         if event.id.is_none()
+            && !self.inner.is_compacted
             && let Some(delivery) = shared.dedup.join(record, shared.request_timeout)
         {
             return Ok(delivery);

@@ -31,6 +31,59 @@ pub struct QueueOptions {
     pub results_topic: Option<String>,
 }
 
+/// Settings for [`crate::Client::create_compacted_topic`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CompactedTopicOptions {
+    /// Number of partitions. It cannot change.
+    pub partitions: u32,
+    /// As [`TopicOptions::replication`].
+    pub replication: Option<u32>,
+    /// Also deletes the keys that were not written for this long.
+    pub retention: Option<Duration>,
+    /// Also deletes the oldest keys of a partition that exceeds this many bytes.
+    pub retention_size: Option<u64>,
+    /// The longest time between compaction passes. `None` means one day.
+    pub compaction_delay: Option<Duration>,
+    /// Newer events are not compacted.
+    pub compaction_lag: Duration,
+    /// How long a tombstone stays after its first pass. `None` means one day.
+    pub tombstone_retention: Option<Duration>,
+}
+
+impl Default for CompactedTopicOptions {
+    /// One partition, and each key kept until it is deleted.
+    fn default() -> Self {
+        Self {
+            partitions: 1,
+            replication: None,
+            retention: None,
+            retention_size: None,
+            compaction_delay: None,
+            compaction_lag: Duration::ZERO,
+            tombstone_retention: None,
+        }
+    }
+}
+
+impl CompactedTopicOptions {
+    /// The compaction settings in their wire form.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn compaction(&self) -> wire::Compaction {
+        // On the wire 0 selects a default.
+        let stated = |time: Option<Duration>| time.map_or(0, |time| millis(time).max(1));
+        wire::Compaction {
+            delay_ms: stated(self.compaction_delay),
+            tombstone_ms: stated(self.tombstone_retention),
+            lag_ms: millis(self.compaction_lag),
+        }
+    }
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
 impl Default for TopicOptions {
     /// One partition, and events kept for 7 days.
     fn default() -> Self {
@@ -60,7 +113,6 @@ impl TopicOptions {
     }
 
     pub(crate) fn config(&self, name: &str) -> wire::TopicConfig {
-        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         wire::TopicConfig {
             name: name.to_owned(),
             partitions: self.partitions,

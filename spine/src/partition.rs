@@ -40,7 +40,7 @@ mod term;
 #[expect(clippy::disallowed_types, reason = "the tests assert the error codes that clients receive")]
 mod tests;
 
-use self::log::{BackupSteps, Uploader};
+use self::log::{BackupSteps, Compactor, Uploader};
 use self::{
     log::{Submitter, result_search},
     queue::{Joins, ScheduleRunner, release_joins},
@@ -51,7 +51,10 @@ use std::sync::{Arc, Mutex};
 
 use arqon_proto::{Batch, GroupId, LARGE_PAYLOAD_LABEL, Offset, PartitionId, TopicClass, labels_in, wire};
 use arqon_raft::{Group, GroupSpec, Host, OpenError};
-use futures_util::{FutureExt, future::join4, future::join5};
+use futures_util::{
+    FutureExt,
+    future::{OptionFuture, join4, join5},
+};
 use tokio::{sync::watch, task::JoinHandle};
 
 #[cfg(test)]
@@ -103,6 +106,7 @@ struct Parts {
     reader: Reader,
     retention: Arc<Retention>,
     uploader: Arc<Uploader>,
+    compactor: Arc<Compactor>,
     backup: BackupSteps,
     holds: Arc<Holds>,
     size_limits: Arc<SizeLimits>,
@@ -123,6 +127,7 @@ impl Parts {
         let size_limits = Arc::new(SizeLimits::new(replica.clone(), holds.clone()));
         let retention = Arc::new(Retention::new(replica.clone(), holds.clone()));
         let uploader = Arc::new(Uploader::new(replica.clone(), holds.clone()));
+        let compactor = Arc::new(Compactor::new(replica.clone(), retention.clone()));
         let policies = Arc::new(PolicyGate::new(replica.clone()));
         let consumer_groups = Arc::new(ConsumerGroups::new(replica.clone()));
         let circuits = Circuits::new(replica.clone());
@@ -135,7 +140,7 @@ impl Parts {
         let leader_tasks = term::in_each_term(replica.clone(), submissions.downgrade(), closed.clone(), {
             let (replica, size_limits, policies) = (replica.clone(), size_limits.clone(), policies.clone());
             let (circuits, consumer_groups, uploader) = (circuits.clone(), consumer_groups.clone(), uploader.clone());
-            let (queue, retention) = (queue.clone(), retention.clone());
+            let (queue, retention, compactor) = (queue.clone(), retention.clone(), compactor.clone());
             move |leading| {
                 let circuits = circuits.clone().run(leading.clone());
                 let consumers = consumer_groups.clone().run(leading.clone());
@@ -160,13 +165,14 @@ impl Parts {
                 let artifacts = artifacts.clone().run();
                 let uploads = uploader.clone().run(leading.clone());
                 let expiry = retention.clone().expire_batches(leading.clone());
+                let compaction = replica.is_compacted().then(|| compactor.clone().run(leading.clone()).boxed());
                 let metadata = MetadataSync::new(replica.clone(), leading).run();
                 Box::pin(
                     join5(
-                        join4(metadata, artifacts, uploads, expiry),
+                        join5(metadata, artifacts, uploads, expiry, OptionFuture::from(compaction)),
                         circuits,
                         consumers,
-                        futures_util::future::OptionFuture::from(jobs),
+                        OptionFuture::from(jobs),
                         replays,
                     )
                     .map(drop),
@@ -191,6 +197,7 @@ impl Parts {
             edge_sink: EdgeSink::new(replica.clone(), submissions.clone(), policies),
             backup: BackupSteps::new(replica.clone(), retention.clone(), uploader.clone()),
             uploader,
+            compactor,
             replica,
             submissions,
             retention,
@@ -297,6 +304,7 @@ impl Partition {
             layouts,
             partition_count_min,
             archive,
+            compaction: self.parts.compactor.status(),
             holders,
             refuses,
             dropped_unworked,
@@ -359,7 +367,7 @@ impl Partition {
 
     /// The first retained offset.
     pub(crate) fn log_start(&self) -> Offset {
-        self.replica().log_start()
+        self.replica().first_offset()
     }
 
     /// The term in which this replica leads and takes writes.
@@ -391,13 +399,18 @@ impl Partition {
     pub async fn trim(&self, before: TrimBefore, only_check: bool) -> Result<Offset, Error> {
         self.parts.retention.trim(&self.parts.submissions, before, only_check).await
     }
+
+    /// Starts or awaits a compaction pass.
+    pub(crate) async fn compact(&self, request: &wire::CompactRequest) -> Result<wire::CompactTopicResponse, Error> {
+        self.parts.compactor.request(&self.parts.submissions.downgrade(), request.ticket).await
+    }
 }
 
 // The archive and backups.
 impl Partition {
     /// Runs one step of a backup.
     pub(crate) async fn back_up(&self, request: &wire::ReadBackupRequest) -> Result<wire::BackupPart, Error> {
-        self.parts.backup.run(&self.parts.submissions.downgrade(), request.step).await
+        self.parts.backup.run(&self.parts.submissions.downgrade(), request).await
     }
 
     /// `None` if the partition is not archived.

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from arqonbus import BusClient
 from arqonbus.local import find_program
-from cluster import TIMEOUT, Cluster
+from cluster import TIMEOUT, Cluster, wait_until
 
 ROOT = Path(__file__).parents[2]
 
@@ -19,6 +19,20 @@ def output_of(*command, timeout=TIMEOUT, **options):
     done = subprocess.run(command, capture_output=True, text=True, timeout=timeout, check=False, **options)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
+
+
+def java_with(project, directory):
+    """The command that runs Java with the dependencies of a Maven project."""
+    file = directory / "classpath"
+    output_of("mvn", "-q", "-B", "dependency:build-classpath", f"-Dmdep.outputFile={file}", cwd=project, timeout=600)
+    return ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", file.read_text()]
+
+
+def wait_for_line(process, log, text):
+    """Returns the log of a running process once it contains `text`."""
+    wait_until(lambda: process.poll() is not None or text in log.read_text(), f"{text!r} in {log}")
+    assert process.poll() is None, log.read_text()[-5000:]
+    return log.read_text()
 
 
 class Brokers(Cluster):

@@ -5,18 +5,19 @@ from contextlib import ExitStack, contextmanager
 from functools import cached_property
 
 import pytest
-from cluster import TIMEOUT
+from cluster import TIMEOUT, wait_until
 from confluent_kafka import (
     OFFSET_BEGINNING,
     AcknowledgeType,
     Consumer,
     ConsumerGroupTopicPartitions,
+    KafkaError,
     KafkaException,
     Producer,
     ShareConsumer,
     TopicPartition,
 )
-from confluent_kafka.admin import AdminClient, NewTopic, OffsetSpec
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic, OffsetSpec
 
 
 class Clients(ExitStack):
@@ -75,6 +76,28 @@ class Clients(ExitStack):
             consumer.assign([TopicPartition(topic, 0, offset)])
             return receive(consumer, count)
 
+    def partitions(self, topic):
+        return self.admin.list_topics(timeout=TIMEOUT).topics[topic].partitions
+
+    def leader(self, topic):
+        """The node that leads the first partition."""
+        return wait_until(lambda: max(self.partitions(topic)[0].leader, 0), f"a leader of {topic}")
+
+    def read_all(self, topic):
+        """The records of all partitions, up to their ends."""
+        records, unfinished, deadline = [], set(self.partitions(topic)), time.monotonic() + TIMEOUT
+        with self.consumer(enable_partition_eof=True) as consumer:
+            consumer.assign([TopicPartition(topic, index, OFFSET_BEGINNING) for index in unfinished])
+            while unfinished:
+                assert time.monotonic() < deadline, f"partitions {unfinished} of {topic} were not read to the end"
+                for message in consumer.consume(1000, 0.1):
+                    if message.error() and message.error().code() == KafkaError._PARTITION_EOF:
+                        unfinished.discard(message.partition())
+                    else:
+                        check(message.error())
+                        records.append(message)
+        return records
+
     def offset(self, topic, spec=None):
         return result(self.admin.list_offsets({TopicPartition(topic, 0): spec or OffsetSpec.latest()})).offset
 
@@ -110,6 +133,20 @@ def refused(code, text=None):
     assert raised.value.args[0].name() == code, raised.value
 
 
+def settings_of(kafka, topic):
+    entries = result(kafka.admin.describe_configs([ConfigResource("topic", topic)]))
+    return {key: entry.value for key, entry in entries.items()}
+
+
+def alter(kafka, topic, changes):
+    """A change is a value to set, or the name of an operation with its value."""
+    entries = []
+    for key, change in changes.items():
+        operation, value = ("SET", change) if isinstance(change, str) else change
+        entries.append(ConfigEntry(key, value, incremental_operation=AlterConfigOpType[operation]))
+    result(kafka.admin.incremental_alter_configs([ConfigResource("topic", topic, incremental_configs=entries)]))
+
+
 def send(producer, topic, *records):
     """Returns the records as they were acknowledged."""
     reports = []
@@ -136,6 +173,17 @@ def receive(consumer, count=1):
 
 def values(messages):
     return [message.value() for message in messages]
+
+
+def latest(records):
+    """The last value of each key that is not deleted."""
+    last = {record.key(): record.value() for record in records}
+    return {key.decode(): value.decode() for key, value in last.items() if value is not None}
+
+
+def written_count(records):
+    """How many records a topic has ever had, given all that it has now."""
+    return sum({record.partition(): record.offset() + 1 for record in records}.values())
 
 
 def answer(producer, job, value, **headers):

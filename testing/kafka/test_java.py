@@ -6,20 +6,13 @@ import shlex
 import subprocess
 
 import pytest
-from brokers import ROOT, output_of
+from brokers import ROOT, java_with
 from clients import receive, stored
 from cluster import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.full
 
 GROUPS = "consumer.group.ConsumerGroupCommand"
-
-
-def java_with(project, directory):
-    """The command that runs Java with the dependencies of a Maven project."""
-    file = directory / "classpath"
-    output_of("mvn", "-q", "-B", "dependency:build-classpath", f"-Dmdep.outputFile={file}", cwd=project, timeout=600)
-    return ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", file.read_text()]
 
 
 @pytest.fixture(scope="module")

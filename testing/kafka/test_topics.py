@@ -1,19 +1,9 @@
 """Topic administration."""
 
 import pytest
-from clients import refused, result, values
+from clients import alter, refused, result, settings_of, values
 from cluster import TIMEOUT, wait_until
-from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, NewTopic
-
-
-def settings(kafka, topic):
-    entries = result(kafka.admin.describe_configs([ConfigResource("topic", topic)]))
-    return {key: entry.value for key, entry in entries.items()}
-
-
-def alter(kafka, topic, key, value):
-    entry = ConfigEntry(key, value, incremental_operation=AlterConfigOpType.SET)
-    result(kafka.admin.incremental_alter_configs([ConfigResource("topic", topic, incremental_configs=[entry])]))
+from confluent_kafka.admin import NewPartitions, NewTopic
 
 
 def test_the_cluster_lists_its_three_brokers(kafka, brokers):
@@ -30,12 +20,12 @@ def test_a_topic_is_created_altered_grown_and_deleted(kafka, name):
     with refused("TOPIC_ALREADY_EXISTS"):
         kafka.create(name)
 
-    alter(kafka, name, "compression.type", "zstd")
+    alter(kafka, name, {"compression.type": "zstd"})
     expected = {"retention.ms": "3600000", "compression.type": "zstd", "arqonbus.partitioner": "murmur2"}
-    wait_until(lambda: settings(kafka, name).items() >= expected.items(), "the new setting")
+    wait_until(lambda: settings_of(kafka, name).items() >= expected.items(), "the new setting")
     for key, value in ("cleanup.policy", "compact"), ("arqonbus.partitioner", "xxh3"):
         with refused("INVALID_CONFIG", key):
-            alter(kafka, name, key, value)
+            alter(kafka, name, {key: value})
 
     result(kafka.admin.create_partitions([NewPartitions(name, 2)]))
     wait_until(lambda: [len(it.replicas) for it in topics()[name].partitions.values()] == [3, 3], "the new partition")
@@ -51,7 +41,8 @@ def test_a_topic_is_created_altered_grown_and_deleted(kafka, name):
 @pytest.mark.parametrize(
     ("key", "value"),
     [
-        ("cleanup.policy", "compact"),
+        ("cleanup.policy", "compact,shred"),
+        ("delete.retention.ms", "-1"),
         ("message.timestamp.type", "LogAppendTime"),
         ("min.insync.replicas", "3"),
         ("unclean.leader.election.enable", "true"),
@@ -84,4 +75,4 @@ def test_a_created_topic_holds_events_whatever_its_name(kafka, name, suffix):
     kafka.create(topic)
     kafka.write(topic, b"row")
     assert values(kafka.read(topic, 1)) == [b"row"]
-    assert settings(kafka, topic)["arqonbus.class"] == "events"
+    assert settings_of(kafka, topic)["arqonbus.class"] == "events"

@@ -59,6 +59,17 @@ def console(run):
     direct(run)
 
 
+def apply_circuit(run, edges):
+    manifest = {
+        "apiVersion": "arqonbus/v1",
+        "kind": "Circuit",
+        "metadata": {"name": run.name},
+        "spec": {"edges": edges},
+    }
+    (run.directory / "circuit.yaml").write_text(json.dumps(manifest))
+    run.arqon("circuit", "apply", "-f", run.directory / "circuit.yaml")
+
+
 def edge(run, mapped=None):
     """The jobs pass one edge before they run, and the results of the first queue another."""
     source, target, notes = run.jobs, f"{run.name}-next", f"{run.name}.notes"
@@ -70,14 +81,7 @@ def edge(run, mapped=None):
         {"name": "jobs", "from": source, "to": f"{target}.jobs", "job_options": "keep", "start": "earliest"} | mapping,
         {"name": "results", "from": run.results, "to": notes, "start": "earliest"} | mapping,
     ]
-    manifest = {
-        "apiVersion": "arqonbus/v1",
-        "kind": "Circuit",
-        "metadata": {"name": run.name},
-        "spec": {"edges": edges},
-    }
-    (run.directory / "circuit.yaml").write_text(json.dumps(manifest))
-    run.arqon("circuit", "apply", "-f", run.directory / "circuit.yaml")
+    apply_circuit(run, edges)
     run.submit_all()
     run.work(partial(workers.operator, group="first"))
     run.wait_until(lambda: run.admin.offset_at(notes, 0, "latest") == run.job_count)
@@ -265,5 +269,6 @@ class Clusters(ExitStack):
         with (directory / "data/node-1.toml").open("a") as config:
             config.write('\n[archive]\nurl = "../archive"\nbackup_interval_ms = 1000\nlocal_retention_ms = 1\n')
         self.archived = self.enter_context(LocalBus(directory / "data"))
+        self.archive = directory / "archive"
         # With this quota, the active segments leave the disk too.
         self.archived.run("quota", "set", "--stored-bytes", "1GB")

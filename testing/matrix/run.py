@@ -54,7 +54,8 @@ class Run:
                 if process.poll():
                     raise BusError(log.read_text())
             if time.monotonic() > deadline:
-                raise TimeoutError([(job.offset, job.state) for job in self.admin.list_jobs(self.jobs)])
+                jobs = self.admin.list_jobs(self.jobs) if self.kinds else []
+                raise TimeoutError([(job.offset, job.state) for job in jobs])
             time.sleep(0.1)
 
     def create_queue(self, jobs=None, **options):

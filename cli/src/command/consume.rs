@@ -36,7 +36,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
     arqon consume demo.events --position demo.position --stop-at-end\n  \
     arqon consume demo.events --group billing\n\n\
     Without --limit, follows the topic until Ctrl-C and reconnects after outages. Prints one payload per\n\
-    line, in base64 if it is not UTF-8. --json prints whole events, with payload or payload_base64.\n\n\
+    line, in base64 if it is not UTF-8. --json prints whole events, with payload or payload_base64.\n\
+    A tombstone is printed as (tombstone: KEY), or with --json has the field tombstone.\n\n\
     The third example prints the events published since its previous run. The fourth joins a consumer\n\
     group: its members share the topic's partitions, and the cluster stores their offsets. Delivery is\n\
     at least once: after a crash the last events may be printed twice, but none is skipped.")]
@@ -218,8 +219,11 @@ async fn print_events(
 }
 
 fn print(args: &ConsumeArgs, event: &Event) -> Result<(), Stopped> {
-    let printed =
-        if args.json { output::json(&event_document(event)) } else { output::line(printable_payload(event).1) };
+    let printed = match args.json {
+        true => output::json(&event_document(event)),
+        false if event.is_tombstone() => output::line(format_args!("(tombstone: {})", printable(&event.key).1)),
+        false => output::line(printable_payload(event).1),
+    };
     printed.map_err(Stopped::Output)
 }
 
@@ -276,8 +280,11 @@ pub(super) fn event_document(event: &Event) -> Value {
     put(if name == "payload" { "key" } else { "key_base64" }, json!(key));
     put("tenant", json!(&*event.tenant_id));
     put("traceparent", json!(event.traceparent));
-    if !event.headers.is_empty() {
-        put("headers", json!(event.headers));
+    if arqon_admin::stored_headers(event).next().is_some() {
+        put("headers", arqon_admin::stored_headers(event).collect());
+    }
+    if event.is_tombstone() {
+        put("tombstone", json!(true));
     }
     if event.is_result() || (event.cause.is_none() && event.headers.contains_key(OUTCOME_HEADER)) {
         put("outcome", json!(event.outcome().as_str()));

@@ -58,6 +58,9 @@ pub struct PublishArgs {
     /// Event key; events with the same key stay in order
     #[arg(long, default_value = "", hide_default_value = true)]
     key: String,
+    /// Publish one tombstone, which deletes --key from a compacted topic; reads no input
+    #[arg(long, requires = "key", conflicts_with_all = ["file", "whole", "format"])]
+    tombstone: bool,
     /// Versioned schema name, e.g. example.job.v1
     #[arg(long, default_value = "", hide_default_value = true)]
     schema: String,
@@ -96,7 +99,8 @@ pub async fn publish(args: PublishArgs) -> Result<(), Failure> {
     };
     let connected = connected.await;
     let limit = connected.as_ref().map(|(topic, _)| SizeLimit::of(topic)).unwrap_or_default();
-    let mut input = Input::open(args.file.as_deref(), format, limit).await?;
+    let mut input =
+        if args.tombstone { Input::empty_payload() } else { Input::open(args.file.as_deref(), format, limit).await? };
     let (topic, mut client) = connected?;
     if let Some(compression) = args.compression {
         client = client.with_compression(compression);
@@ -197,7 +201,9 @@ async fn check_artifact(client: &Client, artifact: &Artifact) -> Result<(), Fail
 }
 
 fn template(args: &PublishArgs) -> Result<NewEvent, Failure> {
-    let event = NewEvent::new(Bytes::new()).schema(args.schema.clone()).key(args.key.clone());
+    let key = args.key.clone();
+    let event = if args.tombstone { NewEvent::tombstone(key) } else { NewEvent::default().key(key) };
+    let event = event.schema(args.schema.clone());
     args.job_options.apply(args.artifacts.iter().fold(with_headers(event, &args.headers)?, NewEvent::artifact))
 }
 

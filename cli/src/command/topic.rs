@@ -2,6 +2,8 @@
 
 mod alter;
 mod backup;
+mod compact;
+mod compaction;
 mod companions;
 mod create;
 mod delete;
@@ -19,6 +21,7 @@ use serde_json::{Value, json};
 
 use self::alter::AlterArgs;
 use self::backup::BackupArgs;
+use self::compact::CompactArgs;
 use self::create::CreateArgs;
 use self::delete::DeleteArgs;
 use self::describe::DescribeArgs;
@@ -48,6 +51,10 @@ pub enum TopicCommand {
         after_help = "Examples: arqon topic trim demo.events --before-time 36h\n          arqon topic trim demo.events --partition 0 --before 120000"
     )]
     Trim(TrimArgs),
+    /// Remove the replaced events of a compacted topic now, and wait for that
+    #[command(after_help = "Example: arqon topic compact demo.devices\n\n\
+        Fails if a circuit or the compaction lag keeps the pass from covering all earlier events.")]
+    Compact(CompactArgs),
     /// Back up a topic's events, artifacts and settings to a directory
     #[command(after_help = "Example: arqon topic backup demo.events --out ./demo.events-backup")]
     Backup(BackupArgs),
@@ -79,6 +86,7 @@ pub async fn topic(command: TopicCommand) -> Result<(), Failure> {
         TopicCommand::Describe(args) => describe::describe(args).await,
         TopicCommand::Alter(args) => alter::alter(args).await,
         TopicCommand::Trim(args) => trim::trim(args).await,
+        TopicCommand::Compact(args) => compact::compact(args).await,
         TopicCommand::Backup(args) => backup::backup(args).await,
         TopicCommand::Restore(args) => restore::restore(args).await,
         TopicCommand::Delete(args) => delete::delete(args).await,
@@ -153,6 +161,7 @@ fn limits(time_ms: u64, size: u64) -> String {
     match (time, HumanBytes(size)) {
         (Some(time), HumanBytes(0)) => time,
         (Some(time), size) => format!("{time} or {size}"),
+        (None, HumanBytes(0)) => "unlimited".to_owned(),
         (None, size) => size.to_string(),
     }
 }
@@ -183,6 +192,7 @@ fn description(topic: &wire::TopicDescription) -> Value {
         "keeps_unworked": topic.keeps_unworked,
         "exclusive": topic.exclusive,
         "keep_key_order": topic.keep_key_order,
+        "compaction": topic.compaction.as_deref().map(compaction::settings_document),
         "partitioner": topic.partitioner().name(),
         "compression": Compression::of_setting(topic.compression).name(),
         "queue": (topic.class == TopicClass::Jobs.name()).then(|| super::queue::settings::document(&topic.queue.as_deref().copied().unwrap_or_default())),

@@ -12,6 +12,7 @@ mod backups;
 mod bad_input;
 mod capacity;
 mod circuits;
+mod compaction;
 mod composing;
 mod consumer_groups;
 mod credentials;

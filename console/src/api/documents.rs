@@ -37,7 +37,7 @@ pub(super) fn summary(event: &Event, size: usize) -> Value {
 pub(super) fn event(event: &Event) -> Value {
     let mut document = with_payload(event, &event.payload);
     document["id"] = uuid::Uuid::from_bytes(event.id).to_string().into();
-    document["headers"] = json!(event.headers);
+    document["headers"] = arqon_admin::stored_headers(event).collect();
     document["artifacts"] = event.artifacts().iter().map(ToString::to_string).collect();
     document["cause"] = event.cause.as_deref().map(to_json).into();
     document["error"] = event.is_result().then(|| event.job_error()).flatten().into();
@@ -54,6 +54,9 @@ fn with_payload(event: &Event, payload: &[u8]) -> Value {
         "outcome": event.is_result().then(|| event.outcome().as_str()),
         "payload_size": event.payload.len(),
     });
+    if event.is_tombstone() {
+        document["tombstone"] = true.into();
+    }
     put_bytes(&mut document, "key", &event.key);
     match event.payload_reference() {
         Some(name) => (document["payload_artifact"], document["payload_size"]) = (name.into(), Value::Null),

@@ -67,8 +67,11 @@ pub(super) async fn load_payload(call: &Call, event: &mut Event) {
 
 async fn named(call: &Call) -> Result<Event, Error> {
     let position = call.position()?;
-    let missing = || Error::not_found(format!("event {position} is not written yet, or is no longer retained"));
-    read(call, &position).await?.ok_or_else(missing)
+    if let Some(event) = read(call, &position).await? {
+        return Ok(event);
+    }
+    let reason = position.why_missing(call.client(), "is not written yet, or is no longer retained").await;
+    Err(Error::not_found(format!("event {position} {reason}")))
 }
 
 /// Takes the body as a payload. The query has the key, the headers and, for a job, its options.
@@ -106,7 +109,13 @@ pub(super) async fn write(call: &Call, topic: &str, event: NewEvent) -> Result<R
 }
 
 pub(super) async fn publish(mut call: Call) -> Result<Reply, Error> {
-    let event = take_event(&mut call)?;
+    let mut event = take_event(&mut call)?;
+    if call.flag("tombstone")? {
+        if !event.payload.is_empty() {
+            return Err(Error::invalid("tombstone", "the payload must be empty"));
+        }
+        event = event.header(arqon_sdk::TOMBSTONE_HEADER, "true");
+    }
     let Receipt { topic, partition, offset, .. } = write(&call, call.required("topic")?, event).await?;
     Ok(Reply::Json(StatusCode::CREATED, json!({ "position": format!("{topic}/{partition}/{offset}") })))
 }

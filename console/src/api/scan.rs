@@ -27,7 +27,7 @@ const LIMIT_DEFAULT: u64 = 50;
 const LIMIT_MAX: u64 = 500;
 /// No partition starts another read after this time, so a page may be short or empty.
 const SCAN_TIME: Duration = Duration::from_millis(500);
-/// Reads double in length while they take less than this.
+/// Backward reads double in length while they take less than this.
 const READ_TIME: Duration = Duration::from_millis(100);
 const CONCURRENCY: usize = 8;
 const FETCH_SIZE: u32 = 256 << 10;
@@ -38,6 +38,7 @@ struct Scan<'a> {
     call: &'a Call,
     topic: &'a str,
     is_newest_first: bool,
+    is_compacted: bool,
     limit: usize,
     payload_size: usize,
     text: Option<Finder<'a>>,
@@ -69,6 +70,7 @@ pub(super) async fn list(call: Call) -> Result<Value, Error> {
         call: &call,
         topic: call.required("topic")?,
         is_newest_first: call.parse("order", order)?.unwrap_or(true),
+        is_compacted: false,
         limit: call.number("limit", 1..=LIMIT_MAX)?.unwrap_or(LIMIT_DEFAULT) as usize,
         payload_size: call
             .number("payload_size", 0..=documents::PREVIEW_SIZE_MAX)?
@@ -106,11 +108,12 @@ fn parse_cursor(text: &str) -> Result<Ranges, &'static str> {
 
 impl Scan<'_> {
     /// The offsets to read, and where a tail would continue.
-    async fn ranges(&self) -> Result<(Ranges, BTreeMap<u32, u64>), Error> {
+    async fn ranges(&mut self) -> Result<(Ranges, BTreeMap<u32, u64>), Error> {
         let call = self.call;
         let (only, cursor) = (call.partition()?, call.parse("cursor", parse_cursor)?);
         let (from, until) = (call.parse("from", parse_point)?, call.parse("until", parse_point)?);
         let wire::TopicStatus { description, leaders, .. } = topics::status(call, self.topic).await?;
+        self.is_compacted = description.as_ref().is_some_and(|topic| topic.compaction.is_some());
         let count = description.unwrap_or_default().partitions.len() as u32;
         if only.is_some_and(|only| only >= count) {
             return Err(Error::invalid("partition", format_args!("{} has partitions 0 to {}", self.topic, count - 1)));
@@ -180,24 +183,50 @@ impl Scan<'_> {
         let mut length = self.limit as u64;
         while !part.rest.is_empty() && part.matches.len() < self.limit {
             let (began, Range { start, end }) = (Instant::now(), part.rest.clone());
-            let range;
-            (range, part.rest) = match length.min(end - start) {
-                length if self.is_newest_first => (end - length..end, start..end - length),
-                length => (start..start + length, start + length..end),
+            let range = match self.is_newest_first {
+                true if self.is_compacted => self.last_events(partition, start..end, length).await?,
+                true => end - length.min(end - start)..end,
+                false => start..end,
             };
+            part.rest = if self.is_newest_first { start..range.start } else { end..end };
+            length = (range.end - range.start).max(self.limit as u64);
             self.read(&mut part, range).await?;
             if Instant::now() >= self.deadline {
                 break;
             }
-            length = if began.elapsed() < READ_TIME { length * 2 } else { length };
+            length = if self.is_compacted || began.elapsed() < READ_TIME { length * 2 } else { length };
         }
         Ok(part)
+    }
+
+    /// Narrows `range` to its last events, at most one fetch of them, starting with a guess of `length` offsets. The
+    /// steps grow through a gap, and halve once one has gone too far.
+    async fn last_events(&self, partition: u32, mut range: Range<u64>, mut length: u64) -> Result<Range<u64>, Error> {
+        let mut is_bisecting = false;
+        while !range.is_empty() {
+            let width = range.end - range.start;
+            let offset = range.end - if is_bisecting { width.div_ceil(2) } else { length.min(width) };
+            let (topic, bytes_max) = (self.topic.to_owned(), FETCH_SIZE);
+            let fetch = wire::Fetch { topic, partition, offset, bytes_max, accepts_gaps: true, ..Default::default() };
+            let batches = match self.call.client().fetch_raw(fetch).await {
+                Err(error) if error.code() == Some(wire::ErrorCode::OffsetOutOfRange) => Vec::new(),
+                fetched => fetched?.batches,
+            };
+            match (batches.first(), batches.last().map(|last| last.header.next_offset().0)) {
+                (Some(first), _) if first.header.base_offset.0 >= range.end => {
+                    (range.end, length) = (offset, length.saturating_mul(8));
+                }
+                (_, Some(next)) if next < range.end => (range.start, is_bisecting) = (next - 1, true),
+                _ => return Ok(offset..range.end),
+            }
+        }
+        Ok(range)
     }
 
     /// Adds the matches in `range` that come first, up to the limit. The log can only be read forwards.
     async fn read(&self, part: &mut Part, range: Range<u64>) -> Result<(), Error> {
         let mut consumer = events::consumer(self.call, self.topic, part.partition, range.start, FETCH_SIZE).await?;
-        let mut found = VecDeque::new();
+        let (mut found, mut count) = (VecDeque::new(), 0);
         while let Some(event) = events::next(&mut consumer).await?.filter(|event| range.contains(&event.offset)) {
             let Event { time_ms, partition, offset, .. } = event;
             if self.matches(&event, &mut part.filter_error) {
@@ -208,9 +237,14 @@ impl Scan<'_> {
                     summary: documents::summary(&event, self.payload_size),
                 });
             }
+            count += 1;
+            let is_late = || count >= self.limit && Instant::now() >= self.deadline;
+            if !self.is_newest_first && (found.len() == self.limit || is_late()) {
+                part.rest.start = offset + 1;
+                break;
+            }
             if found.len() > self.limit {
-                let surplus = if self.is_newest_first { found.pop_front() } else { found.pop_back() };
-                self.put_back(&mut part.rest, surplus.map_or(offset, |surplus| surplus.offset));
+                self.put_back(&mut part.rest, found.pop_front().map_or(offset, |surplus| surplus.offset));
             }
             if offset + 1 == range.end {
                 break;

@@ -64,7 +64,7 @@ async fn row(call: &Call, topic: &wire::TopicDescription, since_ms: u64) -> Resu
     });
     let recent = timeout(OFFSET_TIMEOUT, try_join_all(Vec::from_iter(recent))).await.ok().and_then(Result::ok);
     let recent = recent.map(|counts| counts.iter().sum::<u64>());
-    let (events, size) = (sum(|leader| leader.committed.saturating_sub(leader.log_start)), sum(|leader| leader.size));
+    let (events, size) = (sum(arqon_admin::event_count), sum(|leader| leader.size));
     let mut row = json!({
         "topic": topic.topic,
         "events": int64(events),

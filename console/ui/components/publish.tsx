@@ -5,18 +5,21 @@ import { post } from "../api";
 import { go, link } from "../router";
 import { useCan } from "../session";
 import { ask, Command, done } from "./commands";
-import { Field, type Values } from "./form";
+import { Checkbox, Field, type Values } from "./form";
 import { isQueue } from "./values";
 
-export function Publish({ topic }: { topic: string }): JSX.Element | null {
+export function Publish({ topic, isCompacted }: { topic: string; isCompacted?: boolean }): JSX.Element | null {
   const isJob = isQueue(topic);
   const label = isJob ? "Submit job" : "Publish event";
-  const run = async ({ payload = "", key, schema, id, headers = "" }: Values, form: HTMLFormElement): Promise<void> => {
+  const run = async (
+    { payload = "", key, schema, id, tombstone, headers = "" }: Values,
+    form: HTMLFormElement,
+  ): Promise<void> => {
     const body = form.querySelector<HTMLInputElement>("[type=file]")?.files?.[0] ?? payload;
     const input = { topic, key, schema, header: headers.split("\n").filter((line) => line.trim()) };
     const published = await (isJob
       ? post("/queues/{topic}/jobs", { ...input, id }, body)
-      : post("/topics/{topic}/events", input, body));
+      : post("/topics/{topic}/events", { ...input, tombstone: Boolean(tombstone) }, body));
     done(
       "duplicate" in published && published.duplicate
         ? `${published.position} already has this id.`
@@ -34,10 +37,11 @@ export function Publish({ topic }: { topic: string }): JSX.Element | null {
       </label>
       <div class="fields">
         {isJob && <Field name="id" label="Job id" placeholder="optional" />}
-        <Field name="key" label="Key" placeholder="optional" />
+        <Field name="key" label="Key" required={isCompacted} placeholder={isCompacted ? undefined : "optional"} />
         <Field name="schema" label="Schema" placeholder="optional" />
       </div>
       <Field name="headers" label="Headers" rows={2} placeholder="name=value, one on each line" />
+      {isCompacted && <Checkbox name="tombstone">Tombstone: delete the key, without a payload</Checkbox>}
     </>
   );
   if (!useCan()("publish", topic)) return null;

@@ -7,15 +7,20 @@ import { Publish } from "../components/publish";
 import { Empty, Loaded, Notice } from "../components/states";
 import { Table } from "../components/table";
 import { Badge, Count, isQueue, topicClasses } from "../components/values";
-import { counted, duration, size, sum } from "../format";
+import { counted, duration, relative, size, sum } from "../format";
 import { useGet } from "../polling";
 import { current, link } from "../router";
 import { OpenPulses } from "./open-pulses";
 import { Events } from "./topic-events";
 import { ConsumerGroups, WorkerGroups } from "./topic-groups";
 
-function retained({ committed, log_start }: Schemas["PartitionStatus"]): bigint {
-  return BigInt(committed) - BigInt(log_start);
+function retained({ committed, log_start, compaction }: Schemas["PartitionStatus"]): bigint {
+  const removed = compaction ? BigInt(compaction.end) - BigInt(compaction.record_count) : 0n;
+  return BigInt(committed) - (removed > BigInt(log_start) ? removed : BigInt(log_start));
+}
+
+function lastPass({ pass_ms, end, dirty_size }: Schemas["CompactionStatus"]): string {
+  return pass_ms === "0" ? "not yet" : `${relative(pass_ms)}, to offset ${end}; ${size(dirty_size)} since`;
 }
 
 function rateLimit(rate?: Schemas["Rate"]): string | undefined {
@@ -52,10 +57,13 @@ function Partitions({
         <Card title="Settings">
           <Facts
             facts={{
-              Class: topic.class,
+              Class: topic.compaction ? `${topic.class}, compacted` : topic.class,
               Replicas: topic.replication,
               Retention: topic.retention_ms === "0" ? "unlimited" : duration(topic.retention_ms),
               "Size per partition": topic.retention_bytes === "0" ? "unlimited" : size(topic.retention_bytes),
+              "Compaction delay": topic.compaction && duration(topic.compaction.delay_ms),
+              "Compaction lag": topic.compaction && duration(topic.compaction.lag_ms),
+              "Tombstone retention": topic.compaction && duration(topic.compaction.tombstone_ms),
               Partitioner: topic.partitioner === "PARTITIONER_MURMUR2" && "murmur2",
               Compression: [undefined, "lz4", "zstd"][topic.compression],
               Attempts: isQueue(topic.topic) && topic.attempts_max,
@@ -97,6 +105,10 @@ function Partitions({
                 </span>
               ),
             },
+            topic.compaction !== undefined && {
+              title: "Compacted",
+              cell: ({ status }) => status?.compaction && lastPass(status.compaction),
+            },
             { title: "First offset", kind: "number", cell: ({ status }) => status?.log_start },
             { title: "Next offset", kind: "number", cell: ({ status }) => status?.committed },
             {
@@ -117,6 +129,7 @@ export function Topic({ topic }: { topic: string }): JSX.Element {
   const [tab, description, leaders] = [current().query.tab ?? "", status.data?.description, status.data?.leaders ?? []];
   if (description) topicClasses.set(topic, description.class);
   const refusal = leaders.find((leader) => leader.refuses)?.refuses;
+  const failing = leaders.find((leader) => leader.compaction?.problem);
   const events = leaders.reduce((total, leader) => total + retained(leader), 0n);
   // Only workers and the broker write to the others.
   const takesEvents =
@@ -133,12 +146,15 @@ export function Topic({ topic }: { topic: string }): JSX.Element {
       actions={
         <>
           {isQueue(topic) && <a href={link(`jobs/${topic}`)}>View as jobs</a>}
-          {takesEvents && <Publish topic={topic} />}
+          {takesEvents && <Publish topic={topic} isCompacted={Boolean(description.compaction)} />}
         </>
       }
     >
       <OpenPulses topic={topic} rig={leaders[0]?.rig} />
       {refusal && <Notice severity="bad">{`This topic rejects writes: ${refusal}`}</Notice>}
+      {failing?.compaction && (
+        <Notice severity="bad">{`Compaction of partition ${failing.partition} failed: ${failing.compaction.problem}`}</Notice>
+      )}
       <Tabs
         label="Topic"
         selected={tab}

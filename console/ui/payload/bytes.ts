@@ -93,6 +93,7 @@ export function hexLines(bytes: Bytes, width = 16): string[] {
 
 /** One line for a list. */
 export function preview(event: Schemas["EventSummary"]): string {
+  if (event.tombstone) return "(tombstone)";
   if (event.payload_artifact) return "(large payload)";
   const bytes = event.payload === undefined ? payloadOf(event) : undefined;
   return bytes ? (mediaType(bytes) ?? hex(bytes.subarray(0, 48))) : (event.payload ?? "");

@@ -170,7 +170,11 @@ export function Payload({ event }: { event: Schemas["Event"] }): JSX.Element {
       {bytes.length > 0 ? (
         <Viewer bytes={bytes} label="payload" download={download} numbers={numbers} />
       ) : (
-        event.artifacts.length === 0 && <p class="muted">The payload is empty.</p>
+        event.artifacts.length === 0 && (
+          <p class="muted">
+            {event.tombstone ? "A tombstone: it deletes its key from a compacted topic." : "The payload is empty."}
+          </p>
+        )
       )}
       <Attachments event={event} />
     </div>

@@ -1,7 +1,7 @@
 //! The name and meaning of every anomaly.
 
 /// Names and meanings, as shown by `list` and on the results page.
-pub const ANOMALIES: [(&str, &str); 81] = [
+pub const ANOMALIES: [(&str, &str); 84] = [
     ("lost-write", "an acknowledged or previously read value, at or below the highest offset read, is missing"),
     ("unseen", "an acknowledged value lies past the end of the final read"),
     ("lost-on-node-prefix", "one replica is missing a value at the start of its log"),
@@ -63,6 +63,9 @@ pub const ANOMALIES: [(&str, &str); 81] = [
     ("fired-while-stopped", "a gateway fired after its stop was acknowledged, or continued after confirming it"),
     ("silent-but-on", "an emergency stop reported silence, but the hardware was on before the stop was lifted"),
     ("hook-without-rig", "a gateway ran its silence hook during another gateway's pulse"),
+    ("key-lost", "a reader of a compacted topic missed the last value of a key"),
+    ("tombstone-lost", "a reader of a compacted topic missed a deletion within the tombstone retention"),
+    ("not-compacted", "no compaction pass removed a record, or the last one kept a replaced record"),
     ("not-derived", "an event that matches a circuit has no output"),
     ("derived-twice", "an event has two outputs from one edge (step) of a circuit"),
     ("derived-wrongly", "a circuit output has no matching source event"),

@@ -61,6 +61,30 @@ impl Cluster {
         response.await.map(|_| ())
     }
 
+    /// Changes a topic's settings.
+    ///
+    /// # Errors
+    /// The request fails.
+    pub async fn alter_topic(&self, wanted: wire::AlterTopicRequest) -> Result<(), Error> {
+        let response = self.call_any_node(vec![0], CHANGE_TIMEOUT, async |mut client| {
+            let result = client.alter_topic(self.authorized(wanted.clone())?).await;
+            result.map_err(|status| request_error(&format!("alter topic {}", wanted.topic), &status))
+        });
+        response.await.map(|_| ())
+    }
+
+    /// Requests a compaction pass, and waits a few seconds for it.
+    ///
+    /// # Errors
+    /// The request fails.
+    pub async fn compact_topic(&self, wanted: wire::CompactTopicRequest) -> Result<wire::CompactTopicResponse, Error> {
+        let response = self.call_any_node(vec![0], CHANGE_TIMEOUT, async |mut client| {
+            let result = client.compact_topic(self.authorized(wanted.clone())?).await;
+            result.map_err(|status| request_error(&format!("compact topic {}", wanted.topic), &status))
+        });
+        Ok(response.await?.into_inner())
+    }
+
     /// Applies a circuit.
     ///
     /// # Errors
@@ -114,6 +138,14 @@ impl Cluster {
     /// # Errors
     /// No node responds.
     pub async fn partitions(&self, topic: &str, except: u64) -> Result<Vec<wire::PartitionDescription>, Error> {
+        Ok(self.topic_status(topic, except).await?.description.unwrap_or_default().partitions)
+    }
+
+    /// A topic's status, according to a running node other than `except`.
+    ///
+    /// # Errors
+    /// No node responds.
+    pub async fn topic_status(&self, topic: &str, except: u64) -> Result<wire::TopicStatus, Error> {
         let response = self.call_any_node(vec![except], DESCRIBE_TIMEOUT, async |mut client| {
             let request = self.authorized(wire::DescribeTopic { topic: topic.to_owned() })?;
             client
@@ -121,7 +153,7 @@ impl Cluster {
                 .await
                 .map_err(|status| request_error(&format!("describe topic {topic}"), &status))
         });
-        Ok(response.await?.into_inner().description.unwrap_or_default().partitions)
+        Ok(response.await?.into_inner())
     }
 
     /// The cluster status, according to a running node other than `except`.

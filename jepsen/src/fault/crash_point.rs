@@ -26,7 +26,6 @@ use crate::{
     cluster::{Error, Exit},
     disk::DiskKind,
     history::Line,
-    workload::SOURCE_TOPIC,
 };
 
 /// Timeout for reaching the point.
@@ -73,6 +72,8 @@ const POINTS: &[Point] = &[
     point("retention-checkpoint", 0, Trigger::Retention),
     point("purge-in-manifest", 0, Trigger::Retention),
     point("purge-removed", 0, Trigger::Retention),
+    point("base-part-written", 5, Trigger::Compaction),
+    point("base-installed", 1, Trigger::Compaction),
     point("retire-renamed", 0, Trigger::Retention),
     point("retire-removed", 0, Trigger::Retention),
     point("retire-pooled", 1, Trigger::Retention),
@@ -138,8 +139,8 @@ impl Nemesis<'_> {
         let Some(node) = self.pick(&nodes) else { return Ok(None) };
         let mut points = points(&self.plan.points);
         points.retain(|point| self.plan.may_partition || !point.trigger.partitions());
-        let has_circuit = self.plan.topics.iter().any(|topic| topic == SOURCE_TOPIC);
-        points.retain(|point| has_circuit || point.trigger != Trigger::Circuit);
+        let has_topic = |needed: &str| self.plan.topics.iter().any(|topic| topic == needed);
+        points.retain(|point| point.trigger.topic().is_none_or(has_topic));
         let Some(point) = points.choose(&mut self.random).copied() else { return Ok(None) };
         let is_killed = point.trigger == Trigger::Start || self.random.random_bool(0.5);
         self.begins(fault, node, &[node]).await;

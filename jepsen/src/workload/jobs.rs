@@ -1,5 +1,5 @@
-//! The `jobs`, `replay` and `rig` workloads. Their clients and checker are shared with the simulation, and their facts
-//! are recorded in the history.
+//! The `jobs`, `replay`, `rig` and `compaction` workloads. Their clients and checker are shared with the simulation,
+//! and their facts are recorded in the history.
 
 use std::{
     sync::{

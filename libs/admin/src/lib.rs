@@ -18,6 +18,7 @@ pub mod apply;
 #[cfg(unix)]
 pub mod backup;
 pub mod circuit;
+mod compaction;
 mod connect;
 mod control;
 mod error;
@@ -33,10 +34,11 @@ mod text;
 mod time;
 pub mod trace;
 
+pub use compaction::event_count;
 pub use connect::{CONTROL_STEP, Connector, control_addresses, endpoint};
 pub use control::{Control, STALE_WARNING, is_stale, warning_of};
 pub use error::{Error, ErrorKind};
-pub use expression::expression_input;
+pub use expression::{expression_input, stored_headers};
 pub use failover::{ControlNodes, FailoverChannel, NodeSearch, root_cause};
 pub use progress::{Progress, ProgressFn};
 pub use text::{counted, decode, read_text};

@@ -77,6 +77,7 @@ impl From<wire::TopicDescription> for TopicSettings {
             keep_key_order,
             compression,
             partitioner,
+            compaction,
             topic_id: _,
             first_partition_count: _,
             format,
@@ -101,6 +102,7 @@ impl From<wire::TopicDescription> for TopicSettings {
             keep_key_order,
             compression,
             partitioner,
+            compaction: compaction.as_deref().copied(),
         };
         let wire::QueueSettings { concurrency, rate, key_concurrency, key_rate, fair, large_payloads, require_silence } =
             queue.as_deref().copied().unwrap_or_default();
@@ -257,6 +259,9 @@ struct Config {
     compression: u32,
     #[serde(default, skip_serializing_if = "is_zero")]
     partitioner: i32,
+    /// A compacted topic has no topic backups.
+    #[serde(skip)]
+    compaction: Option<wire::Compaction>,
 }
 
 fn is_zero<T: Default + PartialEq>(number: &T) -> bool {

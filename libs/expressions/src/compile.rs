@@ -31,23 +31,25 @@ struct Typed {
     kind: Type,
 }
 
+/// Also returns whether the expression uses `event.tombstone`.
+///
 /// # Errors
 /// The first syntax, name or type error.
 pub(crate) fn compile(
     text: &str,
     scope: Scope,
     check_result_type: impl FnOnce(Type) -> Result<(), String>,
-) -> Result<Node, CompileError> {
+) -> Result<(Node, bool), CompileError> {
     if text.len() > SOURCE_SIZE_MAX {
         return Err(error_at(1, 1, format!("the expression is {} bytes, the limit is {SOURCE_SIZE_MAX}", text.len())));
     }
     // The AST has one level per operator in a chain, so all recursion over it, including its drop, runs on this stack.
     stacker::grow(PARSER_STACK_SIZE, || {
         let (tree, source) = parse(text)?;
-        let mut compiler = Compiler { source, scope, node_count: 0, depth: 0 };
+        let mut compiler = Compiler { source, scope, node_count: 0, depth: 0, uses_tombstone: false };
         let Typed { node, kind } = compiler.compile(&tree)?;
         check_result_type(kind).map_err(|reason| error_at(1, 1, reason))?;
-        Ok(node)
+        Ok((node, compiler.uses_tombstone))
     })
 }
 
@@ -56,6 +58,7 @@ struct Compiler {
     scope: Scope,
     node_count: usize,
     depth: usize,
+    uses_tombstone: bool,
 }
 
 impl Compiler {
@@ -155,6 +158,7 @@ impl Compiler {
                     format!("event has no field {:?}; its fields are {}", select.field, fields()),
                 );
             };
+            self.uses_tombstone |= field == Field::Tombstone;
             return Ok(match select.test {
                 true => Typed { node: Node::HasEvent(field), kind: Type::Bool },
                 false => Typed { node: Node::Event(field), kind },

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::{
     EvalError, Event, Key, Type, Value,
+    event::Field,
     exact::Exact,
     functions::{Form, Overload},
     meter::Meter,
@@ -18,18 +19,23 @@ pub(crate) struct Evaluator<'a> {
     meter: Meter,
     /// See [`crate::Expression::with_rounded_numbers`].
     pub rounds_numbers: bool,
+    /// Whether every use of the payload fails.
+    pub hides_payload: bool,
 }
 
 impl<'a> Evaluator<'a> {
     /// `locals` are the variables in the outermost scope.
     pub(crate) fn new(event: &'a Event<'a>, locals: Vec<Value>) -> Self {
-        Self { event, locals, meter: Meter::new(), rounds_numbers: false }
+        Self { event, locals, meter: Meter::new(), rounds_numbers: false, hides_payload: false }
     }
 
     pub(crate) fn value(&mut self, node: &Node) -> Result<Value, EvalError> {
         self.meter.step(1)?;
         match node {
             Node::Value(value) => Ok(value.clone()),
+            Node::Data | Node::Event(Field::Payload) | Node::HasEvent(Field::Payload) if self.hides_payload => {
+                Err(EvalError::new("the payload is unknown"))
+            }
             Node::Event(field) => field.of(self.event),
             Node::HasEvent(field) => Ok(Value::Bool(field.is_present_in(self.event))),
             Node::Data if self.rounds_numbers => self.event.rounded_data().clone(),

@@ -17,6 +17,8 @@ pub struct Event<'a> {
     /// Of duplicate headers, the last one wins.
     pub headers: Vec<(&'a str, &'a str)>,
     pub payload: &'a [u8],
+    /// Whether the payload is null, and not just empty.
+    pub is_tombstone: bool,
     /// Filled on demand.
     pub decoded: Decoded,
 }
@@ -78,10 +80,11 @@ pub(crate) enum Field {
     KeyBytes,
     Headers,
     Payload,
+    Tombstone,
 }
 
 impl Field {
-    pub(crate) const ALL: [(&str, Self, Type); 10] = [
+    pub(crate) const ALL: [(&str, Self, Type); 11] = [
         ("id", Self::Id, Type::String),
         ("topic", Self::Topic, Type::String),
         ("partition", Self::Partition, Type::Int),
@@ -92,6 +95,7 @@ impl Field {
         ("key_bytes", Self::KeyBytes, Type::Bytes),
         ("headers", Self::Headers, Type::Map),
         ("payload", Self::Payload, Type::Bytes),
+        ("tombstone", Self::Tombstone, Type::Bool),
     ];
 
     /// # Errors
@@ -110,6 +114,7 @@ impl Field {
             }
             Self::KeyBytes => Value::Bytes(event.key.into()),
             Self::Headers => event.headers().clone(),
+            Self::Tombstone => Value::Bool(event.is_tombstone),
             Self::Payload => {
                 let payload = event.payload()?;
                 event.decoded.payload.get_or_init(|| Value::Bytes(payload.into())).clone()
@@ -124,6 +129,7 @@ impl Field {
             Self::Key | Self::KeyBytes => !event.key.is_empty(),
             Self::Headers => !event.headers.is_empty(),
             Self::Payload => !event.payload().is_ok_and(<[u8]>::is_empty),
+            Self::Tombstone => event.is_tombstone,
             Self::Id | Self::Topic | Self::Partition | Self::Offset | Self::Time => true,
         }
     }

@@ -23,6 +23,7 @@ pub enum ResultType {
 pub struct Expression {
     node: Arc<Node>,
     rounds_numbers: bool,
+    uses_tombstone: bool,
 }
 
 impl fmt::Debug for Expression {
@@ -39,8 +40,14 @@ impl Expression {
         compile(source, scope, |kind| check(kind, wants)).map(Self::new)
     }
 
-    fn new(node: Node) -> Self {
-        Self { node: Arc::new(node), rounds_numbers: false }
+    fn new((node, uses_tombstone): (Node, bool)) -> Self {
+        Self { node: Arc::new(node), rounds_numbers: false, uses_tombstone }
+    }
+
+    /// Whether it uses `event.tombstone`, which versions before cluster format 17 cannot compile.
+    #[must_use]
+    pub fn uses_tombstone(&self) -> bool {
+        self.uses_tombstone
     }
 
     /// Version 1 of the language, which reads every number that is not a 64-bit integer as the nearest double. Edges that
@@ -56,6 +63,14 @@ impl Expression {
         let mut run = Evaluator::new(event, Vec::new());
         run.rounds_numbers = self.rounds_numbers;
         run.value(&self.node)
+    }
+
+    /// Whether a condition is false for this event without looking at its payload.
+    #[must_use]
+    pub fn is_false_for_any_payload(&self, event: &Event<'_>) -> bool {
+        let mut run = Evaluator::new(event, Vec::new());
+        run.hides_payload = true;
+        matches!(run.value(&self.node), Ok(Value::Bool(false)))
     }
 
     /// Compiles with custom variables, for the CEL conformance cases. Without `is_checked`, name and type errors are

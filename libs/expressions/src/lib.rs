@@ -23,7 +23,7 @@
 //!
 //! - `event` has `id`, `topic`, `partition`, `offset`, `time`, `schema`, `key`, `key_bytes`, `headers` and `payload`.
 //!   `key` is a string and fails if it is not UTF-8; `key_bytes` and `payload` are bytes. `has(event.key)` reports whether
-//!   there is one.
+//!   there is one. `event.tombstone` is true if the payload is null.
 //! - `data` is the payload, read as JSON. If it is not JSON, only expressions that use `data` fail.
 //! - A missing field is an error, not null: `has(data.discount) && data.discount > 5`. `&&` and `||` ignore an error in
 //!   one operand if the other decides the result.

@@ -553,6 +553,15 @@ impl Verdict {
         }
     }
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Compaction {
+    #[prost(uint64, tag = "1")]
+    pub delay_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub tombstone_ms: u64,
+    #[prost(uint64, tag = "3")]
+    pub lag_ms: u64,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Stamps {
     #[prost(message, repeated, tag = "1")]
@@ -869,6 +878,8 @@ pub struct TopicConfig {
     pub compression: u32,
     #[prost(enumeration = "Partitioner", tag = "32")]
     pub partitioner: i32,
+    #[prost(message, optional, tag = "33")]
+    pub compaction: ::core::option::Option<Compaction>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseClaims {
@@ -1232,6 +1243,8 @@ pub struct Fetch {
     pub recoveries: u32,
     #[prost(uint64, repeated, tag = "10")]
     pub jobs: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bool, tag = "11")]
+    pub accepts_gaps: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Fetched {
@@ -1247,6 +1260,8 @@ pub struct Fetched {
     pub layouts: ::prost::alloc::vec::Vec<Layout>,
     #[prost(uint64, tag = "6")]
     pub next: u64,
+    #[prost(uint64, tag = "7")]
+    pub compacted_end: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListOffsets {
@@ -1390,6 +1405,8 @@ pub struct TopicDescription {
     pub strict_retention: bool,
     #[prost(enumeration = "Partitioner", tag = "32")]
     pub partitioner: i32,
+    #[prost(message, optional, boxed, tag = "33")]
+    pub compaction: ::core::option::Option<::prost::alloc::boxed::Box<Compaction>>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionDescription {

@@ -466,6 +466,8 @@ pub struct RestoreRecord {
 pub struct ReadBackupRequest {
     #[prost(uint64, tag = "1")]
     pub group: u64,
+    #[prost(uint64, optional, tag = "7")]
+    pub needed_index: ::core::option::Option<u64>,
     #[prost(oneof = "read_backup_request::Step", tags = "2, 3, 4, 5, 6")]
     pub step: ::core::option::Option<read_backup_request::Step>,
 }
@@ -624,6 +626,144 @@ pub struct RepairArchiveResponse {
     pub time_ms: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CompactionCommand {
+    #[prost(oneof = "compaction_command::Command", tags = "1, 2, 3, 4")]
+    pub command: ::core::option::Option<compaction_command::Command>,
+}
+/// Nested message and enum types in `CompactionCommand`.
+pub mod compaction_command {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Command {
+        #[prost(message, tag = "1")]
+        Part(super::BasePart),
+        #[prost(message, tag = "2")]
+        Install(super::InstallBase),
+        #[prost(uint64, tag = "3")]
+        Start(u64),
+        #[prost(uint64, tag = "4")]
+        TrimFor(u64),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BasePart {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub data: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "3")]
+    pub next_offset: u64,
+    #[prost(uint64, tag = "4")]
+    pub last_time_ms: u64,
+    #[prost(uint64, tag = "5")]
+    pub record_count: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct InstallBase {
+    #[prost(uint64, tag = "1")]
+    pub previous_index: u64,
+    #[prost(uint64, tag = "2")]
+    pub part_count: u64,
+    #[prost(message, optional, tag = "3")]
+    pub cut: ::core::option::Option<LogStart>,
+    #[prost(uint64, tag = "4")]
+    pub cut_time_ms: u64,
+    #[prost(uint64, tag = "5")]
+    pub start: u64,
+    #[prost(uint64, tag = "6")]
+    pub started_ms: u64,
+    #[prost(uint64, tag = "7")]
+    pub tombstones_start: u64,
+    #[prost(message, repeated, tag = "8")]
+    pub horizons: ::prost::alloc::vec::Vec<TombstoneHorizon>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TombstoneHorizon {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    #[prost(uint64, tag = "2")]
+    pub time_ms: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BasePartRef {
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    #[prost(uint64, tag = "2")]
+    pub size: u64,
+    #[prost(uint64, tag = "3")]
+    pub next_offset: u64,
+    #[prost(uint64, tag = "4")]
+    pub last_time_ms: u64,
+    #[prost(uint64, tag = "5")]
+    pub record_count: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Base {
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub parts: ::prost::alloc::vec::Vec<BasePartRef>,
+    #[prost(message, optional, tag = "3")]
+    pub cut: ::core::option::Option<LogStart>,
+    #[prost(uint64, tag = "4")]
+    pub cut_time_ms: u64,
+    #[prost(uint64, tag = "5")]
+    pub start: u64,
+    #[prost(uint64, tag = "6")]
+    pub started_ms: u64,
+    #[prost(uint64, tag = "7")]
+    pub tombstones_start: u64,
+    #[prost(message, repeated, tag = "8")]
+    pub horizons: ::prost::alloc::vec::Vec<TombstoneHorizon>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CompactionState {
+    #[prost(message, optional, tag = "1")]
+    pub base: ::core::option::Option<Base>,
+    #[prost(message, repeated, tag = "2")]
+    pub pending: ::prost::alloc::vec::Vec<BasePartRef>,
+    #[prost(uint64, tag = "3")]
+    pub start: u64,
+    #[prost(uint64, tag = "4")]
+    pub dirty_size: u64,
+    #[prost(uint64, tag = "5")]
+    pub trimmed_for: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CompactionStatus {
+    #[prost(uint64, tag = "1")]
+    pub end: u64,
+    #[prost(uint64, tag = "2")]
+    pub record_count: u64,
+    #[prost(uint64, tag = "3")]
+    pub size: u64,
+    #[prost(uint64, tag = "4")]
+    pub dirty_size: u64,
+    #[prost(uint64, tag = "5")]
+    pub pass_ms: u64,
+    #[prost(string, tag = "6")]
+    pub problem: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CompactTopicRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(uint64, tag = "3")]
+    pub ticket: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CompactTopicResponse {
+    #[prost(uint64, tag = "1")]
+    pub ticket: u64,
+    #[prost(bool, tag = "2")]
+    pub done: bool,
+    #[prost(message, optional, tag = "3")]
+    pub status: ::core::option::Option<CompactionStatus>,
+    #[prost(string, tag = "4")]
+    pub held_by: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ControlRecord {
     #[prost(message, repeated, tag = "1")]
     pub queue: ::prost::alloc::vec::Vec<QueueCommand>,
@@ -651,6 +791,8 @@ pub struct ControlRecord {
     pub partition_count_min: u32,
     #[prost(message, repeated, tag = "12")]
     pub kafka_groups: ::prost::alloc::vec::Vec<KafkaGroupChange>,
+    #[prost(message, optional, tag = "13")]
+    pub compaction: ::core::option::Option<CompactionCommand>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RigCommand {
@@ -869,6 +1011,8 @@ pub struct EdgeTarget {
     pub partitioner: i32,
     #[prost(bool, tag = "5")]
     pub is_class_overridden: bool,
+    #[prost(bool, tag = "6")]
+    pub is_compacted: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EdgeStop {
@@ -1131,6 +1275,8 @@ pub struct PartitionState {
     pub partition_count_min: u32,
     #[prost(message, repeated, tag = "18")]
     pub kafka_groups: ::prost::alloc::vec::Vec<KafkaGroup>,
+    #[prost(message, optional, tag = "19")]
+    pub compaction: ::core::option::Option<CompactionState>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RigHistory {
@@ -1989,6 +2135,8 @@ pub struct AlterTopicCommand {
     pub compression: ::core::option::Option<u32>,
     #[prost(bool, optional, tag = "15")]
     pub strict_retention: ::core::option::Option<bool>,
+    #[prost(message, optional, tag = "33")]
+    pub compaction: ::core::option::Option<Compaction>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddLeaseKeyCommand {
@@ -2970,6 +3118,8 @@ pub struct AlterTopicRequest {
     pub compression: ::core::option::Option<u32>,
     #[prost(bool, optional, tag = "12")]
     pub strict_retention: ::core::option::Option<bool>,
+    #[prost(message, optional, tag = "33")]
+    pub compaction: ::core::option::Option<Compaction>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrimTopicRequest {
@@ -3078,6 +3228,8 @@ pub struct PartitionStatus {
     pub backlogs: ::prost::alloc::vec::Vec<QueueBacklog>,
     #[prost(message, optional, tag = "21")]
     pub archive: ::core::option::Option<PartitionArchiveStatus>,
+    #[prost(message, optional, tag = "22")]
+    pub compaction: ::core::option::Option<CompactionStatus>,
     #[prost(uint64, optional, tag = "29")]
     pub joins_ms: ::core::option::Option<u64>,
     #[prost(message, repeated, tag = "30")]
@@ -3582,6 +3734,30 @@ pub mod control_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("arqonbus.v1.Control", "TrimTopic"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn compact_topic(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CompactTopicRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CompactTopicResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/arqonbus.v1.Control/CompactTopic",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("arqonbus.v1.Control", "CompactTopic"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn delete_group(
@@ -4705,6 +4881,13 @@ pub mod control_server {
             tonic::Response<super::TrimTopicResponse>,
             tonic::Status,
         >;
+        async fn compact_topic(
+            &self,
+            request: tonic::Request<super::CompactTopicRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CompactTopicResponse>,
+            tonic::Status,
+        >;
         async fn delete_group(
             &self,
             request: tonic::Request<super::DeleteGroupRequest>,
@@ -5408,6 +5591,51 @@ pub mod control_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TrimTopicSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/arqonbus.v1.Control/CompactTopic" => {
+                    #[allow(non_camel_case_types)]
+                    struct CompactTopicSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::CompactTopicRequest>
+                    for CompactTopicSvc<T> {
+                        type Response = super::CompactTopicResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CompactTopicRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::compact_topic(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CompactTopicSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -8230,6 +8458,28 @@ pub mod renew_worker_answer {
     pub enum Answer {
         #[prost(message, tag = "1")]
         Settled(super::Settled),
+        #[prost(message, tag = "2")]
+        Error(super::Error),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CompactRequest {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(uint64, tag = "2")]
+    pub ticket: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CompactAnswer {
+    #[prost(oneof = "compact_answer::Answer", tags = "1, 2")]
+    pub answer: ::core::option::Option<compact_answer::Answer>,
+}
+/// Nested message and enum types in `CompactAnswer`.
+pub mod compact_answer {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Answer {
+        #[prost(message, tag = "1")]
+        Progress(super::CompactTopicResponse),
         #[prost(message, tag = "2")]
         Error(super::Error),
     }

@@ -8,7 +8,7 @@ import { decompress } from "fzstd";
 import { decompressBlock } from "lz4js";
 import { crc32 } from "./checksum.js";
 import { badData, invalid } from "./error.js";
-import { BusEvent, type Cause } from "./event.js";
+import { BusEvent, TOMBSTONE_HEADER, type Cause } from "./event.js";
 import {
   BATCH_RECORDS_SIZE_MAX,
   HEADER_COUNT_MAX,
@@ -19,7 +19,7 @@ import {
   SCHEMA_SIZE_MAX,
 } from "./limits.js";
 import { OUTCOMES } from "./outcome.js";
-import { Stamps } from "./wire.js";
+import { RecordExtension, Stamps } from "./wire.js";
 
 const HEADER_SIZE = 128;
 const RECORD_SIZE_MIN = 32;
@@ -48,13 +48,16 @@ export interface ProducerStamp {
 
 export function encodeRecord(record: NewRecord): Uint8Array {
   const schema = encoder.encode(record.schema);
-  const headers = record.headers.map(([name, value]) => [name, encoder.encode(name), encoder.encode(value)] as const);
+  const stored = record.headers.filter(([name]) => name !== TOMBSTONE_HEADER);
+  const isTombstone = stored.length < record.headers.length && record.payload.length === 0;
+  const extension = isTombstone ? RecordExtension.encode({ nullPayload: true }).finish() : new Uint8Array();
+  const headers = stored.map(([name, value]) => [name, encoder.encode(name), encoder.encode(value)] as const);
   atMost("payload", record.payload.length, PAYLOAD_SIZE_MAX);
   atMost("key", record.key.length, KEY_SIZE_MAX);
   atMost("schema", schema.length, SCHEMA_SIZE_MAX);
   if (headers.length > HEADER_COUNT_MAX)
     throw invalid("headers", `has ${headers.length} entries, the limit is ${HEADER_COUNT_MAX}`);
-  let size = RECORD_SIZE_MIN + schema.length + record.key.length + record.payload.length;
+  let size = RECORD_SIZE_MIN + schema.length + record.key.length + extension.length + record.payload.length;
   for (const [header, name, value] of headers) {
     atMost(`header ${JSON.stringify(header)}`, value.length, HEADER_VALUE_SIZE_MAX);
     atMost("the name of a header", name.length, HEADER_NAME_SIZE_MAX);
@@ -67,6 +70,7 @@ export function encodeRecord(record: NewRecord): Uint8Array {
   view.setUint16(6, schema.length, true);
   view.setUint16(8, record.key.length, true);
   view.setUint16(10, headers.length, true);
+  view.setUint32(12, extension.length, true);
   bytes.set(newId(), 16);
   let at = RECORD_SIZE_MIN;
   const put = (part: Uint8Array): void => {
@@ -82,6 +86,7 @@ export function encodeRecord(record: NewRecord): Uint8Array {
     put(name);
     put(value);
   }
+  put(extension);
   put(record.payload);
   return bytes;
 }
@@ -207,11 +212,22 @@ function decodeRecord(records: Uint8Array, start: number): [RecordFields, number
   for (let count = view.getUint16(start + 10, true); count > 0; count--) {
     const sizes = at;
     take(6);
-    headers.push([text(view.getUint16(sizes, true)), text(view.getUint32(sizes + 2, true))]);
+    const [name, value] = [text(view.getUint16(sizes, true)), text(view.getUint32(sizes + 2, true))];
+    if (name !== TOMBSTONE_HEADER) headers.push([name, value]);
   }
-  take(view.getUint32(start + 12, true));
+  const extension = take(view.getUint32(start + 12, true));
+  if (at === end && hasNullPayload(extension)) headers.push([TOMBSTONE_HEADER, "true"]);
   const id = hex(records.subarray(start + 16, start + 32)).replace(/^(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-");
   return [{ id, key, schema, headers: Object.fromEntries(headers), payload: take(end - at) }, end];
+}
+
+/** As in the Spine, a malformed extension has no effect. */
+function hasNullPayload(extension: Uint8Array): boolean {
+  try {
+    return RecordExtension.decode(extension).nullPayload;
+  } catch {
+    return false;
+  }
 }
 
 export function hex(bytes: Uint8Array): string {

@@ -1,6 +1,6 @@
 import { encodeRecord } from "./batch.js";
 import { BusError, invalid } from "./error.js";
-import type { BusEvent } from "./event.js";
+import { TOMBSTONE_HEADER, type BusEvent } from "./event.js";
 import { formatOf, JOB_OPTIONS, jobHeaders, type JobOptions } from "./job-options.js";
 import { CLOSE_MS_MAX, UNWRITTEN_SIZE_MAX } from "./limits.js";
 import type { Entry } from "./pipeline.js";
@@ -60,6 +60,19 @@ export class Client {
    */
   async publish(topic: string, payload: Payload, options: PublishOptions = {}): Promise<Receipt> {
     return await this.write(topic, payload, options);
+  }
+
+  /** Like `publish`, for an event with a null payload, which deletes `key` from a compacted topic. */
+  async publishTombstone(
+    topic: string,
+    key: string | Uint8Array,
+    options: Omit<PublishOptions, "key"> = {},
+  ): Promise<Receipt> {
+    return await this.write(topic, "", {
+      ...options,
+      key,
+      headers: { ...options.headers, [TOMBSTONE_HEADER]: "true" },
+    });
   }
 
   /**

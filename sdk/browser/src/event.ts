@@ -3,6 +3,9 @@ import { OUTCOMES, outcomeOf, payloadError, type Outcome } from "./outcome.js";
 
 const decoder = new TextDecoder();
 
+/** Marks a tombstone, so a copy with the same headers is one too. It is stored as a null payload. @internal */
+export const TOMBSTONE_HEADER = "arqonbus-tombstone";
+
 /** The event that caused another one, and the operator that processed it. */
 export interface Cause {
   readonly topic: string;
@@ -20,7 +23,7 @@ export interface Cause {
   readonly outcome?: Outcome;
 }
 
-type Fields = Omit<BusEvent, "text" | "json" | "outcome" | "jobError">;
+type Fields = Omit<BusEvent, "text" | "json" | "outcome" | "jobError" | "isTombstone">;
 
 /** A consumed event. */
 export class BusEvent {
@@ -49,6 +52,11 @@ export class BusEvent {
       throw new BusError("LARGE_PAYLOAD", `the payload of ${location} is large and stored as an artifact; ${advice}`);
     };
     Object.defineProperty(this, "payload", { get, enumerable: false });
+  }
+
+  /** Whether the payload is null, which in a compacted topic deletes the key. An empty payload is a value. */
+  get isTombstone(): boolean {
+    return TOMBSTONE_HEADER in this.headers;
   }
 
   /** How the job ended, if this event is its result. */

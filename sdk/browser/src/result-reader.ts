@@ -133,6 +133,7 @@ export class ResultReader {
       offset,
       jobs: jobs.sort((one, other) => one - other),
       waitMs,
+      acceptsGaps: false,
       linearizable,
       bytesMax: FETCH_SIZE,
     };

@@ -38,7 +38,7 @@ interface Chunk {
   begin: () => void;
 }
 
-/** Reads a topic in order within each partition, without gaps or duplicates, across reconnects. */
+/** Reads a topic in order within each partition, without duplicates, across reconnects. Only compaction leaves gaps. */
 export class Subscription implements AsyncIterableIterator<BusEvent, undefined> {
   /** Resolves once the start offsets are known. No event published after that is missed. */
   readonly started: Promise<void>;
@@ -188,8 +188,10 @@ export class Subscription implements AsyncIterableIterator<BusEvent, undefined> 
       const { value, batches, releaseCredit } = await this.fetch(partition, next, recoveries, waitMs);
       this.learn(partition, value.layouts);
       const fresh = [...decodeBatches(batches, this.topic, partition)].filter((batch) => batch.next > next);
-      if (fresh.length > 0 && fresh[0].baseOffset > next) {
-        const problem = `${this.topic}/${partition}: expected offset ${next}, the server sent ${fresh[0].baseOffset}`;
+      for (const [index, { baseOffset }] of fresh.entries()) {
+        const expected = index > 0 ? fresh[index - 1].next : next;
+        if (baseOffset <= Math.max(expected, value.compactedEnd)) continue;
+        const problem = `${this.topic}/${partition}: expected offset ${expected}, the server sent ${baseOffset}`;
         throw new BusError("BAD_DATA", problem);
       }
       while (fresh.length > 0) {
@@ -209,7 +211,7 @@ export class Subscription implements AsyncIterableIterator<BusEvent, undefined> 
   private async fetch(partition: number, offset: number, recoveries: number, waitMs: number): Promise<Fetch> {
     const topicId = this.current?.topicId ?? new Uint8Array();
     const cursor = { topic: this.topic, partition, offset, topicId, recoveries };
-    const value = { ...cursor, waitMs, bytesMax: FETCH_SIZE, linearizable: false, jobs: [] };
+    const value = { ...cursor, waitMs, bytesMax: FETCH_SIZE, linearizable: false, jobs: [], acceptsGaps: true };
     return await this.link.request({ $case: "fetch", value }, "fetched", this.over.signal);
   }
 

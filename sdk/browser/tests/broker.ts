@@ -156,7 +156,10 @@ export class Broker {
     const bytes = new Uint8Array(batches.reduce((size, batch) => size + batch.bytes.length, 0));
     batches.reduce((at, batch) => (bytes.set(batch.bytes, at), at + batch.bytes.length), 0);
     const committed = this.partitions[partition].end;
-    return [{ $case: "fetched", value: { committed, logStart: 0, layouts: [...layouts], next: 0 } }, bytes];
+    return [
+      { $case: "fetched", value: { committed, logStart: 0, layouts: [...layouts], next: 0, compactedEnd: 0 } },
+      bytes,
+    ];
   }
 }
 

@@ -141,3 +141,29 @@ test("a job keeps its options, and reading its large result is an error", option
   assert.deepEqual(seen, [headers, "succeeded", Array(4).fill("LARGE_PAYLOAD")]);
   await page.close();
 });
+
+test("a compacted topic has gaps and tombstones, and a keyless event fails alone", options, async () => {
+  await cluster.arqon(["topic", "create", "devices", "--compact"]);
+  const page = await open(cluster.up.token);
+  await page.exposeFunction("compact", () => cluster.arqon(["topic", "compact", "devices"]));
+  const seen = await page.evaluate(
+    async ({ shield, token, library }) => {
+      const client = ((await import(library)) as typeof Library).connect({ url: shield, getToken: () => token });
+      const writes = ["a", "", "a", "b"].map((key) => client.publish("devices", "", { key }));
+      const outcomes = await Promise.allSettled([...writes, client.publishTombstone("devices", "b")]);
+      await (window as unknown as { compact: () => Promise<string> }).compact();
+      const events = client.subscribe({ topic: "devices" });
+      const read = [await events.next(), await events.next()].flatMap(({ value }) => [
+        value?.offset,
+        value?.isTombstone,
+      ]);
+      return [outcomes.map(({ status }) => status === "fulfilled"), read];
+    },
+    { ...cluster.up, library: "/dist/arqonbus.js" },
+  );
+  assert.deepEqual(seen, [
+    [true, false, true, true, true],
+    [1, false, 3, true],
+  ]);
+  await page.close();
+});

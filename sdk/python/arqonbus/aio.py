@@ -17,7 +17,7 @@ from . import _core, arrays, artifacts
 from ._core import Client, Event, NewEvent, Pending, Producer, Receipt, Topic
 from ._effects import loop_replay, require_effects
 from .artifacts import Content, read_in_thread
-from .client import WEEK
+from .client import compaction_of, retention_of
 from .connection import CLOSE_SECONDS, Compression, Connection, Token, connecting, logger
 from .consumer import Item, OnChange, apply_change
 from .dispatcher import Yielder, outcome
@@ -289,7 +289,7 @@ class AsyncBusClient(
         *,
         partitions: int = 1,
         replication: int | None = None,
-        retention: Seconds | None = WEEK,
+        retention: Seconds | Literal["default"] | None = "default",
         retention_size: int | None = None,
         attempts_max: int | None = None,
         exclusive: bool = False,
@@ -299,11 +299,16 @@ class AsyncBusClient(
         keep_key_order: bool = False,
         compression: Compression | None = None,
         partitioner: Literal["xxh3", "murmur2"] | None = None,
+        compact: bool = False,
+        compaction_delay: Seconds | None = None,
+        compaction_lag: Seconds | None = None,
+        tombstone_retention: Seconds | None = None,
     ) -> Topic:
         require_effects("create a topic", self)
-        retention_seconds = None if retention is None else seconds(retention)
+        retention_seconds = retention_of(retention, compact)
+        compaction = compaction_of(compact, compaction_delay, compaction_lag, tombstone_retention)
         local_seconds = None if local_retention is None else seconds(local_retention)
-        rest = local_seconds, local_retention_size, keep_key_order, compression, partitioner
+        rest = local_seconds, local_retention_size, keep_key_order, compression, partitioner, compaction
         pending = self._core.create_topic(
             topic, partitions, replication, retention_seconds, retention_size, attempts_max, exclusive, results, *rest
         )

@@ -15,7 +15,7 @@ from ._effects import require_effects
 from .artifacts import Content, read_blocking
 from .connection import CLOSE_SECONDS, Compression, Connection, Token, connecting, logger, target_of
 from .consumer import Consumer, GroupConsumer, OnChange
-from .errors import BusError
+from .errors import BusError, Invalid
 from .event import JobOptions, Payload, Seconds, new_event, seconds, start_of
 from .handles import JobHandle
 from .history import HistoryMixin
@@ -41,6 +41,19 @@ if TYPE_CHECKING:
     from .replays import Replays
 
 WEEK = 7 * 24 * 3_600.0
+
+
+def retention_of(retention: Seconds | Literal["default"] | None, compact: bool) -> float | None:
+    if retention == "default":
+        return None if compact else WEEK
+    return None if retention is None else seconds(retention)
+
+
+def compaction_of(compact: bool, *times: Seconds | None) -> list[float | None] | None:
+    if not compact and any(time is not None for time in times):
+        message = "compaction_delay, compaction_lag and tombstone_retention need compact=True"
+        raise Invalid(message, "INVALID", field="compact")
+    return [None if time is None else seconds(time) for time in times] if compact else None
 
 
 class Delivery:
@@ -120,7 +133,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         *,
         partitions: int = 1,
         replication: int | None = None,
-        retention: Seconds | None = WEEK,
+        retention: Seconds | Literal["default"] | None = "default",
         retention_size: int | None = None,
         attempts_max: int | None = None,
         exclusive: bool = False,
@@ -130,6 +143,10 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         keep_key_order: bool = False,
         compression: Compression | None = None,
         partitioner: Literal["xxh3", "murmur2"] | None = None,
+        compact: bool = False,
+        compaction_delay: Seconds | None = None,
+        compaction_lag: Seconds | None = None,
+        tombstone_retention: Seconds | None = None,
     ) -> Topic:
         """Creates a topic. An existing topic is left unchanged. A topic whose name ends in `.jobs` is a queue.
 
@@ -140,11 +157,16 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         With `keep_key_order`, consumer groups keep each key's order when partitions are added later.
         `compression` is the default of the topic's producers.
         `partitioner` maps keys to partitions and cannot change: `xxh3` (the default), or `murmur2` as in Kafka clients.
+
+        With `compact`, the topic keeps the last event of each key, and `retention` defaults to no limit instead of a
+        week. It is an error if the topic exists without compaction. A pass runs at least every `compaction_delay` (a
+        day), skips events newer than `compaction_lag` (0), and keeps tombstones for `tombstone_retention` (a day).
         """
         require_effects("create a topic", self)
-        retention_seconds = None if retention is None else seconds(retention)
+        retention_seconds = retention_of(retention, compact)
+        compaction = compaction_of(compact, compaction_delay, compaction_lag, tombstone_retention)
         local_seconds = None if local_retention is None else seconds(local_retention)
-        rest = local_seconds, local_retention_size, keep_key_order, compression, partitioner
+        rest = local_seconds, local_retention_size, keep_key_order, compression, partitioner, compaction
         return self._core.create_topic(
             topic, partitions, replication, retention_seconds, retention_size, attempts_max, exclusive, results, *rest
         ).wait()

@@ -83,6 +83,8 @@ class EventOptions(TypedDict, total=False):
     """The versioned schema name, such as `example.greeting.v1`."""
     key: str | bytes
     """Events with the same key go to the same partition, in order."""
+    tombstone: bool
+    """Deletes `key` from a compacted topic. The event has no payload."""
     headers: Mapping[str, str]
     traceparent: str
     """W3C trace context."""

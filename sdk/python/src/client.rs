@@ -172,6 +172,7 @@ impl Client {
         keep_key_order: bool,
         compression: Option<String>,
         partitioner: Option<String>,
+        compaction: Option<[Option<f64>; 3]>,
     ) -> PyResult<Pending> {
         let client = self.0.get()?.clone();
         let retention = retention.map(|seconds| seconds_of("retention", seconds)).transpose()?;
@@ -179,6 +180,19 @@ impl Client {
         let queue = QueueOptions { exclusive, results_topic };
         let local_retention = local_retention.map(|seconds| seconds_of("local_retention", seconds)).transpose()?;
         let local = crate::topic::LocalRetention { time: local_retention, size: local_retention_size };
+        let time = |field, seconds: Option<f64>| seconds.map(|seconds| seconds_of(field, seconds)).transpose();
+        let compacted = match compaction {
+            Some([delay, lag, tombstones]) => Some(arqon_sdk::CompactedTopicOptions {
+                partitions,
+                replication,
+                retention,
+                retention_size,
+                compaction_delay: time("compaction_delay", delay)?,
+                compaction_lag: time("compaction_lag", lag)?.unwrap_or_default(),
+                tombstone_retention: time("tombstone_retention", tombstones)?,
+            }),
+            None => None,
+        };
         Ok(Pending::new(Topic::create(
             client,
             topic,
@@ -188,6 +202,7 @@ impl Client {
             keep_key_order,
             compression_of(compression)?,
             partitioner,
+            compacted,
         )))
     }
 

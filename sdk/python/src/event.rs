@@ -6,7 +6,9 @@ use std::{
 };
 
 use arqon_proto::{OUTCOME_HEADER, limits::HEADER_COUNT_MAX};
-use arqon_sdk::{CALIBRATION_HEADER, COMMIT_HEADER, EventType, INSTRUMENT_HEADER, Outcome, Parent, wire};
+use arqon_sdk::{
+    CALIBRATION_HEADER, COMMIT_HEADER, EventType, INSTRUMENT_HEADER, Outcome, Parent, TOMBSTONE_HEADER, wire,
+};
 use bytes::Bytes;
 use prost::Message;
 use pyo3::{
@@ -62,7 +64,7 @@ impl NewEvent {
         payload, *, schema = None, key = None, headers = None, event_type = None, traceparent = None, event_id = None,
         delay = None, due_ms = None, time_to_live = None, expires_ms = None, priority = None, job_id = None, in_order = false,
         artifacts = Vec::new(), outcome = None, calibration = None, instrument = None, commit = None, needs = None,
-        fairness_key = None, content = None
+        fairness_key = None, content = None, tombstone = None
     ))]
     #[expect(clippy::too_many_arguments, reason = "Python passes them as keyword arguments")]
     fn new(
@@ -88,6 +90,7 @@ impl NewEvent {
         needs: Option<Vec<String>>,
         fairness_key: Option<String>,
         content: Option<String>,
+        tombstone: Option<bool>,
     ) -> PyResult<Self> {
         let mut event = arqon_sdk::NewEvent::new(Bytes::copy_from_slice(payload));
         event.schema = schema.unwrap_or_default();
@@ -103,6 +106,12 @@ impl NewEvent {
         for (header, value) in provenance_headers((calibration, instrument, commit)) {
             event.headers.retain(|(name, _)| name != header);
             event = event.header(header, value);
+        }
+        match tombstone {
+            Some(true) if !payload.is_empty() => return Err(error::invalid("payload", "must be empty in a tombstone")),
+            Some(true) => event = event.header(TOMBSTONE_HEADER, "true"),
+            Some(false) => event.headers.retain(|(name, _)| name != TOMBSTONE_HEADER),
+            None => {}
         }
         if let Some(name) = outcome {
             let stated = Outcome::from_name(name).filter(|known| matches!(known, Outcome::Succeeded | Outcome::Failed));
@@ -359,6 +368,11 @@ impl Event {
         self.event.is_cancelled()
     }
 
+    #[getter]
+    fn is_tombstone(&self) -> bool {
+        self.event.is_tombstone()
+    }
+
     fn text(&self, py: Python<'_>) -> PyResult<&str> {
         let payload = &self.event.payload;
         std::str::from_utf8(payload).map_err(|invalid| PyUnicodeDecodeError::new_err_from_utf8(py, payload, invalid))
@@ -379,6 +393,7 @@ impl Event {
     fn __repr__(&self) -> String {
         let arqon_sdk::Event { topic, partition, offset, schema, payload, .. } = &self.event;
         let schema = if schema.is_empty() { String::new() } else { format!(", schema={schema:?}") };
-        format!("Event({topic:?}, partition={partition}, offset={offset}{schema}, {} bytes)", payload.len())
+        let content = if self.is_tombstone() { "tombstone".to_owned() } else { format!("{} bytes", payload.len()) };
+        format!("Event({topic:?}, partition={partition}, offset={offset}{schema}, {content})")
     }
 }

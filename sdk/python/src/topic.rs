@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use arqon_sdk::{
-    Client, Compression, Error, QueueOptions, TopicOptions,
+    Client, CompactedTopicOptions, Compression, Error, QueueOptions, TopicOptions,
     wire::{CreateTopic, Partitioner, TopicConfig, TopicDescription, frame::Body},
 };
 use pyo3::prelude::*;
@@ -20,6 +20,10 @@ pub struct Topic {
     compression: String,
     partitioner: String,
     format: u32,
+    compact: bool,
+    compaction_delay: Option<f64>,
+    compaction_lag: Option<f64>,
+    tombstone_retention: Option<f64>,
 }
 
 /// How much of the archived events also stays on the disks.
@@ -39,13 +43,15 @@ impl Topic {
         keep_key_order: bool,
         compression: Option<Compression>,
         partitioner: Option<String>,
+        compacted: Option<CompactedTopicOptions>,
     ) -> Result<Self, Error> {
         let invalid = |reason| Error::Invalid { field: "partitioner".into(), reason };
         let partitioner = partitioner.map(|name| name.parse::<Partitioner>()).transpose().map_err(invalid)?;
         // `create_queue` cannot set these options. It still refuses a 0, and checks the topic that exists by then.
         let has_zero = [Some(options.partitions), options.replication, options.attempts_max].contains(&Some(0));
         let has_local = local.time.is_some() || local.size.is_some();
-        if (has_local || keep_key_order || compression.is_some() || partitioner.is_some()) && !has_zero {
+        let has_others = keep_key_order || compression.is_some() || partitioner.is_some() || compacted.is_some();
+        if (has_local || has_others) && !has_zero {
             let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
             let config = TopicConfig {
                 name: name.clone(),
@@ -61,11 +67,15 @@ impl Topic {
                 keep_key_order,
                 compression: compression.map_or(0, Compression::number),
                 partitioner: partitioner.unwrap_or_default().into(),
+                compaction: compacted.as_ref().map(CompactedTopicOptions::compaction),
                 ..Default::default()
             };
             client.request(Body::CreateTopic(CreateTopic { config: Some(config) }), Vec::new()).await?;
         }
-        let description = client.create_queue(&name, options, queue).await?;
+        let description = match compacted {
+            Some(compacted) => client.create_compacted_topic(&name, compacted).await?,
+            None => client.create_queue(&name, options, queue).await?,
+        };
         if keep_key_order && !description.keep_key_order {
             let reason = format!("is off for the existing topic; run `arqon topic alter {name} --keep-key-order`");
             return Err(Error::Invalid { field: "keep_key_order".into(), reason });
@@ -80,7 +90,13 @@ impl Topic {
 
 impl From<TopicDescription> for Topic {
     fn from(description: TopicDescription) -> Self {
+        let compaction = description.compaction.as_deref().copied();
+        let seconds = |time_ms| Duration::from_millis(time_ms).as_secs_f64();
         Self {
+            compact: compaction.is_some(),
+            compaction_delay: compaction.map(|it| seconds(it.delay_ms)),
+            compaction_lag: compaction.map(|it| seconds(it.lag_ms)),
+            tombstone_retention: compaction.map(|it| seconds(it.tombstone_ms)),
             partitioner: description.partitioner().name().to_owned(),
             name: description.topic,
             topic_class: description.class,

@@ -111,7 +111,11 @@ def test_every_topic_setting_can_be_set(local_bus: LocalBus, jobs: str, call: An
         "compression": ("compression", "zstd", "zstd"),
         "partitioner": ("partitioner", "murmur2", "murmur2"),
     }
-    assert fields_of("TopicConfig") - DERIVED_SETTINGS == settings.keys() | {"keep_key_order"}
+    assert fields_of("TopicConfig") - DERIVED_SETTINGS == settings.keys() | {"keep_key_order", "compaction"}
+    times = {"compaction_delay": 60, "compaction_lag": 2, "tombstone_retention": 3}
+    table = call("create_topic", name.replace(".jobs", ".table"), compact=True, **times)
+    assert table.compact and {keyword: getattr(table, keyword) for keyword in times} == times
+    assert json.loads(local_bus.run("topic", "describe", table.name, "--json"))["retention_ms"] == 0
     events = call("create_topic", name.replace(".jobs", ".events"), keep_key_order=True).name
     assert json.loads(local_bus.run("topic", "describe", events, "--json"))["keep_key_order"]
     topic = call("create_topic", name, **{keyword: value for keyword, value, _ in settings.values()})

@@ -7,7 +7,7 @@ use super::Client;
 use crate::{
     error::{Error, invalid_name},
     job_scope::JobScope,
-    topic::{QueueOptions, TopicOptions},
+    topic::{CompactedTopicOptions, QueueOptions, TopicOptions},
     transport::router::Target,
 };
 
@@ -40,17 +40,56 @@ impl Client {
         options: TopicOptions,
         queue: QueueOptions,
     ) -> Result<wire::TopicDescription, Error> {
+        self.create(topic, options, queue, None).await
+    }
+
+    /// Like [`Client::create_topic`], for an events topic that keeps the last event of each key.
+    ///
+    /// ```no_run
+    /// # async fn example(client: arqon_sdk::Client) -> Result<(), arqon_sdk::Error> {
+    /// use arqon_sdk::NewEvent;
+    /// client.create_compacted_topic("devices", Default::default()).await?;
+    /// let producer = client.producer("devices", Default::default()).await?;
+    /// producer.publish(NewEvent::new("on").key("lamp")).await?;
+    /// producer.publish(NewEvent::tombstone("fan")).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Client::create_topic`]; `ALREADY_EXISTS` if the topic exists and is not compacted; `UPGRADE_UNFINISHED` if
+    /// the cluster has no compacted topics yet.
+    pub async fn create_compacted_topic(
+        &self,
+        topic: &str,
+        options: CompactedTopicOptions,
+    ) -> Result<wire::TopicDescription, Error> {
+        let CompactedTopicOptions { partitions, replication, retention, retention_size, .. } = options;
+        let common = TopicOptions { partitions, replication, retention, retention_size, attempts_max: None };
+        self.create(topic, common, QueueOptions::default(), Some(options.compaction())).await
+    }
+
+    async fn create(
+        &self,
+        topic: &str,
+        options: TopicOptions,
+        queue: QueueOptions,
+        compaction: Option<wire::Compaction>,
+    ) -> Result<wire::TopicDescription, Error> {
         arqon_proto::check_topic(topic).map_err(invalid_name)?;
         options.check()?;
         JobScope::require_effects("create a topic")?;
         let (exclusive, results_topic) = (queue.exclusive, queue.results_topic.unwrap_or_default());
-        let config = wire::TopicConfig { exclusive, results_topic, ..options.config(topic) };
+        let config = wire::TopicConfig { exclusive, results_topic, compaction, ..options.config(topic) };
         let create = Body::CreateTopic(wire::CreateTopic { config: Some(config) });
         let what = format!("create topic {topic}");
         match self.router().request(&Target::Any, &create, &[], 0, &what).await? {
             // A node of an earlier version ignores the setting.
             (Body::TopicDescription(created), _) if exclusive && !created.exclusive => {
                 let message = format!("{topic} exists and is not exclusive; delete it, or use another name");
+                Err(Error::server(wire::ErrorCode::AlreadyExists, message))
+            }
+            (Body::TopicDescription(created), _) if compaction.is_some() && created.compaction.is_none() => {
+                let message = format!("{topic} exists and is not compacted; delete it, or use another name");
                 Err(Error::server(wire::ErrorCode::AlreadyExists, message))
             }
             (Body::TopicDescription(created), _) => {

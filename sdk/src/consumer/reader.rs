@@ -60,6 +60,7 @@ impl Source {
             topic_id: self.topic_id.clone(),
             recoveries: cursor.recoveries,
             jobs: Vec::new(),
+            accepts_gaps: true,
         };
         fetch_bytes(&self.router, fetch, self.node).await
     }
@@ -144,6 +145,10 @@ impl Reader {
                 None => self.fetch(offset, wait_ms).await,
             };
             wait_ms = self.source.wait_ms;
+            // A pass may have removed an unread event in favour of one beyond the end.
+            if let (Some(end), Ok((fetched, _))) = (&mut self.end, &answer) {
+                *end = fetched.compacted_end.max(*end);
+            }
             // Start the next fetch before decoding, to keep the server busy.
             let after = answer.as_ref().ok().and_then(|(_, payload)| offset_after(payload));
             let mut ahead = after.and_then(|after| self.wanted(after)).map(|after| self.fetch(after, wait_ms).boxed());
@@ -184,7 +189,7 @@ impl Reader {
         let mut next = self.next;
         for batch in split_batches(payload, &what)? {
             let (base, after) = (batch.header.base_offset.0, batch.header.next_offset().0);
-            if base > next {
+            if base > next.max(fetched.compacted_end) {
                 return Err(self.gap(next, base));
             }
             if after <= next {

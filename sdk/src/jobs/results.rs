@@ -147,6 +147,7 @@ impl ResultsPartition {
             topic_id: self.topic_id.clone(),
             recoveries: self.recoveries,
             jobs,
+            accepts_gaps: false,
         };
         let (fetched, payload) = fetch_bytes(router, fetch, None).await?;
         let what = format!("fetch from {}/{}", self.topic, self.partition);

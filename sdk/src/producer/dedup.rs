@@ -5,7 +5,7 @@
 //! | same `NewEvent::id` | while the id is among the last 16,384 | the original receipt |
 //! | identical, without an id | after an unknown outcome, until a minute after it is resolved | the same, once |
 //!
-//! An event that was definitely not written is evicted immediately.
+//! An event that was definitely not written is evicted immediately. Compacted topics deduplicate only by id.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -85,7 +85,8 @@ impl DedupCache {
         let mut events: HashMap<u128, Vec<EventRef>> = HashMap::new();
         let read = records(batch, |index, record| {
             let headers = record.headers();
-            let content = content(record.event_type, record.schema, record.key, headers, record.payload);
+            let content =
+                content(record.event_type, record.schema, record.key, headers, record.extension, record.payload);
             events.entry(content).or_default().push(outcome.at(index));
             Ok::<_, DecodeError>(())
         });
@@ -104,7 +105,7 @@ impl DedupCache {
             return None;
         }
         let headers = record.headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        let content = content(record.event_type, record.schema, record.key, headers, record.payload);
+        let content = content(record.event_type, record.schema, record.key, headers, record.extension, record.payload);
         let mut unknown = self.unknown();
         unknown.retain(UnknownBatch::is_remembered);
         self.unknown_count.store(unknown.len(), Ordering::Relaxed);
@@ -159,6 +160,7 @@ fn content<'a>(
     schema: &str,
     key: &[u8],
     headers: impl Iterator<Item = (&'a str, &'a str)>,
+    extension: &[u8],
     payload: &[u8],
 ) -> u128 {
     let mut hash = Xxh3::new();
@@ -169,6 +171,7 @@ fn content<'a>(
     };
     add(schema.as_bytes());
     add(key);
+    add(extension);
     add(payload);
     headers.for_each(|(name, value)| {
         add(name.as_bytes());

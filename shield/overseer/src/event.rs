@@ -25,6 +25,8 @@ pub struct Event<'a> {
     pub headers: Vec<(&'a str, &'a str)>,
     /// The payload.
     pub payload: &'a [u8],
+    /// Whether the payload is null, and not just empty.
+    pub is_tombstone: bool,
 }
 
 impl<'a> Event<'a> {
@@ -40,6 +42,7 @@ impl<'a> Event<'a> {
             key: record.key,
             headers: record.headers().collect(),
             payload: record.payload,
+            is_tombstone: record.is_tombstone(),
         }
     }
 
@@ -57,6 +60,9 @@ impl<'a> Event<'a> {
             Err(_) => fields.insert("key_base64".to_owned(), json!(BASE64_STANDARD.encode(self.key))),
         };
         fields.insert("headers".to_owned(), self.headers.iter().map(|(name, value)| (*name, *value)).collect());
+        if self.is_tombstone {
+            fields.insert("tombstone".to_owned(), json!(true));
+        }
         let mut text = Value::Object(fields).to_string();
         text.pop();
         text + ",\"payload\":" + payload.get() + "}"

@@ -123,10 +123,15 @@ impl Policy {
     /// # Errors
     /// The engine failed and there is no verdict. The event must not be written, and a retry may succeed.
     pub fn try_evaluate(&self, tenant: &str, event: &Event<'_>) -> Result<Evaluation, EngineFailure> {
-        contain_panic(|| self.run(tenant, event)).or_else(|error| match error {
+        let mut evaluation = contain_panic(|| self.run(tenant, event)).or_else(|error| match error {
             PolicyError::Module(reason) => Ok(Evaluation::block(reason)),
             PolicyError::Engine(reason) => Err(EngineFailure(reason)),
-        })
+        })?;
+        // A tombstone has nothing to redact, and must not become a value.
+        if event.is_tombstone && matches!(evaluation.verdict, Verdict::Redact(_)) {
+            evaluation.verdict = Verdict::Allow;
+        }
+        Ok(evaluation)
     }
 
     /// Frees the instances that are kept for later events.
@@ -144,8 +149,9 @@ impl Policy {
         match &self.0.guest {
             Guest::Transform(program) => program.evaluate(event, limits),
             Guest::Opa { program, is_reusable, idle_pool } => {
+                let payload = if event.is_tombstone { b"null".as_slice() } else { event.payload };
                 // OPA returns the same empty result for "undefined" and for input that it cannot parse.
-                let Ok(payload) = serde_json::from_slice::<&RawValue>(event.payload) else {
+                let Ok(payload) = serde_json::from_slice::<&RawValue>(payload) else {
                     return Ok(Evaluation::block("the payload is not valid JSON, which OPA policies require"));
                 };
                 let input = match self.0.input {

@@ -288,7 +288,11 @@ fn encode(event: &Event<'_>) -> Vec<u8> {
     } else {
         put(&mut out, event.key)
     }
-    put(&mut out, event.payload);
+    if event.is_tombstone {
+        put_size(&mut out, -1);
+    } else {
+        put(&mut out, event.payload);
+    }
     put_size(&mut out, event.headers.len() as i64);
     for (name, value) in &event.headers {
         put(&mut out, name.as_bytes());
@@ -310,7 +314,7 @@ fn take_size(from: &mut &[u8]) -> Option<i64> {
     None
 }
 
-/// Reads a length-prefixed field. Null is read as empty, since events do not distinguish them.
+/// Reads a length-prefixed field. Null is read as empty, so a policy cannot turn a value into a tombstone.
 fn take(from: &mut &[u8]) -> Option<Vec<u8>> {
     let size = usize::try_from(take_size(from)?.max(0)).ok()?;
     let (bytes, rest) = from.split_at_checked(size)?;

@@ -32,8 +32,9 @@ impl OutgoingBatch {
         Self { bytes: Vec::with_capacity(size), ..Self::default() }
     }
 
-    /// Adds a record, unless it is not the first and the batch would exceed `size_max` bytes. Returns whether it did.
-    /// Offsets must ascend. The `added` headers replace the record's own of the same names.
+    /// Adds a record, unless it is not the first and the batch would exceed `size_max` bytes or 2^31 offsets.
+    /// Returns whether it did. Offsets must ascend, and may have gaps. The `added` headers replace the record's own of
+    /// the same names.
     pub fn push(
         &mut self,
         offset: u64,
@@ -58,7 +59,8 @@ impl OutgoingBatch {
         let numbers = [time_delta, offset_delta, length(key), length(payload), header_count];
         let size = 1 + numbers.into_iter().map(varint_size).sum::<usize>();
         let size = size + record.key.len() + payload.unwrap_or_default().len() + self.headers.len();
-        if self.record_count > 0 && self.bytes.len() + varint_size(size as i64) + size > size_max {
+        let is_full = self.record_count > 0 && self.bytes.len() + varint_size(size as i64) + size > size_max;
+        if is_full || i32::try_from(offset_delta).is_err() {
             return false;
         }
         let out = &mut self.bytes;

@@ -65,6 +65,19 @@ fn every_codec_gives_the_same_records_and_refuses_a_bomb() {
 }
 
 #[test]
+fn a_batch_ends_before_an_offset_delta_exceeds_31_bits() {
+    let (mut builder, mut out) = (BatchBuilder::new(), OutgoingBatch::default());
+    builder.push(&Record::default()).unwrap();
+    records(&builder.build(Compression::None, None), |_, record| {
+        let pushed = [1, 1 << 31, (1 << 31) + 1].map(|offset| out.push(offset, 7, &record, &[], usize::MAX));
+        assert_eq!(pushed, [true, true, false]);
+        Ok::<_, DecodeError>(())
+    })
+    .unwrap();
+    assert_eq!(out.finish(0)[23..27], i32::MAX.to_be_bytes());
+}
+
+#[test]
 fn sequences_continue_past_31_bits() {
     let end = 1 << 31;
     assert_eq!(widen_sequence(5, 0), 5);

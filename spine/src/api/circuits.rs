@@ -74,6 +74,7 @@ impl CircuitApi {
         }
         for edge in earlier.iter().flat_map(|circuit| &circuit.edges).chain(&edges) {
             check_expressions(edge)?;
+            published.state.check_edge_format(edge)?;
             job_options::check(&published.state, &session.tenant, edge)?;
             if is_broker_edge(edge) {
                 authorize(session, &Need::Topic(Verb::Subscribe, &edge.from))?;

@@ -78,6 +78,7 @@ impl ReplayApi {
         if !spec.filter.is_empty() {
             Expression::compile(&spec.filter, ResultType::Bool)
                 .map_err(|rejection| invalid("filter", format!("invalid filter, {rejection}")))?;
+            self.router.metadata.published().state.check_expression_format(&spec.filter)?;
         }
         let results = replay_results(&spec.source);
         if self

@@ -1,4 +1,4 @@
-//! Topic operations: create, delete, list, describe, alter and trim.
+//! Topic operations: create, delete, list, describe, alter, trim and compact.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -13,7 +13,12 @@ use crate::{
     cluster::Reports,
     error::{Error, ErrorKind, error, invalid},
     metadata::{Topic, has_ended, replay_spec},
-    routing::{PARTITION_COUNT_MAX, Router, growth, leader_requests::Trim, placement, statuses::PartitionStatuses},
+    routing::{
+        PARTITION_COUNT_MAX, Router, growth,
+        leader_requests::{Compact, Trim},
+        placement,
+        statuses::PartitionStatuses,
+    },
 };
 
 /// How long a change of a topic waits for leaders.
@@ -150,6 +155,9 @@ impl TopicApi {
         if request.strict_retention.is_some() {
             self.router.metadata.published().state.require_format(arqon_proto::FORMAT_ZONES)?;
         }
+        if request.compaction.is_some() {
+            self.router.metadata.published().state.require_format(arqon_proto::FORMAT_COMPACTION)?;
+        }
         let grows = request.partitions.is_some_and(|count| count as usize > topic.partitions.len());
         if grows {
             let keep_key_order = request.keep_key_order.unwrap_or(topic.config.keep_key_order);
@@ -173,6 +181,7 @@ impl TopicApi {
             local_retention_bytes: request.local_retention_bytes,
             keep_key_order: request.keep_key_order,
             compression: request.compression,
+            compaction: request.compaction,
         };
         self.router.metadata.submit(Command::AlterTopic(command)).await?;
         // The response must show the current settings, whichever node serves it.
@@ -247,6 +256,22 @@ impl TopicApi {
         Ok(wire::TrimTopicResponse { partitions: self.trim_all(&topic, &partitions, before, false).await? })
     }
 
+    /// Asks for a compaction pass of one partition, and waits a few seconds for it.
+    pub(crate) async fn compact(
+        &self,
+        session: &Session,
+        request: wire::CompactTopicRequest,
+    ) -> Result<wire::CompactTopicResponse, Error> {
+        authorize(session, &request)?;
+        let topic = self.router.current_topic(&session.tenant, &request.topic)?;
+        if topic.config.compaction.is_none() {
+            return Err(invalid("topic", format!("topic {:?} was created without compaction", request.topic)));
+        }
+        let placement = placement(&topic, request.partition)?;
+        let request = wire::CompactRequest { group: placement.group, ticket: request.ticket };
+        self.router.call_at_leader::<Compact>(placement, &request).await
+    }
+
     /// A topic as clients see it.
     pub(crate) fn description(&self, topic: &Topic) -> wire::TopicDescription {
         let config = &topic.config;
@@ -292,6 +317,7 @@ impl TopicApi {
             keep_key_order: config.keep_key_order,
             compression: config.compression,
             partitioner: config.partitioner,
+            compaction: config.compaction.map(Box::new),
             queue: topic.queue_settings().map(Box::new),
         }
     }
@@ -303,6 +329,10 @@ impl TopicApi {
     /// A slow leader election is not an error.
     async fn create_topic(&self, config: wire::TopicConfig) -> Result<Arc<Topic>, Error> {
         let (tenant, name) = (config.tenant.clone(), config.name.clone());
+        if config.compaction.is_some() {
+            self.router.metadata.refresh().await;
+            self.router.metadata.published().state.require_format(arqon_proto::FORMAT_COMPACTION)?;
+        }
         if config.partitioner != 0 || TopicClass::is_overridden(&config.name, &config.class) {
             self.router.metadata.refresh().await;
             self.router.metadata.published().state.require_format(arqon_proto::FORMAT_KAFKA)?;

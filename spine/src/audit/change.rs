@@ -35,6 +35,7 @@ const CHANGES: &[(&str, Class, &[&str])] = &[
     ("DeleteTopic", Ordinary, &["/topic"]),
     ("AlterTopic", Ordinary, &["/topic"]),
     ("TrimTopic", Ordinary, &["/topic"]),
+    ("CompactTopic", Ordinary, &["/topic"]),
     ("DeleteGroup", Ordinary, &["/topic", "/group"]),
     ("ResetConsumerGroup", Ordinary, &["/topic", "/group"]),
     ("PauseQueue", Repair, &["/topic", "/group"]),

@@ -113,8 +113,17 @@ async fn for_each<'a>(
     stream::iter(steps).buffer_unordered(CONCURRENT_COUNT).collect().await
 }
 
-async fn call(router: &Router, placement: &PartitionPlacement, step: Step) -> Result<BackupPart, Error> {
-    let request = wire::ReadBackupRequest { group: placement.group, step: Some(step) };
+async fn call(
+    router: &Router,
+    placement: &PartitionPlacement,
+    partition: &PartitionBackup,
+    step: Step,
+) -> Result<BackupPart, Error> {
+    let request = wire::ReadBackupRequest {
+        group: placement.group,
+        step: Some(step),
+        needed_index: Some(extents::needed_index(partition)),
+    };
     router.call_at_leader::<ReadBackup>(placement, &request).await
 }
 
@@ -128,7 +137,7 @@ async fn upload_checkpoint(
     let known_index = known.as_ref().map(|(index, _)| *index);
     let upload = wire::CheckpointUpload { known_index, backup_time_ms: partition.time_ms };
     let part = loop {
-        let part = call(router, placement, Step::UploadCheckpoint(upload)).await?;
+        let part = call(router, placement, &partition, Step::UploadCheckpoint(upload)).await?;
         if !part.pending {
             break part;
         }
@@ -143,14 +152,14 @@ async fn upload_entries(
     placement: &PartitionPlacement,
     partition: PartitionBackup,
 ) -> Result<PartitionBackup, Error> {
-    let end = call(router, placement, Step::End(true)).await?.index;
+    let end = call(router, placement, &partition, Step::End(true)).await?.index;
     loop {
-        let BackupPart { archived, log_start, .. } = call(router, placement, Step::UploadThrough(end)).await?;
+        let BackupPart { archived, log_start, .. } =
+            call(router, placement, &partition, Step::UploadThrough(end)).await?;
         if archived.is_none() {
             continue;
         }
-        let needed_index = partition.checkpoint.as_ref().map_or(0, |_| partition.checkpoint_index + 1);
-        if extents::first_index(log_start) > needed_index {
+        if extents::first_index(log_start) > extents::needed_index(&partition) {
             return Err(error(ErrorKind::Overloaded, "it was trimmed during the backup"));
         }
         return Ok(PartitionBackup { index: archived, log_start, ..partition });

@@ -15,6 +15,7 @@ use crate::{
 };
 
 const COMMAND_COUNT: usize = 400;
+const KIND_COUNT_MIN: usize = 33;
 const TOPICS: &[&str] = &["a.jobs", "a.jobs", "b.jobs", "a", "b", "a.results", "a.jobs.dead", "system.groups", "a..b"];
 
 /// Values that mostly fit `state`, and now and then one at a limit.
@@ -34,7 +35,7 @@ fn hint(state: &MetadataState, random: &mut Random, message: &str, field: &str) 
         ("TopicConfig", "results_topic" | "artifacts_of") if random.one_in(8) => random.text(TOPICS),
         ("TopicConfig", "class" | "results_topic" | "artifacts_of" | "attempts_max" | "partitioner")
         | ("EdgeSpec", "when" | "map" | "key" | "schema" | "results" | "operator" | "job")
-        | (_, "topic_id" | "expected_revision" | "rollback_to" | "request_id")
+        | (_, "compaction" | "topic_id" | "expected_revision" | "rollback_to" | "request_id")
             if !random.one_in(8) =>
         {
             Value::Absent
@@ -132,7 +133,12 @@ fn check_quotas(before: &MetadataState, after: &MetadataState) {
 #[test]
 fn random_commands_leave_metadata_replicas_equal() {
     let (mut accepted_kinds, mut exceeded_quotas) = (HashSet::new(), HashSet::new());
-    for_each_seed(100, |seed| {
+    let is_default_run = std::env::var_os("STATE_CASES").is_none();
+    for_each_seed(400, |seed| {
+        // Some kinds rarely take effect, and any new field changes the seeds in which they do.
+        if is_default_run && seed >= 100 && accepted_kinds.len() >= KIND_COUNT_MIN {
+            return;
+        }
         let mut random = Random::new(seed);
         let (mut steady, mut restarting) = (MetadataState::default(), MetadataState::default());
         for step in 0..COMMAND_COUNT {
@@ -157,9 +163,8 @@ fn random_commands_leave_metadata_replicas_equal() {
             }
         }
     });
-    let is_default_run = std::env::var_os("STATE_CASES").is_none();
     assert!(
-        !is_default_run || accepted_kinds.len() >= 33,
+        !is_default_run || accepted_kinds.len() >= KIND_COUNT_MIN,
         "only {} kinds of commands took effect",
         accepted_kinds.len()
     );

@@ -40,6 +40,8 @@ struct Case {
 fn hint(random: &mut Random, end: u64, message: &str, field: &str) -> Option<Value> {
     Some(match (message, field) {
         ("ControlRecord", "queue") => return None,
+        // A queue is never compacted.
+        ("ControlRecord", "compaction") => Value::Absent,
         ("ControlRecord", "log_start") if !random.one_in(20) => Value::Absent,
         ("ControlRecord" | "JobsCommand", _) | ("JobStamp", _) if !random.one_in(4) => Value::Absent,
         ("RaiseFormatCommand", "format") => Value::Number(random.below(u64::from(FORMAT_NEWEST) + 1)),

@@ -6,8 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use arqon_expressions::{Expression, ResultType};
 use arqon_proto::{
-    FORMAT_CIRCUITS, FORMAT_OUTCOMES, TopicClass, check_schema, check_tenant, check_topic,
+    FORMAT_CIRCUITS, FORMAT_COMPACTION, FORMAT_OUTCOMES, TopicClass, check_schema, check_tenant, check_topic,
     wire::{self, CircuitEdge, CircuitRevision, CircuitState, EdgeSpec},
 };
 
@@ -139,6 +140,31 @@ impl MetadataState {
         })
     }
 
+    /// # Errors
+    /// UPGRADE_UNFINISHED if older nodes could not compile the expression.
+    pub(crate) fn check_expression_format(&self, source: &str) -> Result<(), Error> {
+        let is_newer = || Expression::compile(source, ResultType::Any).is_ok_and(|it| it.uses_tombstone());
+        match self.require_format(FORMAT_COMPACTION) {
+            Err(unfinished) if !source.is_empty() && is_newer() => Err(unfinished),
+            _ => Ok(()),
+        }
+    }
+
+    /// As [`Self::check_expression_format`], for all expressions of an edge.
+    pub(crate) fn check_edge_format(&self, edge: &EdgeSpec) -> Result<(), Error> {
+        let options = edge.job.iter().flat_map(|job| job.fields().map(|(_, _, text)| text));
+        options.chain([&*edge.when, &*edge.map, &*edge.key]).try_for_each(|text| self.check_expression_format(text))
+    }
+
+    /// Rejects a compacted topic as the destination of `records`, which may lack keys and must all be kept.
+    pub(super) fn check_uncompacted(&self, tenant: &str, name: &str, field: &str, records: &str) -> Result<(), Error> {
+        if self.topic(tenant, name).is_some_and(|topic| topic.config.compaction.is_some()) {
+            let advice = "re-create it without compaction";
+            return Err(invalid(field, format!("topic {name:?} would receive {records}, but is compacted; {advice}")));
+        }
+        Ok(())
+    }
+
     /// Validates a circuit as if it were applied after the `earlier` ones.
     ///
     /// # Errors
@@ -191,7 +217,7 @@ impl MetadataState {
                 );
                 return Err(invalid("name", problem));
             }
-            Some(_) => {}
+            Some(_) => self.check_uncompacted(&tenant, &failed, "name", "the circuit's failed events")?,
             None => {
                 let config = wire::TopicConfig {
                     tenant: tenant.clone(),
@@ -518,6 +544,17 @@ mod tests {
         let operator = |to: &str| EdgeSpec { operator: "nvm".into(), ..edge("one", "w.jobs", to) };
         assert_eq!(rejection(&mut state, "x", vec![operator("b")]).0, "edges.one.to");
         apply(&mut state, "x", vec![operator("w.results")]).unwrap();
+    }
+
+    #[test]
+    fn testing_for_tombstones_needs_the_upgrade() {
+        let mut state = state(&[]);
+        let when = |text: &str| EdgeSpec { when: text.into(), ..Default::default() };
+        let job = Some(wire::EdgeJobOptions { priority: "event.tombstone ? 1 : 0".into(), ..Default::default() });
+        let edges = [when("data.tombstone"), when("!event.tombstone"), EdgeSpec { job, ..Default::default() }];
+        assert_eq!(edges.each_ref().map(|edge| state.check_edge_format(edge).is_ok()), [true, false, false]);
+        run(&mut state, Command::RaiseFormat(wire::RaiseFormatCommand { format: FORMAT_COMPACTION })).unwrap();
+        assert!(edges.iter().all(|edge| state.check_edge_format(edge).is_ok()));
     }
 
     #[test]

@@ -725,3 +725,16 @@ fn format_16_matches_its_fixture() {
     assert_eq!((events.config.class.as_str(), events.config.partitioner()), ("events", wire::Partitioner::Murmur2));
     assert_eq!(events.partitions[0].restored_end, Some(17));
 }
+
+#[test]
+fn format_17_matches_its_fixture() {
+    let mut state = state();
+    let compaction = Some(wire::Compaction { delay_ms: 3_000, tombstone_ms: 2_000, lag_ms: 1_000 });
+    let table = wire::TopicConfig { name: "table".into(), compaction, ..Default::default() };
+    for command in [Command::RaiseFormat(wire::RaiseFormatCommand { format: 17 }), topic(table, b"")] {
+        state.apply(wire::MetadataCommand { command: Some(command) }).unwrap();
+    }
+    let bytes = state_fixture("metadata-state-v17.bin", &state.encode());
+    assert_eq!(bytes, state.encode());
+    assert_eq!(MetadataState::decode(&bytes).unwrap().topic("acme", "table").unwrap().config.compaction, compaction);
+}

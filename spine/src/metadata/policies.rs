@@ -187,6 +187,8 @@ impl MetadataState {
         check_pattern(&binding.pattern)?;
         self.policy(&binding.tenant, &binding.policy)?;
         let tenant = binding.tenant.clone();
+        self.check_uncompacted(&tenant, VERDICTS_TOPIC, "policy", "the policy's verdicts")?;
+        self.check_uncompacted(&tenant, QUARANTINE_TOPIC, "policy", "the quarantined events")?;
         self.policies.change(&tenant, |of_tenant| {
             let is_new = !of_tenant.bindings_mut(binding.shadow).contains_key(&binding.pattern);
             if is_new && of_tenant.bindings().count() >= limits::POLICY_BINDING_COUNT_MAX {

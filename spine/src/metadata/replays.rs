@@ -219,6 +219,7 @@ impl MetadataState {
         }
         // The manifests topic records each replay's spec and outcome.
         let manifests = spec.results.trim_end_matches(".results").to_owned();
+        self.check_uncompacted(&spec.tenant, &manifests, "source", "the replay's manifests")?;
         // There may be fewer nodes than when the source was made.
         let active_node_count = self.nodes.iter().filter(|info| !info.leaving).count() as u32;
         for (name, partitions) in [(manifests, 1), (spec.results.clone(), source.config.partitions)] {

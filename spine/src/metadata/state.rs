@@ -5,6 +5,7 @@
 
 mod alter;
 mod archive;
+mod compaction;
 mod format;
 mod lease_claims;
 mod node_settings;
@@ -370,9 +371,7 @@ impl MetadataState {
                 format!("replication factor {} exceeds the number of nodes, which is {node_count}", config.replication),
             ));
         }
-        if config.retention_ms == 0 && config.retention_bytes == 0 {
-            return Err(invalid("retention", "a topic needs a retention limit, by time or by size"));
-        }
+        self.complete_cleanup(&mut config)?;
         if class != TopicClass::Jobs {
             if !config.results_topic.is_empty() || config.attempts_max != 0 {
                 let field = if config.results_topic.is_empty() { "attempts_max" } else { "results_topic" };

@@ -210,6 +210,7 @@ impl Components {
             quotas: self.quotas.clone(),
             archive: resources.archive.clone(),
             read_ahead,
+            compaction_lock: Default::default(),
         });
         let key_fetcher = KeyFetcher {
             node: router.node,

@@ -48,6 +48,7 @@ pub(super) struct NodeServices {
     pub quotas: Arc<Quotas>,
     pub archive: Option<Arc<NodeArchive>>,
     pub read_ahead: ReadAhead,
+    pub compaction_lock: tokio::sync::Mutex<()>,
     pub tracer: Arc<Tracer>,
 }
 
@@ -204,6 +205,10 @@ impl Services for NodeServices {
 
     fn times_ms(&self) -> (u64, u64) {
         self.health.times_ms()
+    }
+
+    fn compaction_lock(&self) -> &tokio::sync::Mutex<()> {
+        &self.compaction_lock
     }
 
     fn read_ahead(&self) -> &ReadAhead {

@@ -101,7 +101,7 @@ pub(super) fn queue_backlogs(replica: &Replica) -> Vec<wire::QueueBacklog> {
 
 fn retained(replica: &Replica) -> Range<u64> {
     let end = replica.group.readable().borrow().next_offset.0;
-    replica.log_start().0.min(end)..end
+    replica.first_offset().0.min(end)..end
 }
 
 fn depths(replica: &Replica, retained: &Range<u64>) -> Vec<QueueDepth> {

@@ -21,6 +21,8 @@ mod rule;
 mod runner;
 mod sink;
 mod source;
+#[cfg(test)]
+mod tests;
 
 use std::sync::{Arc, Mutex, PoisonError};
 

@@ -16,11 +16,13 @@
 //!   merged_results.rs  one entry for the results of several workers
 //!   result_index.rs    finds the results of given jobs
 //!   result_search.rs   finds results for listings of jobs
+//!   compaction.rs    keeps the last record of each key
 //!   scan.rs            reads backwards in steps
 //! ```
 
 mod artifacts;
 mod backup;
+mod compaction;
 mod duplicates;
 mod failed_results;
 mod fetch;
@@ -49,6 +51,7 @@ mod uploader;
 pub(super) use self::{
     artifacts::ArtifactRetention,
     backup::BackupSteps,
+    compaction::Compactor,
     fetch::Reader,
     holds::Holds,
     job_stamps::Submitter,

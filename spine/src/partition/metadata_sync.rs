@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use arqon_proto::{
-    FORMAT_IDENTITY, FORMAT_KAFKA, FORMAT_OUTCOMES, FORMAT_ZONES,
+    FORMAT_COMPACTION, FORMAT_IDENTITY, FORMAT_KAFKA, FORMAT_OUTCOMES, FORMAT_ZONES,
     wire::{self, edge_command::Command as EdgeCommand, queue_command::Command},
 };
 use tokio::time::{Duration, sleep};
@@ -104,6 +104,7 @@ impl MetadataSync {
         for facts in &wanted.edges {
             let mut targets = facts.definition.target.iter().chain(&facts.definition.failed);
             if (facts.definition.language > 1 && state.format() < FORMAT_OUTCOMES)
+                || (targets.clone().any(|it| it.is_compacted) && state.format() < FORMAT_COMPACTION)
                 || (targets.any(|it| it.partitioner != 0 || it.is_class_overridden) && state.format() < FORMAT_KAFKA)
             {
                 // The entry that raises the format comes first.

@@ -42,6 +42,12 @@ pub struct PartitionMetrics {
     pub ttl_expired_count: AtomicU64,
     /// Jobs that a topic's limits dropped before any group had seen one.
     pub dropped_unworked_count: AtomicU64,
+    /// Compaction passes that installed a base.
+    pub compaction_count: AtomicU64,
+    /// Compaction passes that failed.
+    pub compaction_failure_count: AtomicU64,
+    /// Bytes that compaction passes wrote.
+    pub compaction_size: AtomicU64,
     /// Latency of work requests that returned jobs.
     pub work_latency: Histogram,
     /// Outcomes and run times of jobs, by operator version.

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     error::{Error, ErrorKind, error, invalid},
-    state::{InFlight, PartitionMachine, PartitionState, Rejection},
+    state::{CompactedView, InFlight, PartitionMachine, PartitionState, Rejection},
 };
 
 /// State that only one part uses belongs to that part, not here.
@@ -125,12 +125,26 @@ impl Replica {
         confirmed.map_err(|_| self.not_leader())
     }
 
-    /// First retained offset. Segments are deleted shortly after the trim entry is applied, at different times on each
+    /// First offset of the retained data entries. Segments are deleted shortly after the trim entry is applied, at different times on each
     /// replica, but this value never decreases across leader changes.
     pub(super) fn log_start(&self) -> Offset {
         let committed = (*self.machine.log_start().borrow()).map_or(Offset(0), |start| Offset(start.offset));
         let local = self.group.log().log_start();
         if local <= committed || self.is_archived() { committed } else { local }
+    }
+
+    /// The first offset that consumers can read. Unless the topic is compacted, that is the log start.
+    pub(super) fn first_offset(&self) -> Offset {
+        self.compacted().map_or_else(|| self.log_start(), |view| Offset(view.start))
+    }
+
+    pub(super) fn is_compacted(&self) -> bool {
+        self.topic.compaction.is_some()
+    }
+
+    /// The current base, if the topic is compacted. Only then does it lock the state.
+    pub(super) fn compacted(&self) -> Option<CompactedView> {
+        self.is_compacted().then(|| self.machine.lock().state.compacted().cloned().unwrap_or_default())
     }
 
     /// The first offset from which queues deliver.
@@ -226,7 +240,7 @@ impl Replica {
     pub(super) fn status(&self) -> wire::PartitionStatus {
         let status = self.group.status();
         let committed = self.group.readable().borrow().next_offset;
-        let (log, log_start) = (self.group.log(), self.log_start());
+        let (log, log_start) = (self.group.log(), self.first_offset());
         let shared = self.machine.lock();
         let queues = shared.state.queues().map(|(group, queue)| wire::QueueStatus {
             group: group.to_owned(),
@@ -297,7 +311,7 @@ impl Replica {
 
     pub(super) fn read_error(&self, cause: ReadError) -> Error {
         match cause {
-            ReadError::OutOfRange { log_start } if log_start > self.log_start() => self.moved_error(),
+            ReadError::OutOfRange { log_start } if log_start > self.first_offset() => self.moved_error(),
             ReadError::Purged { .. } if self.is_archived() => self.moved_error(),
             ReadError::Io(cause) if cause.get_ref().is_some_and(|inner| inner.is::<arqon_archive::Error>()) => cause
                 .downcast::<arqon_archive::Error>()
@@ -317,7 +331,9 @@ impl Replica {
 
     /// The error for records that are retained, but not on this node at the moment.
     pub(super) fn moved_error(&self) -> Error {
-        overloaded(format_args!("these records of {} are being read from the archive; retry shortly", self.name()))
+        let reason =
+            if self.is_compacted() { "were just moved by compaction" } else { "are being read from the archive" };
+        overloaded(format_args!("these records of {} {reason}; retry shortly", self.name()))
     }
 
     /// The error for a rejected batch. Callers should wait on `Rejection::InFlight` instead of reporting it.

@@ -101,6 +101,9 @@ pub trait Services: Send + Sync + 'static {
     /// The node's read-ahead cache for consumers of old data.
     fn read_ahead(&self) -> &ReadAhead;
 
+    /// Held during a compaction pass, so that a node runs one at a time.
+    fn compaction_lock(&self) -> &tokio::sync::Mutex<()>;
+
     /// The node's archive, if it has one configured.
     ///
     /// # Errors

@@ -4,6 +4,7 @@ mod artifacts;
 mod backlog;
 mod circuits;
 mod cluster;
+mod compaction;
 mod consumers;
 mod dispatch;
 mod failover;

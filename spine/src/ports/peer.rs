@@ -29,8 +29,8 @@ use crate::{
         Router,
         forward::{derive_here, produce_here},
         leader_requests::{
-            ChangeConsumers, DeadLetters, DeleteGroup, FindOffset, LeaderRequest, ListConsumers, ObserveCanary,
-            PauseQueue, ReadRig, RelayFailedResults, SyncConsumer, Trim,
+            ChangeConsumers, Compact, DeadLetters, DeleteGroup, FindOffset, LeaderRequest, ListConsumers,
+            ObserveCanary, PauseQueue, ReadRig, RelayFailedResults, SyncConsumer, Trim,
         },
         statuses::PartitionStatuses,
     },
@@ -132,6 +132,7 @@ impl PeerPort {
             ReviewCanary::KIND => ReviewCanary::reply(self.canaries.review_here(&ReviewCanary::read(request)?).await),
             RenewWorker::KIND => self.handle_as_leader::<RenewWorker>(request).await,
             ReadRig::KIND => self.handle_as_leader::<ReadRig>(request).await,
+            Compact::KIND => self.handle_as_leader::<Compact>(request).await,
             Trim::KIND => self.handle_as_leader::<Trim>(request).await,
             DeleteGroup::KIND => self.handle_as_leader::<DeleteGroup>(request).await,
             PauseQueue::KIND => self.handle_as_leader::<PauseQueue>(request).await,

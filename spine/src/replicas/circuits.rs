@@ -32,6 +32,7 @@ fn edge_settings(state: &MetadataState, circuit: &CircuitState, edge: &wire::Cir
         partition_count: topic.partitions.len() as u32,
         partitioner: topic.config.partitioner,
         is_class_overridden: TopicClass::is_overridden(&topic.config.name, &topic.config.class),
+        is_compacted: topic.config.compaction.is_some(),
     };
     let losses = |topic: &Arc<Topic>| topic.partitions.iter().map(|at| u64::from(at.recoveries)).sum::<u64>();
     let spec = current(circuit).edges.iter().find(|spec| spec.name == edge.name)?;

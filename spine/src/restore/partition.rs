@@ -215,6 +215,16 @@ fn apply_events(tail: &Tail, revisions: &BTreeMap<u64, u64>) -> Result<Partition
             BatchKind::Raft => {}
         }
     }
+    // Compaction passes after the checkpoint are ignored too, so the backup must have all that they replaced.
+    let replaced = state.compacted().and_then(|view| view.base.cut).or(state.log_start());
+    if tail.topic.config.compaction.is_some()
+        && extents::first_index(tail.backup.log_start) > extents::first_index(replaced)
+    {
+        return Err(failed(format_args!(
+            "the backup of {} lacks compacted events; restore another one",
+            tail.backup.name
+        )));
+    }
     jobs::apply(&mut state, wire::ControlRecord { log_start: tail.backup.log_start, ..Default::default() });
     Ok(state)
 }

@@ -116,6 +116,9 @@ macro_rules! leader_requests {
 leader_requests! {
     /// Drops old segments and returns the new log start.
     Trim = "trim": TrimRequest => TrimAnswer, trim_answer::LogStart(u64) = trim;
+    /// Starts or awaits a compaction pass.
+    Compact = "compact": CompactRequest => CompactAnswer, compact_answer::Progress(wire::CompactTopicResponse)
+        = Partition::compact;
     /// Deletes a worker group and returns whether the partition had it.
     DeleteGroup = "delete-group": ForgetGroupRequest => ForgetGroupAnswer, forget_group_answer::Known(bool)
         = delete_group;

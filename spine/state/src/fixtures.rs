@@ -654,3 +654,21 @@ fn format_16_checkpoint_matches_its_fixture() {
     assert_eq!(state.consumers().kafka_group("lab", "g").unwrap().members.len(), 2);
     assert_eq!(group(state.consumers()).committed(0), Some(5));
 }
+
+/// A base of two parts, a trim, and the first part of the next base.
+#[test]
+fn format_17_checkpoint_matches_its_fixture() {
+    use crate::compaction::tests::{apply, install, part};
+    use arqon_proto::wire::{
+        RaiseFormatCommand,
+        compaction_command::Command::{Start, TrimFor},
+    };
+    let mut written = after([commands("", vec![Command::RaiseFormat(RaiseFormatCommand { format: 17 })])]);
+    apply(&mut written, [part(0, 20), part(1, 50), install(0, 2), TrimFor(12), Start(30), part(0, 55)]);
+    let bytes = state_fixture("partition-state-v17.bin", &written.checkpoint());
+    assert_eq!(bytes, written.checkpoint());
+    let state = PartitionState::restore(&bytes).unwrap();
+    assert_eq!(state.checkpoint(), bytes);
+    let view = state.compacted().unwrap();
+    assert_eq!((view.start, view.end(), view.trimmed_for, view.parts_from(30)[0].index), (30, 50, 12, 11));
+}

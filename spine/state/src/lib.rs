@@ -13,6 +13,7 @@
 //!   report_zones.rs  the entries that hold the progress and logs of jobs
 //!   artifacts.rs   age of the artifacts that jobs and results reference
 //!   archive.rs     the entries that are in the object store
+//!   compaction.rs  the entries that hold the surviving records of a compacted topic
 //!   rig.rs         exclusive queues: who has the hardware, fired jobs, the budget
 //!   rig_history.rs exclusive queues: which jobs have had a pulse, and which no group gets again
 //!   order.rs       jobs that wait for earlier jobs with the same key
@@ -28,6 +29,7 @@
 
 mod archive;
 mod artifacts;
+mod compaction;
 mod consumers;
 mod derived;
 mod edges;
@@ -63,6 +65,7 @@ use bytes::Bytes;
 use prost::Message;
 
 pub use archive::Archived;
+pub use compaction::CompactedView;
 pub use consumers::{ConsumerGroup, Consumers, GroupKey, MemberId};
 pub use derived::{Derived, OutOfSequence, Predecessor};
 pub use edges::{Edge, Edges, is_newer};
@@ -77,6 +80,7 @@ use report_zones::ReportZones;
 pub use rig::Rig;
 
 use artifacts::Artifacts;
+use compaction::Compacted;
 use derived::Origin;
 use producers::Producers;
 use queue::Queues;
@@ -182,6 +186,7 @@ pub struct PartitionState {
     rig_history: Option<RigHistory>,
     report_zones: ReportZones,
     archived: Option<Archived>,
+    compacted: Option<Compacted>,
     /// 0 until the format is first raised.
     format: u32,
 }
@@ -236,6 +241,11 @@ impl PartitionState {
 
     /// Applies the record of the control entry with this header.
     pub fn apply_control(&mut self, mut record: wire::ControlRecord, header: &Header) -> Bytes {
+        if let Some(wire::CompactionCommand { command }) = record.compaction.take() {
+            let floor = self.edges.iter().map(|(_, edge)| edge.cursor()).min().unwrap_or(u64::MAX);
+            let compacted = self.compacted.get_or_insert_with(|| Compacted::begin(header));
+            command.into_iter().for_each(|command| compacted.apply(command, header, floor));
+        }
         self.advance_log_start(record.log_start);
         if let Some(command) = record.archive.take().and_then(|archive| archive.command) {
             self.apply_to_archive(command, header);
@@ -255,7 +265,7 @@ impl PartitionState {
             let offset = header.base_offset.0;
             self.layouts.push(wire::Layout { partition_count: record.partition_count, offset });
         }
-        let kept = self.log_start.map_or(0, |start| start.offset);
+        let kept = self.compacted().map_or(self.log_start.map_or(0, |start| start.offset), |view| view.start);
         self.edges.apply(&record, kept, header.base_offset.0, self.format);
         self.derived.close(&record.closed_edges);
         let mut command = record.jobs.take().unwrap_or_default();
@@ -293,6 +303,9 @@ impl PartitionState {
         let Some(start) = start.filter(|start| self.log_start.is_none_or(|known| known.index < start.index)) else {
             return;
         };
+        if self.compacted.as_ref().is_some_and(|compacted| !compacted.allows(start)) {
+            return;
+        }
         self.log_start = Some(start);
         self.jobs.trim(start.offset);
         self.artifacts.trim(start.offset);
@@ -341,6 +354,7 @@ impl PartitionState {
             self.producers.record(header);
         }
         self.producers.expire(header.time_ms);
+        self.compacted.iter_mut().for_each(|compacted| compacted.record_data(header));
         if batch.stamps.is_empty() {
             return Bytes::new();
         }
@@ -443,6 +457,11 @@ impl PartitionState {
         self.archived.as_ref()
     }
 
+    /// The base and the first readable offset, once the log is marked as compacted.
+    pub fn compacted(&self) -> Option<&CompactedView> {
+        self.compacted.as_ref().map(Compacted::view)
+    }
+
     /// The position up to which the log is no longer retained, once retention has set one.
     pub fn log_start(&self) -> Option<wire::LogStart> {
         self.log_start
@@ -527,6 +546,7 @@ impl PartitionState {
             rig_history: self.rig_history.as_ref().map(RigHistory::encode),
             report_zones: self.report_zones.encode(),
             archive: self.archived.as_ref().map(Archived::encode),
+            compaction: self.compacted.as_ref().map(Compacted::encode),
         };
         let mut out = state.encode_to_vec();
         if !planted::has(Bug::SequencesNotInCheckpoint) {
@@ -559,6 +579,7 @@ impl PartitionState {
             rig: Rig::decode(state.rig.unwrap_or_default())?,
             rig_history: state.rig_history.map(RigHistory::decode).transpose()?,
             archived: state.archive.map(Archived::decode),
+            compacted: state.compaction.map(Compacted::decode),
             format: state.format,
         })
     }

@@ -1,6 +1,7 @@
 //! The checker: one file per guarantee, each with a test history that violates it.
 
 mod cancelled;
+mod compaction;
 mod composed;
 mod dead_letters;
 mod ids;
@@ -44,7 +45,7 @@ impl Violation {
 }
 
 /// Name and meaning of each rule.
-pub const RULES: [(&str, &str); 38] = [
+pub const RULES: [(&str, &str); 43] = [
     ("lost-write", "an acknowledged job is not in the log"),
     ("duplicate", "a job is stored twice, as two separate jobs"),
     ("phantom-read", "a worker received a different job than the one stored at its offset"),
@@ -82,7 +83,12 @@ pub const RULES: [(&str, &str); 38] = [
     ("log-differs", "the stored log of an attempt is not the one that was acknowledged"),
     ("log-after-lease", "a job's log was accepted from a lease that had ended"),
     ("job-starved", "a ready job kept waiting while newer jobs were leased"),
-    ("no-convergence", "the final read of jobs and results did not complete"),
+    ("key-lost", "a reader of a compacted topic missed the last value of a key"),
+    ("tombstone-lost", "a reader of a compacted topic missed a deletion within the tombstone retention"),
+    ("not-compacted", "no compaction pass removed a record, or the last one kept a replaced record"),
+    ("inconsistent-offsets", "two writes to a compacted topic have the same offset"),
+    ("read-error", "a read of a compacted topic failed with an unexpected gap or bad data"),
+    ("no-convergence", "the final read did not complete"),
 ];
 
 type Check = fn(&History<'_>) -> Vec<Violation>;
@@ -104,9 +110,17 @@ const CHECKS: [Check; 11] = [
 /// Returns the violations in one queue's history. `events` must be in time order.
 #[must_use]
 pub fn check(events: &[Event]) -> Vec<Violation> {
-    if !events.iter().any(|event| event.fact == Fact::Closed) {
-        let what = "the final read of jobs and results timed out".to_owned();
-        return vec![Violation { rule: "no-convergence", partition: 0, offset: None, what }];
+    let timeout = events.iter().all(|event| event.fact != Fact::Closed).then(|| Violation {
+        rule: "no-convergence",
+        partition: 0,
+        offset: None,
+        what: "the final read timed out".to_owned(),
+    });
+    if events.iter().any(|event| matches!(event.fact, Fact::Compacts { .. })) {
+        return compaction::check(events).into_iter().chain(timeout).collect();
+    }
+    if let Some(timeout) = timeout {
+        return vec![timeout];
     }
     let events = restored::surviving(events);
     let history = History::new(&events);

@@ -10,12 +10,14 @@
 //! | `replay` | replay old jobs on another version |
 //! | `gateway` | workers of an exclusive queue, which the harness runs as separate processes |
 //! | `rig_admin` | raise the budget, stop and resume the gateways, and acknowledge open pulses |
+//! | `compaction` | write and read a compacted topic, instead of all the others |
 //! | `registration` | keep the operators registered |
 //! | `restore` | continue on a restored cluster |
 //! | `final_read` | wait until every job has finished, then read all jobs and results |
 
 mod admin;
 mod backlog;
+mod compaction;
 mod compose;
 mod final_read;
 mod gateway;
@@ -77,6 +79,8 @@ pub enum Kind {
     Rig,
     /// One worker, and a backlog that competes with ever new fairness keys.
     Backlog,
+    /// No queue, but a compacted topic with keyed writes, tombstones and frequent passes.
+    Compaction,
 }
 
 /// Configuration of one topic's clients.
@@ -86,7 +90,7 @@ pub struct Setup {
     pub kind: Kind,
     /// Replaces the workload's usual job options and queue settings.
     pub mix: Option<Mix>,
-    /// The topic is `NAME.jobs`.
+    /// See [`Setup::topic`].
     pub name: String,
     /// Partitions per topic.
     pub partitions: u32,
@@ -109,6 +113,12 @@ pub struct Setup {
 }
 
 impl Setup {
+    /// The topic: `NAME.jobs`, or `NAME` if it is compacted.
+    #[must_use]
+    pub fn topic(&self) -> String {
+        if self.kind == Kind::Compaction { self.name.clone() } else { format!("{}.jobs", self.name) }
+    }
+
     /// Whether two groups share the rig. Such a run cancels no jobs, because a response does not say for which group.
     fn has_second_group(&self) -> bool {
         self.kind == Kind::Rig && self.seed.is_multiple_of(3)
@@ -230,7 +240,7 @@ impl Shared {
 pub async fn set_up(setup: &Setup) {
     let shared = Shared::new(setup.clone(), StopFlag::default());
     let mut random = StdRng::seed_from_u64(setup.seed);
-    let config = wire::TopicConfig {
+    let queue = wire::TopicConfig {
         name: shared.jobs.clone(),
         partitions: setup.partitions,
         replication: setup.replication,
@@ -239,6 +249,7 @@ pub async fn set_up(setup: &Setup) {
         exclusive: setup.kind == Kind::Rig,
         ..Default::default()
     };
+    let config = if setup.kind == Kind::Compaction { compaction::topic_config(setup) } else { queue };
     loop {
         let request = wire::CreateTopicRequest { config: Some(config.clone()) };
         match shared.call(&mut random, request, async |mut control, request| control.create_topic(request).await).await
@@ -253,6 +264,7 @@ pub async fn set_up(setup: &Setup) {
     match setup.kind {
         Kind::Rig => rig_admin::set_up(&shared).await,
         Kind::Composed => compose::set_schedule(&shared).await,
+        Kind::Compaction => compaction::fill(Arc::new(shared), &mut random).await,
         Kind::Jobs | Kind::Replay | Kind::Backlog => {}
     }
 }
@@ -268,11 +280,16 @@ pub async fn run_restored(setup: Setup, stop_flag: StopFlag, earlier: &[Event]) 
     let mut random = StdRng::seed_from_u64(setup.seed.wrapping_add(1));
     let mut shared = Shared::new(setup, stop_flag);
     restore::recall(&mut shared, earlier);
-    restore::resume(&shared, &mut random).await;
+    if shared.setup.kind != Kind::Compaction {
+        restore::resume(&shared, &mut random).await;
+    }
     run_clients(Arc::new(shared), random).await;
 }
 
 async fn run_clients(shared: Arc<Shared>, mut random: StdRng) {
+    if shared.setup.kind == Kind::Compaction {
+        return compaction::run(shared, random).await;
+    }
     let mut fork = || StdRng::seed_from_u64(random.random());
     let (mut producers, mut workers) = (JoinSet::new(), JoinSet::new());
     for partition in 0..shared.setup.partitions {
@@ -286,7 +303,7 @@ async fn run_clients(shared: Arc<Shared>, mut random: StdRng) {
             }
         }
         match shared.setup.kind {
-            Kind::Rig => {}
+            Kind::Rig | Kind::Compaction => {}
             Kind::Backlog => {
                 producers.spawn(backlog::submit(shared.clone(), partition, fork()));
                 workers.spawn(work::work(shared.clone(), partition, work::Role::PLAIN, fork()));
@@ -314,7 +331,7 @@ async fn run_clients(shared: Arc<Shared>, mut random: StdRng) {
         }
     }
     match shared.setup.kind {
-        Kind::Backlog => {}
+        Kind::Backlog | Kind::Compaction => {}
         Kind::Jobs | Kind::Composed => {
             if shared.setup.kind == Kind::Composed {
                 producers.spawn(compose::change_limits(shared.clone(), fork()));
@@ -353,7 +370,7 @@ async fn run_clients(shared: Arc<Shared>, mut random: StdRng) {
 
 impl Shared {
     fn new(setup: Setup, stop_flag: StopFlag) -> Self {
-        let (jobs, results) = (format!("{}.jobs", setup.name), format!("{}.results", setup.name));
+        let (jobs, results) = (setup.topic(), format!("{}.results", setup.name));
         let to_cancel = (0..setup.partitions).map(|_| Mutex::default()).collect();
         let counter = || AtomicU64::new(1);
         Self {

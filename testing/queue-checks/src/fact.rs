@@ -75,7 +75,7 @@ pub struct Usage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "fact")]
 pub enum Fact {
-    /// A job is about to be published. Its value is unique within the topic.
+    /// A job, or a write to a compacted topic, is about to be published. Its value is unique within the topic.
     Publishes {
         job: u64,
         #[serde(rename = "wish")]
@@ -141,6 +141,18 @@ pub enum Fact {
     ReportedSilent,
     /// A client requests to lift the stop.
     Resumes,
+    /// The topic is compacted. Unless its tombstones expire within seconds, they outlast the run.
+    Compacts { expires_tombstones: bool },
+    /// The write that is about to be published is a tombstone.
+    Deletes { job: u64 },
+    /// A reader got its next records from `node` or the leader: each offset, and its write unless the record is corrupt.
+    Read { node: Option<u64>, records: Vec<(u64, Option<u64>)> },
+    /// A read failed with an unexpected gap or bad data.
+    ReadFailed { error: String },
+    /// After the last write, a pass compacted the records before `end`.
+    Compacted { end: u64 },
+    /// After that pass, a reader has reached the end. One that `has_lagged` began before it.
+    CaughtUp { has_lagged: bool },
     /// The cluster was lost, and restored with everything that was acknowledged before `complete_ns`.
     Restored { complete_ns: u64 },
     /// The final read found a job. `first` is its original offset, and `letter` the dead letter that it retries.

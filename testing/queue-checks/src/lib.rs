@@ -1,4 +1,4 @@
-//! Workloads and checks for the guarantees of job queues, shared by the simulation and the fault tests.
+//! Workloads and checks for job queues and compacted topics, shared by the simulation and the fault tests.
 //!
 //! ```text
 //!   testing/sim/  simulated cluster and faults ─┐          ┌─ client/  submitters, workers, gateways, admin, final read

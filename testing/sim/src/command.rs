@@ -71,6 +71,9 @@ struct RunOptions {
     /// Always run an exclusive queue with gateways, a budget and stops, with little other load.
     #[arg(long)]
     rigs: bool,
+    /// Run a compacted topic with frequent passes, with little other load.
+    #[arg(long)]
+    compaction: bool,
     /// Always archive to a faulty object store, with a short local retention.
     #[arg(long)]
     archive: bool,
@@ -219,6 +222,7 @@ fn run_one(one: &OneArgs) -> ExitCode {
         basic: one.options.basic,
         queues: one.options.queues,
         rigs: one.options.rigs,
+        compaction: one.options.compaction,
         archive: one.options.archive,
         restore: one.options.restore,
     };
@@ -240,6 +244,7 @@ fn option_arguments(options: &RunOptions) -> Vec<String> {
         ("--basic", options.basic),
         ("--queues", options.queues),
         ("--rigs", options.rigs),
+        ("--compaction", options.compaction),
         ("--archive", options.archive),
         ("--restore", options.restore),
     ];

@@ -27,6 +27,9 @@ pub struct Found {
     /// Whether `--rigs` was given.
     #[serde(default)]
     pub rigs: bool,
+    /// Whether `--compaction` was given.
+    #[serde(default)]
+    pub compaction: bool,
     /// Whether `--restore` was given.
     #[serde(default)]
     pub restore: bool,
@@ -46,7 +49,12 @@ impl Found {
     pub fn arguments(&self) -> Vec<String> {
         let mut out: Vec<String> = self.length.iter().map(|length| format!("--length={length}")).collect();
         out.extend(self.nodes.map(|count| format!("--nodes={count}")));
-        let flags = [("--queues", self.queues), ("--rigs", self.rigs), ("--restore", self.restore)];
+        let flags = [
+            ("--queues", self.queues),
+            ("--rigs", self.rigs),
+            ("--compaction", self.compaction),
+            ("--restore", self.restore),
+        ];
         out.extend(flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_owned()));
         if !self.faults.is_empty() {
             out.push(format!("--faults={}", self.faults.join(",")));

@@ -92,6 +92,8 @@ pub struct Settings {
     pub queues: bool,
     /// Runs the exclusive queue, with little other load.
     pub rigs: bool,
+    /// Runs the compacted topic, with little other load.
+    pub compaction: bool,
     /// Gives the cluster an archive in a faulty object store, and a short local retention.
     pub archive: bool,
     /// As `archive`. The cluster is first destroyed under load and restored.
@@ -229,6 +231,9 @@ pub fn run(settings: &Settings) -> Report {
     if !settings.basic {
         queues.iter_mut().for_each(queue_checks::Queue::draw_mix);
     }
+    queues.extend(
+        settings.compaction.then(|| queue_checks::Queue::new(QueueKind::Compaction, &cluster.access, &mut random)),
+    );
     faults.skew_one_clock_only = !queues.is_empty();
     let mut run = Run {
         features,
@@ -253,7 +258,7 @@ pub fn run(settings: &Settings) -> Report {
         remote_count: 0,
         first_client: 0,
     };
-    if settings.queues || settings.rigs {
+    if settings.queues || settings.rigs || settings.compaction {
         (run.has_circuit, run.seen, run.load) = (false, None, LoadLevel::Light);
     }
     run.has_circuit |= features.restore;
@@ -589,7 +594,8 @@ impl Run {
     /// Waits for the clients of the queue checks to finish.
     fn finish_queues(&mut self) {
         // Allow for their own timeout, plus the requests that were in flight when submission stopped.
-        let until_ns = now_ns() + 2 * queue_checks::TIMEOUT.as_nanos() as u64;
+        let timeout = self.queues.iter().map(queue_checks::Queue::timeout).max().unwrap_or_default();
+        let until_ns = now_ns() + 2 * timeout.as_nanos() as u64;
         for queue in self.queues.clone() {
             if !self.wait_for(&queue.is_over, until_ns) {
                 self.late(format!("the clients of {} did not finish in time", queue.history().0));

@@ -135,6 +135,13 @@ fn all_queues_run_across_a_restore_under_a_quota() {
     assert_eq!(fingerprint(&report), fingerprint(&run_with_drawn_features(4, &arguments)));
 }
 
+#[test]
+fn a_compacted_topic_keeps_its_keys_across_crashes_and_a_restore() {
+    let report = run(19, &["--compaction", "--restore", "--nodes=3", "--faults", "Kill"]);
+    assert!(report.features.contains(&"compaction".to_owned()) && report.faults.contains_key("Kill"), "{report:?}");
+    assert!(report.violation.is_empty(), "{:?}", report.violation);
+}
+
 /// Clients do not notice a replica that fails to open, because the others keep serving. The readiness check at the end
 /// of a run catches it.
 #[test]

@@ -205,6 +205,7 @@ pub fn calls() -> Vec<Call> {
         list_topics(ListTopicsRequest) lists topics => DESCRIBE,
         describe_topic(DescribeTopic, topic: "a.jobs") => DESCRIBE,
         alter_topic(AlterTopicRequest, topic: "a.missing") => ADMIN,
+        compact_topic(CompactTopicRequest, topic: "a.missing") => ADMIN,
         trim_topic(TrimTopicRequest, topic: "a.missing") => ADMIN,
         cluster_status(ClusterStatusRequest) => ANYONE,
         list_operators(ListOperatorsRequest) => &[&["read:*", "admin:*", "execute:t", ROLE]],

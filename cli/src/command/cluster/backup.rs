@@ -135,7 +135,9 @@ impl Copier {
 
     async fn read(&self, partition: &PartitionBackup, step: Step) -> Result<BackupPart, Failure> {
         let mut client = self.control.clone().client().clone().max_decoding_message_size(limits::FRAME_SIZE_MAX);
-        let request = self.control.request(wire::ReadBackupRequest { group: partition.group, step: Some(step) });
+        let needed_index = Some(extents::needed_index(partition));
+        let request =
+            self.control.request(wire::ReadBackupRequest { group: partition.group, step: Some(step), needed_index });
         Ok(client.read_backup(request).await.map_err(|status| Failure::from(status).at(&partition.name))?.into_inner())
     }
 
@@ -156,7 +158,7 @@ impl Copier {
 
     /// Copies the retained entries through `last`.
     async fn copy_entries(&self, mut partition: PartitionBackup, last: u64) -> Result<PartitionBackup, Failure> {
-        let needed_index = partition.checkpoint.as_ref().map_or(0, |_| partition.checkpoint_index + 1);
+        let needed_index = extents::needed_index(&partition);
         let (mut copied, mut entries, mut size, mut first) = (Vec::new(), Vec::new(), 0, 0);
         while first <= last {
             let BackupPart { mut data, log_start, .. } =

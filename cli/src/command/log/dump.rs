@@ -189,6 +189,7 @@ fn event_fields(batch: &Batch, number: u32, record: &RecordRef<'_>) -> Vec<Field
         });
         fields.push(field("cause", cause));
     }
+    fields.extend(record.is_tombstone().then(|| field("tombstone", true)));
     fields.push(printable("payload", record.payload));
     fields
 }

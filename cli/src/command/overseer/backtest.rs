@@ -118,7 +118,7 @@ async fn policy(args: &BacktestArgs) -> Result<(String, Policy), Failure> {
 
 impl Report {
     fn evaluate(&mut self, policy: &Policy, event: &arqon_sdk::Event) -> Result<(), Failure> {
-        let mut headers: Vec<_> = event.headers.iter().map(|(name, value)| (&**name, &**value)).collect();
+        let mut headers: Vec<_> = arqon_admin::stored_headers(event).collect();
         headers.sort_unstable();
         let input_event = Event {
             topic: &event.topic,
@@ -128,6 +128,7 @@ impl Report {
             key: &event.key,
             headers,
             payload: &event.payload,
+            is_tombstone: event.is_tombstone(),
         };
         let evaluation = policy
             .try_evaluate(&event.tenant_id, &input_event)

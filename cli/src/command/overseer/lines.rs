@@ -31,6 +31,7 @@ pub(super) struct ParsedLine {
     key: Vec<u8>,
     headers: BTreeMap<String, String>,
     payload: Vec<u8>,
+    is_tombstone: bool,
 }
 
 /// The output of `arqon consume --json`. A document with any other field is a bare payload.
@@ -40,6 +41,7 @@ struct Printed<'a> {
     #[serde(borrow)]
     payload: Option<&'a RawValue>,
     payload_base64: Option<String>,
+    tombstone: bool,
     topic: String,
     r#type: String,
     schema: String,
@@ -119,6 +121,7 @@ fn printed(text: &str) -> Option<ParsedLine> {
             None => printed.key.into_bytes(),
         },
         headers: printed.headers,
+        is_tombstone: printed.tombstone && payload.is_empty(),
         payload,
     })
 }
@@ -138,6 +141,7 @@ impl Line<'_> {
             schema: String::new(),
             key: Vec::new(),
             headers: BTreeMap::new(),
+            is_tombstone: false,
             payload: self.text.as_bytes().to_vec(),
         })
     }
@@ -153,6 +157,7 @@ impl ParsedLine {
             key: &self.key,
             headers: self.headers.iter().map(|(name, value)| (&**name, &**value)).collect(),
             payload: &self.payload,
+            is_tombstone: self.is_tombstone,
         }
     }
 }

@@ -112,6 +112,11 @@ impl Input {
         Ok(Self::new(file, format, limit))
     }
 
+    /// An input of one empty payload.
+    pub(super) fn empty_payload() -> Self {
+        Self::new(tokio::io::empty(), Format::Whole, SizeLimit::default())
+    }
+
     fn new(reader: impl AsyncRead + Send + Unpin + 'static, format: Format, limit: SizeLimit) -> Self {
         Self { reader: Box::new(BufReader::with_capacity(BUFFER_SIZE, reader)), format, limit, mark: None, number: 0 }
     }

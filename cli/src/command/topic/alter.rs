@@ -5,6 +5,7 @@ use std::time::Duration;
 use arqon_admin::key_order::{GroupsAtRisk, is_switch_pending};
 use arqon_proto::{Compression, quantity::parse_size, wire};
 
+use super::compaction::{self, CompactionArgs};
 use super::{UnprocessedJobs, check_key_order, companions, description, print_key_order, retention, unprocessed_jobs};
 use crate::connect::ConnectControl;
 use crate::time::{millis, parse_duration};
@@ -31,6 +32,8 @@ pub struct AlterArgs {
     /// Make retention an upper bound too: expired events become unreadable and are erased, as in new topics
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     strict_retention: Option<bool>,
+    #[command(flatten)]
+    compaction: CompactionArgs,
     /// Maximum attempts before a job is dead-lettered
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     attempts_max: Option<u32>,
@@ -71,7 +74,7 @@ fn uneven_increase(leaders: &[wire::PartitionStatus]) -> Option<String> {
 /// # Errors
 /// No setting is given, or the control plane is unreachable or rejects the request.
 pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
-    let change = wire::AlterTopicRequest {
+    let mut change = wire::AlterTopicRequest {
         topic: args.topic,
         retention_ms: args.retention.map(millis),
         retention_bytes: args.retention_bytes,
@@ -82,19 +85,30 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
         partitions: args.partitions,
         keep_key_order: args.keep_key_order,
         compression: args.compression.map(Compression::number),
+        compaction: None,
         keeps_unworked: args.unworked_jobs.map(|unprocessed_jobs| unprocessed_jobs == UnprocessedJobs::Keep),
     };
-    if change == (wire::AlterTopicRequest { topic: change.topic.clone(), ..Default::default() }) {
+    let compaction_flag = args.compaction.first();
+    if compaction_flag.is_none()
+        && change == (wire::AlterTopicRequest { topic: change.topic.clone(), ..Default::default() })
+    {
         return Err(Failure::usage(
             "nothing to change: specify --retention, --retention-bytes, --strict-retention, --local-retention, \
-             --local-retention-bytes, --attempts-max, --compression, \
-             --keep-key-order, --partitions or --unworked-jobs",
+             --local-retention-bytes, --attempts-max, --compression, --compaction-delay, --compaction-lag, \
+             --tombstone-retention, --keep-key-order, --partitions or --unworked-jobs",
         ));
     }
     let mut control = args.connect.control().await?;
     let request = control.request(wire::DescribeTopic { topic: change.topic.clone() });
-    let before = control.client().describe_topic(request).await.map(tonic::Response::into_inner).unwrap_or_default();
+    let before = control.client().describe_topic(request).await.map(tonic::Response::into_inner);
+    let before = if compaction_flag.is_some() { before? } else { before.unwrap_or_default() };
     let (before, leaders) = (before.description, before.leaders);
+    // The request replaces all compaction settings, and needs them to set a retention limit.
+    let current = before.as_ref().and_then(|before| before.compaction.as_deref().copied());
+    if let (Some(flag), None) = (compaction_flag, current) {
+        return Err(Failure::usage(format!("{flag} applies only to a topic that was created with --compact")));
+    }
+    change.compaction = current.map(|current| args.compaction.applied_to(current));
     let wants_order = args.keep_key_order == Some(true);
     before.iter().try_for_each(|before| check_key_order(wants_order, before))?;
     let request = control.request(change.clone());
@@ -131,6 +145,7 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
             topic.strict_retention,
             topic.keep_key_order,
             topic.compression,
+            topic.compaction.as_deref().copied(),
             topic.attempts_max,
             topic.partitions.len(),
             topic.keeps_unworked,
@@ -156,6 +171,7 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
     for companion in &raised {
         output::line(format_args!("{}: retention also raised to {}", companion.topic, retention(companion)))?;
     }
+    compaction::print_settings(&topic)?;
     print_key_order(&topic)?;
     super::print_compression(&topic)?;
     if let Some(policy) = unprocessed_jobs(&topic) {

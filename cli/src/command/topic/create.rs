@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use arqon_proto::{Compression, quantity::parse_size, wire};
+use arqon_proto::{Compression, limits::RETENTION_MS_DEFAULT, quantity::parse_size, wire};
 
+use super::compaction::{self, CompactionArgs};
 use super::{UnprocessedJobs, description, unprocessed_jobs};
 use crate::connect::ConnectControl;
 use crate::time::{millis, parse_duration};
@@ -23,9 +24,9 @@ pub struct CreateArgs {
     /// Replication factor [default: 3, or the number of nodes if there are fewer]
     #[arg(long, value_name = "N", value_parser = parse_count)]
     replication: Option<u32>,
-    /// Retention time, e.g. 36h or 7d
-    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = parse_duration)]
-    retention: Duration,
+    /// Retention time, e.g. 36h or 7d [default: 7d; no limit with --compact]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    retention: Option<Duration>,
     /// Retention size per partition, e.g. 10GB or 512MiB; 0 for no limit
     #[arg(long, value_name = "SIZE", default_value = "0", value_parser = parse_size)]
     retention_bytes: u64,
@@ -35,6 +36,11 @@ pub struct CreateArgs {
     /// With an archive: how much of each partition also stays on the nodes' disks, e.g. 10GB [default: as configured]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     local_retention_bytes: Option<u64>,
+    /// Keep the last event of each key; this and the partition count are then fixed
+    #[arg(long)]
+    compact: bool,
+    #[command(flatten)]
+    compaction: CompactionArgs,
     /// Make consumer groups keep each key's order when partitions are added later
     #[arg(long)]
     keep_key_order: bool,
@@ -77,6 +83,9 @@ fn parse_count(text: &str) -> Result<u32, String> {
 /// # Errors
 /// An argument does not apply to the topic, or the control plane is unreachable or rejects the request.
 pub async fn create(args: CreateArgs) -> Result<(), Failure> {
+    if let Some(flag) = args.compaction.first().filter(|_| !args.compact) {
+        return Err(Failure::usage(format!("{flag} needs --compact")));
+    }
     let mut control = args.connect.control().await?;
     let replication = match args.replication {
         Some(replication) => replication,
@@ -91,7 +100,8 @@ pub async fn create(args: CreateArgs) -> Result<(), Failure> {
         partitions: args.partitions,
         partitioner: args.partitioner.into(),
         replication,
-        retention_ms: millis(args.retention),
+        retention_ms: args.retention.map_or(if args.compact { 0 } else { RETENTION_MS_DEFAULT }, millis),
+        compaction: args.compact.then(|| args.compaction.applied_to(wire::Compaction::default())),
         local_retention_ms: args.local_retention.map_or(0, millis),
         local_retention_bytes: args.local_retention_bytes.unwrap_or(0),
         retention_bytes: args.retention_bytes,
@@ -116,6 +126,11 @@ pub async fn create(args: CreateArgs) -> Result<(), Failure> {
             "{name} was created with the partitioner xxh3, because the node runs an older version; delete the topic and upgrade the cluster"
         )));
     }
+    if args.compact && topic.compaction.is_none() {
+        return Err(Failure::failed(format!(
+            "{name} was created, but is not compacted, because the node runs an older version; delete the topic and upgrade the cluster"
+        )));
+    }
     if args.exclusive && !topic.exclusive {
         return Err(Failure::failed(format!(
             "{name} was created, but is not exclusive, because the node runs an older version; delete the topic and upgrade the cluster"
@@ -137,6 +152,7 @@ pub async fn create(args: CreateArgs) -> Result<(), Failure> {
         output::counted(topic.partitions.len(), "partition"),
         topic.replication
     ))?;
+    compaction::print_settings(&topic)?;
     if topic.class == "jobs" && !topic.results_topic.is_empty() {
         output::line(format_args!("results go to {}, and dead letters to {}.dead", topic.results_topic, topic.topic))?;
     }

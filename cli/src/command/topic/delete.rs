@@ -45,7 +45,7 @@ impl TopicContents {
     fn new(status: &wire::TopicStatus) -> Self {
         let topic = status.description.clone().unwrap_or_default();
         let is_complete = status.leaders.len() == topic.partitions.len();
-        let count = status.leaders.iter().map(|at| at.committed.saturating_sub(at.log_start)).sum();
+        let count = status.leaders.iter().map(arqon_admin::event_count).sum();
         let mut groups: Vec<String> =
             status.leaders.iter().flat_map(|at| &at.queues).map(|queue| queue.group.clone()).collect();
         groups.sort();

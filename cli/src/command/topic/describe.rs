@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use arqon_proto::wire;
 use serde_json::{Value, json};
 
-use super::{description, retention, rig, unprocessed_jobs};
+use super::{compaction, description, retention, rig, unprocessed_jobs};
 use crate::command::queue::settings;
 use crate::connect::ConnectControl;
 use crate::time::format_time;
@@ -59,6 +59,7 @@ pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
     if let Some(settings) = topic.queue.as_deref().and_then(settings::text) {
         output::line(format_args!("queue settings: {settings}"))?;
     }
+    compaction::print_settings(&topic)?;
     super::print_key_order(&topic)?;
     super::print_compression(&topic)?;
     if topic.partitioner() != wire::Partitioner::Xxh3 {
@@ -95,6 +96,9 @@ pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
         })
         .collect();
     output::table(&["PARTITION", "LEADER", "NODES", "START", "END", "BYTES", "GROUPS", "RETENTION HELD BY"], &rows)?;
+    for leader in &status.leaders {
+        leader.compaction.iter().try_for_each(|status| compaction::print_status(leader.partition, status))?;
+    }
     for partition in &unresponsive {
         let is_local = status.partitions.iter().any(|replica| replica.partition == *partition);
         let stale = if is_local { "; its figures are from a replica and may be stale" } else { "" };
@@ -212,6 +216,7 @@ fn partition_status(status: &wire::PartitionStatus) -> Value {
         "paused": status.paused,
         "scheduled": status.scheduled,
         "first_due_ms": if status.scheduled > 0 { json!(status.due_ms) } else { Value::Null },
+        "compaction": status.compaction.as_ref().map(compaction::status_document),
         "rig": status.rig.as_ref().map(rig::document),
         "refuses": if status.refuses.is_empty() { Value::Null } else { json!(status.refuses) },
     })

@@ -35,7 +35,13 @@ pub async fn list(args: ListArgs) -> Result<(), Failure> {
         .map(|topic| {
             vec![
                 topic.topic.clone(),
-                if topic.exclusive { format!("{},exclusive", topic.class) } else { topic.class.clone() },
+                if topic.exclusive {
+                    format!("{},exclusive", topic.class)
+                } else if topic.compaction.is_some() {
+                    format!("{},compacted", topic.class)
+                } else {
+                    topic.class.clone()
+                },
                 topic.partitions.len().to_string(),
                 topic.replication.to_string(),
                 retention(topic),

@@ -50,6 +50,7 @@ impl Report {
             "searched": coverage.searched,
             "unsearched": coverage.unsearched.iter().map(unsearched).collect::<Value>(),
             "trimmed": coverage.trimmed.iter().map(trimmed).collect::<Value>(),
+            "compacted": coverage.compacted,
             "token_limited": coverage.is_token_limited,
         })
         .to_string();
@@ -109,6 +110,11 @@ fn warn_about(coverage: &Coverage) {
     for Unsearched { topic, partition, error } in &coverage.unsearched {
         let partition = partition.map(|partition| format!("/{partition}")).unwrap_or_default();
         eprintln!("arqon: warning: cannot search {topic}{partition}: {error}");
+    }
+    for topic in &coverage.compacted {
+        eprintln!(
+            "arqon: warning: {topic} is compacted; replaced events and what was derived from them cannot be found"
+        );
     }
     if coverage.is_token_limited {
         eprintln!("arqon: warning: only the topics that this token can see were searched; read:* covers all");

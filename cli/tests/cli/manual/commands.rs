@@ -82,6 +82,11 @@ fn circuits() {
 }
 
 #[test]
+fn compaction() {
+    Reader::new().follow("docs/guides/compaction.md", &["kept 2 events", "bright\n(tombstone: fan)\n"]);
+}
+
+#[test]
 fn artifacts() {
     let reader = Reader::new();
     File::create(reader.folder.path().join("sound.wav")).unwrap().set_len(3 << 20).unwrap();

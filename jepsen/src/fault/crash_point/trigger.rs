@@ -10,7 +10,11 @@ use super::super::{
     damage::{corruption_error, find_probe, flip},
     nemesis::Nemesis,
 };
-use crate::{cluster::Error, host::PacketDrop, workload::SOURCE_TOPIC};
+use crate::{
+    cluster::Error,
+    host::PacketDrop,
+    workload::{COMPACTED_TOPIC, SOURCE_TOPIC},
+};
 
 /// Partitions of a scratch topic that exists only to create logs.
 const LOGS_PARTITION_COUNT: u32 = 3;
@@ -58,6 +62,8 @@ pub(super) enum Trigger {
     Damage,
     /// Making the node the leader of a circuit's source partition.
     Circuit,
+    /// Making the node the leader of a compacted partition.
+    Compaction,
 }
 
 impl Trigger {
@@ -66,7 +72,22 @@ impl Trigger {
         match self {
             Self::Retention | Self::Snapshot => Some(1),
             Self::Truncation | Self::Damage => Some(0),
-            Self::Load | Self::Start | Self::Elections | Self::Topic | Self::Stop | Self::Circuit => None,
+            Self::Load
+            | Self::Start
+            | Self::Elections
+            | Self::Topic
+            | Self::Stop
+            | Self::Circuit
+            | Self::Compaction => None,
+        }
+    }
+
+    /// The topic of the workload that the trigger needs.
+    pub(super) fn topic(self) -> Option<&'static str> {
+        match self {
+            Self::Circuit => Some(SOURCE_TOPIC),
+            Self::Compaction => Some(COMPACTED_TOPIC),
+            _ => None,
         }
     }
 
@@ -136,9 +157,9 @@ impl Nemesis<'_> {
                 self.fill(&scratch.name, records(ROUND_COUNT)).await
             }
             Trigger::Truncation => self.write_while_isolated(node, scratch).await,
-            Trigger::Circuit => match self.leads(node, SOURCE_TOPIC, 0).await {
-                true => Ok(()),
-                false => self.cluster.transfer_leader(SOURCE_TOPIC, 0, node).await,
+            Trigger::Circuit | Trigger::Compaction => match trigger.topic() {
+                Some(topic) if !self.leads(node, topic, 0).await => self.cluster.transfer_leader(topic, 0, node).await,
+                _ => Ok(()),
             },
         }
     }

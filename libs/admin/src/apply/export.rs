@@ -135,6 +135,7 @@ fn is_as_created(objects: &Objects, topic: &Topic, users: &[&Topic]) -> bool {
                 && local_retention(config) == (0, 0)
                 && config.compression == 0
                 && config.partitioner == 0
+                && config.compaction.is_none()
                 && config.partitions == 1
         }
         [Topic { config: jobs, strict_retention, .. }] => {

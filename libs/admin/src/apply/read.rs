@@ -133,7 +133,12 @@ fn topic(document: &Document) -> Result<Topic, Error> {
         return Err(document.failure("budget", "only an exclusive queue has a budget; add `exclusive: true`"));
     }
     let artifacts_of = document.optional("artifacts_of", topic_name)?;
-    let retention_ms = if artifacts_of.is_some() { limits::ARTIFACT_RETENTION_MS_MIN } else { RETENTION_MS_DEFAULT };
+    let compaction = compaction(document)?;
+    let retention_ms = match (compaction, &artifacts_of) {
+        (Some(_), _) => 0,
+        (None, Some(_)) => limits::ARTIFACT_RETENTION_MS_MIN,
+        (None, None) => RETENTION_MS_DEFAULT,
+    };
     let (attempts_max, results) = match is_jobs {
         true => (limits::ATTEMPT_COUNT_DEFAULT, results_topic_of(&name)),
         false => (0, String::new()),
@@ -152,6 +157,7 @@ fn topic(document: &Document) -> Result<Topic, Error> {
         keep_key_order: document.optional("keep_key_order", boolean)?.unwrap_or(false),
         compression: document.optional("compression", str::parse::<Compression>)?.map_or(0, Compression::number),
         partitioner: document.optional("partitioner", str::parse::<wire::Partitioner>)?.map_or(0, i32::from),
+        compaction,
         exclusive,
         name,
         tenant: String::new(),
@@ -176,6 +182,25 @@ fn topic(document: &Document) -> Result<Topic, Error> {
     let schedules = document.has("schedules").then_some(schedules);
     let strict_retention = document.optional("strict_retention", boolean)?;
     Ok(Topic { config, strict_retention, keeps_unworked: keeps_unworked.unwrap_or(is_jobs), budget, queue, schedules })
+}
+
+fn compaction(document: &Document) -> Result<Option<wire::Compaction>, Error> {
+    if document.optional("compact", boolean)? != Some(true) {
+        return match ["compaction_delay", "compaction_lag", "tombstone_retention"]
+            .into_iter()
+            .find(|key| document.has(key))
+        {
+            Some(key) => Err(document.failure(key, format!("{key} needs `compact: true`"))),
+            None => Ok(None),
+        };
+    }
+    // On the wire 0 selects a default.
+    let stated = |key| document.optional(key, duration_ms).map(|time_ms| time_ms.map_or(0, |it| it.max(1)));
+    Ok(Some(wire::Compaction {
+        delay_ms: stated("compaction_delay")?,
+        tombstone_ms: stated("tombstone_retention")?,
+        lag_ms: document.optional("compaction_lag", duration_ms)?.unwrap_or(0),
+    }))
 }
 
 fn policy(document: &Document, directory: &Path) -> Result<wire::PolicyState, Error> {

@@ -239,6 +239,7 @@ impl Action {
                 local_retention_bytes: request.local_retention_bytes,
                 keep_key_order: request.keep_key_order,
                 compression: request.compression,
+                compaction: request.compaction,
             }),
             Self::DeleteTopic(request) => {
                 Command::DeleteTopic(wire::DeleteTopicCommand { tenant, name: request.topic, topic_id: 0 })

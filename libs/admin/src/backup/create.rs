@@ -56,6 +56,10 @@ pub struct BackupReport {
 pub async fn backup(client: &Client, options: &BackupOptions, progress: ProgressFn<'_>) -> Result<BackupReport, Error> {
     let dir = options.dir.as_path();
     let topic = client.describe_topic(&options.topic).await?;
+    if topic.compaction.is_some() {
+        let problem = "a topic backup cannot hold a compacted topic; use `arqon cluster backup`, which includes it";
+        return Err(Error::failed(problem).at(&topic.topic));
+    }
     let welcome = client.welcome().await?;
     let _lock = existing::lock(dir)?;
     let mut manifest = existing::open(dir, &topic, &welcome)?;

@@ -128,6 +128,11 @@ impl Restore {
         let keep_key_order = config.keep_key_order;
         let planned = wire::TopicDescription { topic: name.to_owned(), class, keep_key_order, ..Default::default() };
         let target = client.describe_topic(name).await.unwrap_or(planned);
+        if target.compaction.is_some() {
+            let problem = "cannot restore into a compacted topic; restore under another name with --as, and copy the \
+                           events with a circuit";
+            return Err(Error::failed(problem).at(name));
+        }
         self.check_key_order(&target, progress)?;
         let (mut manifest, mut fired) = (manifest.clone(), BTreeSet::new());
         // An exclusive queue has one partition.

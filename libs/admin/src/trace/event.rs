@@ -12,6 +12,7 @@ use arqon_sdk::{Client, ConsumerOptions, From, wire::ErrorCode};
 use uuid::Uuid;
 
 use crate::Error;
+use crate::compaction::is_compacted_away;
 
 /// The position of an event. It is written as `TOPIC/PARTITION/OFFSET`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,6 +20,16 @@ pub struct EventPosition {
     pub topic: String,
     pub partition: u32,
     pub offset: u64,
+}
+
+impl EventPosition {
+    /// Why there is no event here, as the end of a sentence: compaction, or else `otherwise`.
+    pub async fn why_missing(&self, client: &Client, otherwise: &'static str) -> &'static str {
+        match is_compacted_away(client, &self.topic, self.partition, self.offset).await {
+            true => "was removed by compaction",
+            false => otherwise,
+        }
+    }
 }
 
 impl FromStr for EventPosition {
@@ -189,6 +200,7 @@ pub(super) async fn read(client: &Client, position: &EventPosition) -> Result<Op
         partition: *partition,
         offset: *offset,
         bytes_max: 1,
+        accepts_gaps: true,
         ..Default::default()
     };
     match client.fetch_raw(fetch).await {
@@ -221,8 +233,11 @@ pub async fn read_payload(client: &Client, text: &str) -> Result<Vec<u8>, Error>
     let options = ConsumerOptions { from, partitions, stop_at_end: true, ..Default::default() };
     let event = client.consumer(&position.topic, options).await?.next().await?;
     // If the event is no longer retained, the consumer returns a later one.
-    let event = event.filter(|event| event.offset == position.offset);
-    event.map(|event| event.payload.to_vec()).ok_or_else(|| Error::failed(format!("event {position} does not exist")))
+    if let Some(event) = event.filter(|event| event.offset == position.offset) {
+        return Ok(event.payload.to_vec());
+    }
+    let reason = position.why_missing(client, "does not exist").await;
+    Err(Error::failed(format!("event {position} {reason}")))
 }
 
 #[cfg(test)]

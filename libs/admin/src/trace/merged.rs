@@ -132,6 +132,7 @@ impl<'a> MergedReader<'a> {
             partition,
             offset: cursor.offset,
             bytes_max: self.fetch_size,
+            accepts_gaps: true,
             // A deposed leader would report an end that is too early.
             linearizable: cursor.end == u64::MAX,
             topic_id: topic.topic_id.clone(),

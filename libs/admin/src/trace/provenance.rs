@@ -44,6 +44,8 @@ pub struct Coverage {
     pub searched: Vec<String>,
     pub unsearched: Vec<Unsearched>,
     pub trimmed: Vec<Trimmed>,
+    /// The compacted topics that were read. Their removed events, and what was derived from those, are not found.
+    pub compacted: Vec<String>,
     /// Whether the token is limited to some topics. Others may exist, and are in none of these lists.
     pub is_token_limited: bool,
 }
@@ -91,10 +93,12 @@ pub async fn find_by_provenance(
     let MergedReader { mut unsearched, trimmed, .. } = reader;
     unsearched.extend(hidden.into_iter().filter(|hidden| has_match || may_match(&hidden.topic)));
     opened.sort_unstable();
+    let compacted = opened.iter().map(|index| &topics[*index as usize]).filter(|topic| topic.compaction.is_some());
+    let compacted = compacted.map(|topic| topic.topic.clone()).collect();
     let opened = opened.into_iter().map(|index| topics[index as usize].topic.clone());
     let searched = opened.filter(|topic| unsearched.iter().all(|other| other.topic != *topic)).collect();
     let is_token_limited = describe(control, ANY_TOPIC).await.is_err_and(|status| is_denial(&status));
-    Ok(Coverage { searched, unsearched, trimmed, is_token_limited })
+    Ok(Coverage { searched, unsearched, trimmed, compacted, is_token_limited })
 }
 
 /// The topics to search, and those that a visible queue or circuit writes to but that the token cannot see.

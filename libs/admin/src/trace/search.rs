@@ -94,6 +94,13 @@ impl Routes {
             (0..count).map(move |partition| Search { client, route, topic, partition, cause, from }.run())
         });
         let mut found: Vec<Event> = try_join_all(searches).await?.into_iter().flatten().collect();
+        for (_, to) in self.by_topic.get(&cause.position.topic).into_iter().flatten() {
+            let is_compacted = self.topics.get(to).is_some_and(|topic| topic.compaction.is_some());
+            if is_compacted && found.iter().all(|event| event.position.topic != *to) {
+                let warning = format!("compaction of {to} may have removed an event derived from {}", cause.position);
+                progress(Progress::Warning(warning));
+            }
+        }
         match dead_letter_effect(client, cause, &found).await {
             Ok(effect) => found.extend(effect),
             // The token may cover the results but not the dead letters.
@@ -188,6 +195,7 @@ impl Search<'_> {
             partition: self.partition,
             offset,
             bytes_max: FETCH_SIZE,
+            accepts_gaps: true,
             ..Default::default()
         };
         match self.client.fetch_raw(fetch).await {

@@ -37,9 +37,11 @@ impl Tree {
     /// # Errors
     /// The event does not exist or cannot be read.
     pub async fn read(client: &Client, position: &EventPosition) -> Result<Self, Error> {
-        let missing =
-            || Error::failed(format!("event {position} does not exist: it is not written yet, or no longer retained"));
-        event::read(client, position).await?.map(Self::new).ok_or_else(missing)
+        if let Some(event) = event::read(client, position).await? {
+            return Ok(Self::new(event));
+        }
+        let reason = position.why_missing(client, "does not exist: it is not written yet, or no longer retained").await;
+        Err(Error::failed(format!("event {position} {reason}")))
     }
 
     /// Adds the derived events, level by level, until the tree has `limit` events. Call it before
@@ -109,7 +111,10 @@ impl Tree {
                     tree = Self { effects: vec![tree], ..Self::of(cause) };
                     continue;
                 }
-                Ok(None) => format!("{position}, the cause of {}, is no longer retained", tree.event.position),
+                Ok(None) => {
+                    let reason = position.why_missing(client, "is no longer retained").await;
+                    format!("{position}, the cause of {}, {reason}", tree.event.position)
+                }
                 Err(failure) => format!("{position}, the cause of {}, cannot be read: {failure}", tree.event.position),
             };
             tree.notes.push(missing);

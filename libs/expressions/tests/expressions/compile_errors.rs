@@ -49,7 +49,7 @@ fn errors_are_reported_at_compile_time() {
     for (source, expected) in cases {
         assert_eq!(compile_error(source, ResultType::Bool), expected, "{source}");
     }
-    let fields = "id, topic, partition, offset, time, schema, key, key_bytes, headers, payload";
+    let fields = "id, topic, partition, offset, time, schema, key, key_bytes, headers, payload, tombstone";
     assert_eq!(
         compile_error("event.name", ResultType::Any),
         format!("line 1, column 6: event has no field \"name\"; its fields are {fields}")

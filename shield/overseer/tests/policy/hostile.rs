@@ -90,6 +90,18 @@ fn misbehaving_opa_policy_blocks_the_event() {
 }
 
 #[test]
+fn a_transform_cannot_turn_a_tombstone_into_a_value_or_drop_its_key() {
+    // It writes a record with no key, the value "x" and no headers.
+    let start = "(call $ask) (i32.store (i32.const 100) (i32.const 0x00780201))
+        (drop (call $write (i32.const 100) (i32.const 4))) (call $ask)";
+    let policy = policy(&transform(start)).unwrap();
+    assert_eq!(evaluate(&policy, "").verdict, Verdict::Redact(b"x".to_vec()));
+    let tombstone = Event { is_tombstone: true, ..Event::default() };
+    assert_eq!(policy.evaluate("acme", &tombstone).verdict, Verdict::Allow);
+    assert_eq!(policy.evaluate("acme", &Event { key: b"ada", ..tombstone }).verdict, Verdict::Block);
+}
+
+#[test]
 fn aborted_evaluation_does_not_affect_the_next_event() {
     let policy = policy(&opa("1", "", "{}", "(if (i32.gt_u (global.get $size) (i32.const 500)) (then (loop (br 0))))"));
     let policy = policy.unwrap();

@@ -53,6 +53,13 @@ fn policy_reads_the_data_in_its_bundle() {
 }
 
 #[test]
+fn a_tombstone_is_evaluated_with_a_null_payload() {
+    let tombstone = Event { key: b"ada", is_tombstone: true, ..Event::default() };
+    assert_eq!(PULSE_LIMITS.evaluate("acme", &tombstone).reasons, ["a pulse names its device"]);
+    assert_eq!(PROMPTS.evaluate("acme", &tombstone).verdict, Verdict::Quarantine);
+}
+
+#[test]
 fn invalid_json_is_blocked() {
     for payload in ["", "{\"prompt\":\"a cat\"", "{\"prompt\":\"a cat\"} x", "{'prompt':1}", "\u{feff}{}"] {
         let evaluation = evaluate(&PULSE_LIMITS, payload);

@@ -2,12 +2,12 @@
 //!
 //! | setting | allowed change |
 //! |---|---|
-//! | retention, attempts | any, but a topic must keep at least one retention limit, by time or by size |
+//! | retention, attempts | any, but a topic needs compaction or a retention limit, by time or by size |
 //! | partitions of events and streams | increase, to a multiple with `keep_key_order`; keys move from the next event on |
 //! | partitions of jobs | increase before the first write, together with the results and dead-letter topics |
 //! | partitions of results and dead letters | only together with their jobs topic |
 
-use super::queue_settings;
+use super::{compaction, queue_settings};
 use std::sync::Arc;
 
 use arqon_proto::{
@@ -24,7 +24,9 @@ impl MetadataState {
             return Err(invalid("name", format!("topic {name:?} is a system topic and cannot be altered")));
         }
         let topic = self.expected_topic(tenant, name, command.topic_id)?;
-        let config = altered(&topic.config, command)?;
+        compaction::check_change(&topic.config, command)?;
+        let mut config = altered(&topic.config, command)?;
+        self.complete_cleanup(&mut config)?;
         if command.keeps_unworked.is_some() {
             if config.class != TopicClass::Jobs.name() {
                 return Err(invalid("keeps_unworked", "this setting only applies to jobs topics"));
@@ -192,9 +194,7 @@ fn altered(known: &wire::TopicConfig, command: &wire::AlterTopicCommand) -> Resu
     config.retention_bytes = command.retention_bytes.unwrap_or(config.retention_bytes);
     config.local_retention_ms = command.local_retention_ms.unwrap_or(config.local_retention_ms);
     config.local_retention_bytes = command.local_retention_bytes.unwrap_or(config.local_retention_bytes);
-    if config.retention_ms == 0 && config.retention_bytes == 0 {
-        return Err(invalid("retention", "a topic needs a retention limit, by time or by size"));
-    }
+    config.compaction = command.compaction.or(config.compaction);
     if let Some(attempts_max) = command.attempts_max {
         if config.class != TopicClass::Jobs.name() {
             return Err(invalid("attempts_max", "this setting only applies to jobs topics"));

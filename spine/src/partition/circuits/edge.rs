@@ -18,7 +18,7 @@ use super::{
 use crate::{
     error::Error,
     partition::Derived,
-    state::{self, Predecessor},
+    state::{self, OutOfSequence, Predecessor},
 };
 
 /// The edge stops after an expression fails on this many consecutive events.
@@ -46,6 +46,8 @@ pub(super) struct Edge {
     cursor: u64,
     /// The next event to look at.
     position: u64,
+    /// The end of the last gap that the edge has crossed in a compacted source.
+    gaps_end: u64,
     outlets: BTreeMap<OutletKey, Outlet>,
     /// Generation number. Responses to batches sent before a restart are ignored.
     pub run: u64,
@@ -87,6 +89,7 @@ impl Edge {
             resumes: known.resumes(),
             cursor: known.cursor(),
             position: known.cursor(),
+            gaps_end: 0,
             outlets: BTreeMap::new(),
             run,
             failures: 0,
@@ -193,9 +196,13 @@ impl Edge {
         self.rules.iter().rfind(|(from, _)| *from <= offset).or(self.rules.first()).map(|(_, rule)| rule)
     }
 
-    /// Processes an event, unless it is before the edge's position.
+    /// Processes an event, unless it is before the edge's position. The source must have none between the two.
     pub(super) fn process(&mut self, event: &SourceEvent<'_>) {
-        if self.wants().is_none_or(|position| position > event.offset) {
+        if self.position < event.offset && self.wants().is_some() {
+            self.gaps_end = event.offset;
+            self.skip_to(event.offset);
+        }
+        if self.wants() != Some(event.offset) {
             return;
         }
         let Some(rule) = self.rule_at(event.offset).cloned() else { return };
@@ -240,10 +247,11 @@ impl Edge {
         self.is_full = count >= WAITING_COUNT_MAX || size >= self.buffer_size;
     }
 
-    /// Skips to `offset`, because there are no relevant events before it.
+    /// Skips to `offset`, because there are no relevant events before it. Stops at a barrier that has to wait.
     pub(super) fn skip_to(&mut self, offset: u64) {
         if self.wants().is_some() {
-            self.position = self.position.max(offset);
+            let barrier = self.barriers.iter().find(|barrier| **barrier > self.position && !self.is_idle());
+            self.position = self.position.max(barrier.map_or(offset, |barrier| offset.min(*barrier)));
         }
     }
 
@@ -284,6 +292,13 @@ impl Edge {
         response: Result<Derived, Error>,
     ) -> bool {
         let Some(outlet) = self.outlets.get_mut(&outlet_key) else { return true };
+        let response = match response {
+            // The edge was rewound, and compaction has removed the event from which the target has its last output.
+            Ok(Derived::Rejected(OutOfSequence::Differs(next))) if next <= self.gaps_end => {
+                Ok(Derived::Rejected(OutOfSequence::Known(next)))
+            }
+            response => response,
+        };
         let (written, blocked) = (outlet.written_count, outlet.blocked_count);
         let next = outlet.on_response(number, response, Instant::now());
         let written = outlet.written_count - written;

@@ -1,11 +1,13 @@
 //! Applies one edge definition to one event. Deterministic on every node: it uses no clocks or randomness.
 
-use arqon_expressions::{CompileError, Expression, ResultType};
+use arqon_expressions::{CompileError, Expression, ResultType, Value};
 use arqon_proto::{
-    ARTIFACTS_HEADER, EventType, LARGE_PAYLOAD_HEADER, Outcome, Record, TopicClass, is_job_header, retried_run,
-    wire::{EdgeDefinition, EdgeTarget},
+    ARTIFACTS_HEADER, EventType, LARGE_PAYLOAD_HEADER, Outcome, Record, TopicClass, is_job_header, is_tombstone,
+    retried_run,
+    wire::{EdgeDefinition, EdgeTarget, RecordExtension},
 };
 use bytes::Bytes;
+use prost::Message;
 use ring::digest::{Context, SHA256};
 
 use super::{job_options::JobOptions, source::SourceEvent};
@@ -119,17 +121,26 @@ impl Rule {
     fn derive(&self, edge_id: u64, event: &SourceEvent<'_>) -> Result<Option<(u32, Record)>, String> {
         let named = |field: &'static str| move |failure: arqon_expressions::EvalError| format!("{field}: {failure}");
         let input = &event.input;
-        if let Some(when) = &self.when
-            && !when.run(input).and_then(|value| value.to_bool()).map_err(named("when"))?
-        {
+        let compacted = self.definition.target.as_ref().filter(|target| target.is_compacted);
+        let is_deletion = compacted.is_some() && input.is_tombstone;
+        let is_wanted = match &self.when {
+            // The value that it deletes may have passed the filter.
+            Some(when) if is_deletion => !when.is_false_for_any_payload(input),
+            Some(when) => when.run(input).and_then(|value| value.to_bool()).map_err(named("when"))?,
+            None => true,
+        };
+        if !is_wanted {
             return Ok(None);
         }
-        let payload = match &self.map {
-            Some(map) => map.run(input).and_then(|value| value.to_payload()).map_err(named("map"))?,
-            None => event.payload.clone(),
+        let map = self.map.as_ref().filter(|_| !is_deletion);
+        let (payload, is_null) = match map.map(|map| map.run(input)).transpose().map_err(named("map"))? {
+            Some(Value::Null) if compacted.is_some() => (Bytes::new(), true),
+            Some(value) => (value.to_payload().map_err(named("map"))?, false),
+            None => (event.payload.clone(), is_deletion),
         };
+        let key_field = if is_deletion { "key of a tombstone" } else { "key" };
         let key = match &self.key {
-            Some(key) => key.run(input).and_then(|value| value.to_key()).map_err(named("key"))?,
+            Some(key) => key.run(input).and_then(|value| value.to_key()).map_err(named(key_field))?,
             None => Bytes::copy_from_slice(event.record.key),
         };
         let schema = match self.definition.schema.as_str() {
@@ -153,7 +164,7 @@ impl Rule {
         if let Some(job) = &self.job {
             headers.extend(job.headers(event, &key)?);
         }
-        let record = Record {
+        let mut record = Record {
             id: derived_id(edge_id, event, b"event"),
             event_type: self.event_type as u8,
             schema: schema.to_owned(),
@@ -162,8 +173,36 @@ impl Rule {
             extension: Bytes::copy_from_slice(event.record.extension),
             payload,
         };
+        let partition = match compacted {
+            Some(target) => {
+                self.prepare_for_compaction(&mut record, event, is_null)?;
+                target.partitioner().partition_of(&record.key, target.partition_count)
+            }
+            None => partition_for(&record.key, event.offset, self.definition.target.as_ref()),
+        };
         record.check().map_err(|cause| format!("the event that it makes is refused: {cause}"))?;
-        Ok(Some((partition_for(&record.key, event.offset, self.definition.target.as_ref()), record)))
+        Ok(Some((partition, record)))
+    }
+
+    /// Checks an output for a compacted target, and makes it a tombstone exactly if its payload `is_null`.
+    fn prepare_for_compaction(
+        &self,
+        record: &mut Record,
+        event: &SourceEvent<'_>,
+        is_null: bool,
+    ) -> Result<(), String> {
+        // Kafka's empty key can be copied, but not computed.
+        if record.key.is_empty() && (self.key.is_some() || !event.record.has_key()) {
+            return Err("the output has no key, which a compacted topic requires".to_owned());
+        }
+        if record.headers.iter().any(|(name, _)| name == LARGE_PAYLOAD_HEADER) {
+            return Err("a compacted topic cannot keep a large payload, which is stored as an artifact".to_owned());
+        }
+        if is_tombstone(&record.extension, &record.payload) != is_null {
+            let copied = RecordExtension::decode(event.record.extension).unwrap_or_default();
+            record.extension = RecordExtension { null_payload: is_null, ..copied }.encode_to_vec().into();
+        }
+        Ok(())
     }
 
     /// The original event, with the failure added as headers if they fit.

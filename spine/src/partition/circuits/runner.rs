@@ -165,7 +165,7 @@ impl Runner {
 
     /// Applies changes from the state and the metadata.
     fn sync(&mut self) {
-        let log_start = self.replica.log_start().0;
+        let log_start = self.replica.first_offset().0;
         let shared = self.replica.machine.lock();
         let known = shared.state.edges();
         self.counters.extend(self.edges.iter().map(|(id, edge)| (*id, edge.counters())));
@@ -231,7 +231,7 @@ impl Runner {
         let end = self.readable.next_offset;
         let Some(from) = self.edges.values().filter_map(Edge::wants).min().map(Offset) else { return Ok(false) };
         let Some(through) = self.readable.index.filter(|_| from < end) else { return Ok(false) };
-        let log_start = self.replica.log_start();
+        let log_start = self.replica.first_offset();
         if from < log_start {
             self.edges.values_mut().for_each(|edge| edge.skip_to(log_start.0));
             return Ok(true);
@@ -251,6 +251,9 @@ impl Runner {
     async fn read_events(&mut self, from: Offset, through: RaftIndex) -> Result<Vec<Batch>, String> {
         let log = self.replica.group.log();
         let ahead = self.ahead.take().filter(|(offset, _)| *offset == from);
+        if let Some(view) = self.replica.compacted().filter(|view| from.0 < view.end()) {
+            return self.replica.read_base(&view, from.0, READ_SIZE).await.map_err(|cause| cause.message);
+        }
         if log.is_recent(from) {
             return log.read_data(from, through, READ_SIZE).map_err(|cause| self.replica.read_error(cause).message);
         }

@@ -58,6 +58,7 @@ impl Source {
             key: record.key,
             headers: record.headers().collect(),
             payload: record.payload,
+            is_tombstone: record.is_tombstone(),
             ..Default::default()
         };
         let payload = section.slice_ref(record.payload);

@@ -16,6 +16,7 @@ use crate::{
     archive::not_configured,
     error::{Error, ErrorKind, invalid},
     partition::{Replica, error::overloaded, term::Leading},
+    state::PartitionState,
 };
 
 /// Bytes in one response, unless an entry is larger. It shares a connection with Raft's heartbeats.
@@ -39,27 +40,43 @@ impl BackupSteps {
         Self { replica, retention, uploader, reading: Mutex::default(), uploading: Mutex::default() }
     }
 
-    pub(crate) async fn run(&self, submissions: &WeakSubmitQueue, step: Option<Step>) -> Result<BackupPart, Error> {
+    pub(crate) async fn run(
+        &self,
+        submissions: &WeakSubmitQueue,
+        request: &wire::ReadBackupRequest,
+    ) -> Result<BackupPart, Error> {
         let leading = Leading::now(&self.replica, submissions).ok_or_else(|| self.replica.not_leader())?;
         // A new partition raises its format just after its first election, so the router waits as it does for that.
         self.replica.require_format(FORMAT_ARCHIVE).map_err(|cause| match cause.kind {
             ErrorKind::Overloaded => Error { kind: ErrorKind::NotLeader(None), ..cause },
             _ => cause,
         })?;
-        match step.ok_or_else(|| invalid("step", "the step is missing"))? {
+        if self.replica.is_compacted() && request.needed_index.is_none() {
+            return Err(invalid("needed_index", "the topic is compacted; back it up with arqon 0.4.0 or later"));
+        }
+        match request.step.ok_or_else(|| invalid("step", "the step is missing"))? {
             Step::Checkpoint(part) => self.checkpoint_part(part).await,
             Step::End(_) => {
                 self.replica.confirm_leader().await?;
                 let index = self.replica.group.readable().borrow().index.unwrap_or_default().0;
                 Ok(BackupPart { index, ..Default::default() })
             }
-            Step::Entries(range) => self.entries(range).await,
+            Step::Entries(range) => {
+                let part = self.entries(range).await?;
+                if range.first < extents::first_index(part.log_start) {
+                    check_base(&self.replica.machine.lock().state, request)?;
+                }
+                Ok(part)
+            }
             Step::UploadCheckpoint(upload) => self.upload_checkpoint(&leading, upload).await,
             Step::UploadThrough(index) => {
                 let is_uploaded = self.uploader.upload_through(index).await?;
-                self.retention.hold_for_backup(|held| held.filter(|_| !is_uploaded));
                 let state = &self.replica.machine.lock().state;
-                let archived = state.archived().filter(|_| is_uploaded).map(|archived| (*archived.index).clone());
+                // The index may have begun again since.
+                let archived = state.archived().filter(|archived| is_uploaded && archived.has_uploaded(index));
+                let archived = archived.map(|archived| (*archived.index).clone());
+                self.retention.hold_for_backup(|held| held.filter(|_| archived.is_none()));
+                check_base(state, request)?;
                 Ok(BackupPart { archived, log_start: state.log_start(), ..Default::default() })
             }
         }
@@ -140,4 +157,12 @@ impl BackupSteps {
         self.retention.hold_for_backup(|held| held);
         Ok(BackupPart { pending: true, ..Default::default() })
     }
+}
+
+/// A restore uses the base in the backup's checkpoint. The hold that keeps it is lost when the leader changes.
+fn check_base(state: &PartitionState, request: &wire::ReadBackupRequest) -> Result<(), Error> {
+    if state.compacted().is_some_and(|view| view.trimmed_for >= request.needed_index().max(1)) {
+        return Err(overloaded("it was compacted and trimmed during the backup; repeat the backup"));
+    }
+    Ok(())
 }

@@ -34,6 +34,14 @@ impl Reader {
     /// the offset is trimmed or beyond the end; DAMAGED naming the offsets.
     pub(crate) async fn fetch(&self, mut request: wire::Fetch) -> Result<(wire::Fetched, Vec<Batch>), Error> {
         let replica = &self.replica;
+        if replica.is_compacted() && !request.accepts_gaps {
+            let problem = format!(
+                "topic {:?} is compacted, and this client cannot read over gaps in offsets; upgrade the client and any \
+                 Shield to 0.4.0 or later",
+                replica.topic.name
+            );
+            return Err(invalid("accepts_gaps", problem));
+        }
         let term = if request.any_replica { None } else { Some(replica.require_leader()?) };
         if request.any_replica {
             replica.group.note_follower_read();
@@ -102,7 +110,7 @@ impl Reader {
         }
         let readable = *replica.group.readable().borrow();
         let offset = match request.at {
-            Some(At::Earliest(_)) => replica.log_start(),
+            Some(At::Earliest(_)) => replica.first_offset(),
             Some(At::Latest(_)) => readable.next_offset,
             Some(At::TimeMs(time_ms)) => replica.offset_at_time(time_ms).await?,
             None => return Err(invalid("at", "specify earliest, latest or a time")),
@@ -117,7 +125,7 @@ impl Reader {
         readable: Readable,
     ) -> Result<Option<(wire::Fetched, Vec<Batch>)>, Error> {
         let offset = Offset(request.offset);
-        let log_start = self.replica.log_start();
+        let log_start = self.replica.first_offset();
         if offset < log_start {
             return Err(self.replica.read_error(ReadError::OutOfRange { log_start }));
         }
@@ -138,7 +146,9 @@ impl Reader {
             size => size.min(limits::FETCH_SIZE_MAX),
         };
         let log = self.replica.group.log();
-        let batches = if log.is_recent(offset) {
+        let batches = if let Some(view) = self.replica.compacted().filter(|view| offset.0 < view.end()) {
+            Ok(Box::pin(self.replica.read_base(&view, offset.0, size_max)).await?)
+        } else if log.is_recent(offset) {
             log.read_data(offset, through, size_max)
         } else if self.replica.is_remote(offset) {
             Ok(self.replica.read_remote(offset, size_max).await?)
@@ -175,7 +185,8 @@ impl Reader {
     fn fetched(&self, readable: Readable) -> wire::Fetched {
         wire::Fetched {
             committed: readable.next_offset.0,
-            log_start: self.replica.log_start().0,
+            log_start: self.replica.first_offset().0,
+            compacted_end: self.replica.compacted().map_or(0, |view| view.end()),
             topic: self.replica.topic.name.clone(),
             partition: self.replica.partition.0,
             layouts: self.replica.machine.lock().state.layouts().to_vec(),

@@ -20,6 +20,12 @@ impl Replica {
         self.is_archived() && offset < self.group.log().log_start() && offset >= self.log_start()
     }
 
+    /// Whether replicas may have some retained entries only in the archive.
+    pub(super) fn has_remote_entries(&self) -> bool {
+        let first_index = extents::first_index(*self.machine.log_start().borrow());
+        self.machine.archive_index().is_some_and(|index| extents::first_index(index.local_start) > first_index)
+    }
+
     pub(in crate::partition) fn archive_reader(&self) -> Result<Reader, ArchiveError> {
         let archive = self.services.archive()?.ok_or_else(not_configured)?;
         let unknown = || ArchiveError::new(ArchiveErrorKind::Unavailable, "this replica is still catching up");
@@ -69,6 +75,14 @@ impl Replica {
 
     /// The offset of the first retained batch at or after `time_ms`, or the end of the committed records.
     pub(in crate::partition) async fn offset_at_time(&self, time_ms: u64) -> Result<Offset, Error> {
+        // The base comes second, because a pass may move records from the data entries to it.
+        let in_entries = self.entry_offset_at_time(time_ms).await?;
+        let Some(view) = self.compacted() else { return Ok(in_entries) };
+        let in_base = Box::pin(self.base_offset_at_time(&view, time_ms)).await?;
+        Ok(Offset(in_base.unwrap_or(in_entries.0.max(view.end())).max(view.start)))
+    }
+
+    async fn entry_offset_at_time(&self, time_ms: u64) -> Result<Offset, Error> {
         let (log, readable) = (self.group.log(), *self.group.readable().borrow());
         let Some(through) = readable.index else { return Ok(readable.next_offset) };
         let local = log.offset_at_time(time_ms, through).map_err(|cause| self.read_error(cause))?;

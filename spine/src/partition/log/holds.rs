@@ -122,6 +122,8 @@ pub(crate) struct Holds {
 #[derive(Clone, Copy)]
 struct BackupHold {
     floor: Offset,
+    /// The checkpoint includes this entry.
+    index: u64,
     started_ms: u64,
     until: Instant,
 }
@@ -133,9 +135,14 @@ impl Holds {
 
     /// Keeps strict retention from passing the checkpoint that an on-demand backup is about to take.
     pub(super) fn begin_backup(&self) {
-        let floor = self.replica.group.readable().borrow().next_offset;
-        let hold =
-            BackupHold { floor, started_ms: self.replica.services.now_ms(), until: Instant::now() + BACKUP_TIMEOUT };
+        let readable = *self.replica.group.readable().borrow();
+        let (floor, index) = (readable.next_offset, readable.index.unwrap_or_default().0);
+        let hold = BackupHold {
+            floor,
+            index,
+            started_ms: self.replica.services.now_ms(),
+            until: Instant::now() + BACKUP_TIMEOUT,
+        };
         *self.backup.lock().unwrap_or_else(PoisonError::into_inner) = Some(hold);
     }
 
@@ -143,6 +150,12 @@ impl Holds {
     pub(super) fn continue_backup(&self, is_done: bool) {
         let hold = &mut *self.backup.lock().unwrap_or_else(PoisonError::into_inner);
         *hold = hold.filter(|_| !is_done).map(|hold| BackupHold { until: Instant::now() + BACKUP_TIMEOUT, ..hold });
+    }
+
+    /// An entry that the checkpoint of the running on-demand backup includes.
+    pub(super) fn backup_index(&self) -> Option<u64> {
+        let hold = *self.backup.lock().unwrap_or_else(PoisonError::into_inner);
+        hold.filter(|hold| Instant::now() < hold.until).map(|hold| hold.index)
     }
 
     /// The floor of an on-demand backup that has been running for longer than the topic's strict retention.

@@ -42,6 +42,7 @@ impl Submitter<'_> {
 enum Invalid {
     Batch(DecodeError),
     Job(BadJobHeader),
+    NoKey,
 }
 
 impl From<DecodeError> for Invalid {
@@ -55,6 +56,7 @@ impl From<Invalid> for Error {
         match bad {
             Invalid::Batch(cause) => bad_batch(&cause),
             Invalid::Job(cause) => invalid(cause.header, &cause),
+            Invalid::NoKey => invalid("key", "the topic is compacted, so every event needs a key"),
         }
     }
 }
@@ -74,6 +76,9 @@ pub(super) fn check_batch(
     let session = if let Submitter::Client(session) = submitter { session } else { None };
     let mut jobs = Vec::new();
     let check_record = |index: u32, record: &RecordRef<'_>| {
+        if replica.is_compacted() && !record.has_key() {
+            return Err(Invalid::NoKey);
+        }
         if record.headers().next().is_none() {
             return Ok(());
         }

@@ -6,8 +6,11 @@
 //!
 //! A tenant at its stored-bytes quota cannot write, so its active segments never fill. For tenants with that quota, the
 //! active segment is therefore trimmed too, once none of its records is needed.
+//!
+//! Compacted topics have other rules: see `compacted.rs`.
 
 mod archived;
+mod compacted;
 mod confirmed;
 mod strict;
 
@@ -156,6 +159,13 @@ impl Retention {
         let replica = &self.replica;
         let term = replica.require_leader()?;
         let (before, inexact) = self.trim_offset(before).await?;
+        if replica.is_compacted() {
+            inexact.map_or(Ok(()), Err)?;
+            if !only_check {
+                self.delete_before(submissions, term, before.0).await?;
+            }
+            return Ok(replica.first_offset());
+        }
         let log_start = replica.log_start();
         let point = self.end_of_log().filter(|(_, end)| *end <= before);
         let point = point.or_else(|| self.segment_boundary_at_or_before(before));
@@ -237,7 +247,9 @@ impl Retention {
                 self.replica.name(),
                 readable.next_offset
             );
-            return Err(error(ErrorKind::OutOfRange { log_start: self.replica.log_start().0 }, message).about("before"));
+            return Err(
+                error(ErrorKind::OutOfRange { log_start: self.replica.first_offset().0 }, message).about("before")
+            );
         }
         match self.holds.lowest_blocking_trim() {
             Some(hold) if hold.floor < before => {
@@ -281,9 +293,9 @@ impl Retention {
         }
     }
 
-    /// The limits on age and size that may be applied now.
+    /// The limits on age and size that may move the log start now.
     fn limits(&self, settings: &Settings) -> (Option<u64>, Option<u64>) {
-        let limit = |value: u64| (value > 0).then_some(value);
+        let limit = |value: u64| (value > 0 && !self.replica.is_compacted()).then_some(value);
         let is_free = self.holds.allow_size_retention();
         let may_expire = self.replica.may_expire() && (is_free || !settings.strict_retention);
         let now_ms = self.replica.services.now_ms();

@@ -155,8 +155,14 @@ impl Uploader {
         Ok(true)
     }
 
-    /// Leaving the archive drops what only it has, so no open job may be among that.
+    /// Leaving the archive drops what only it has, so no open job or current value may be among that.
     fn require_local_work(&self, index: &ArchiveIndex) -> Result<(), Error> {
+        if self.replica.is_compacted() && self.replica.has_remote_entries() {
+            let name = self.replica.name();
+            return Err(overloaded(format_args!(
+                "{name} needs the archive until its first compaction pass after the restore"
+            )));
+        }
         match self
             .holds
             .lowest_blocking_trim()

@@ -29,6 +29,7 @@ use crate::{
 pub const JOBS: &str = "a.jobs";
 pub const RESULTS: &str = "a.results";
 pub const DEAD: &str = "a.jobs.dead";
+pub const TABLE: &str = "table";
 pub const EVENTS: &str = "a.events";
 pub const ARTIFACTS: &str = "a.artifacts";
 pub const TENANT: &str = "acme";
@@ -43,6 +44,7 @@ pub struct Shared {
     /// Number of upcoming routed writes that succeed but report an unknown outcome, as if the response were lost.
     pub lost_response_count: AtomicU64,
     pub read_ahead: ReadAhead,
+    pub compaction_lock: tokio::sync::Mutex<()>,
     /// Whether disks are nearly full.
     pub is_disk_low: AtomicBool,
     /// Whether clocks are wrong.
@@ -199,6 +201,10 @@ impl Services for Shared {
         self.now_ms.load(Ordering::Relaxed)
     }
 
+    fn compaction_lock(&self) -> &tokio::sync::Mutex<()> {
+        &self.compaction_lock
+    }
+
     fn read_ahead(&self) -> &ReadAhead {
         &self.read_ahead
     }
@@ -302,6 +308,7 @@ impl Cluster {
             clock_uncertainty_ms: AtomicU64::new(0),
             lost_response_count: AtomicU64::new(0),
             read_ahead: ReadAhead::start(true).unwrap(),
+            compaction_lock: Default::default(),
             is_disk_low: AtomicBool::new(false),
             is_clock_wrong: AtomicBool::new(false),
             closed_edges: Mutex::default(),
@@ -337,7 +344,7 @@ impl Cluster {
         for host in &self.hosts {
             host.set_peers(addresses.clone());
         }
-        for (group, name) in (1..).zip([JOBS, RESULTS, DEAD, EVENTS, CONSUMER_TOPIC, ARTIFACTS]) {
+        for (group, name) in (1..).zip([JOBS, RESULTS, DEAD, EVENTS, CONSUMER_TOPIC, ARTIFACTS, TABLE]) {
             let replica_of = |node: NodeId| ReplicaId(group * 10 + node.0);
             let initial: Vec<_> = nodes.iter().map(|node| (replica_of(*node), *node)).collect();
             for (node, host) in nodes.iter().zip(&self.hosts) {
@@ -408,7 +415,12 @@ pub fn topic(name: &str) -> wire::TopicConfig {
         class: class.name().into(),
         partitions: 1,
         attempts_max: 2,
-        retention_bytes: 1 << 20,
+        retention_bytes: if name == TABLE { 0 } else { 1 << 20 },
+        compaction: (name == TABLE).then_some(wire::Compaction {
+            delay_ms: 3_600_000,
+            tombstone_ms: 600_000,
+            lag_ms: 0,
+        }),
         results_topic: if class == TopicClass::Jobs { RESULTS.into() } else { String::new() },
         artifacts_of: if name == ARTIFACTS { JOBS.into() } else { String::new() },
         ..Default::default()
@@ -451,7 +463,7 @@ pub async fn drain(partition: &Partition) -> Vec<Batch> {
     let mut out: Vec<Batch> = Vec::new();
     loop {
         let offset = out.last().map_or(0, |batch| batch.header.next_offset().0);
-        let request = wire::Fetch { offset, linearizable: true, ..Default::default() };
+        let request = wire::Fetch { offset, linearizable: true, accepts_gaps: true, ..Default::default() };
         let (_, batches) = partition.fetch(request).await.unwrap();
         if batches.is_empty() {
             return out;

@@ -251,6 +251,9 @@ impl MetricWriter<'_> {
             "Jobs dropped by retention before any worker processed them",
             &metrics.dropped_unworked_count,
         )?;
+        self.counter("compaction_passes", "Compaction passes that this node completed", &metrics.compaction_count)?;
+        self.counter("compaction_failures", "Compaction passes that failed", &metrics.compaction_failure_count)?;
+        self.counter("compaction_written_bytes", "Bytes that compaction passes appended", &metrics.compaction_size)?;
         self.gauge(
             "jobs_leased",
             "Jobs currently leased on partitions led by this node",

@@ -160,6 +160,7 @@ service! {
         delete_topic(DeleteTopicRequest) -> DeleteTopicResponse = topics.delete.await;
         describe_topic(DescribeTopic) -> TopicStatus = topics.status.await;
         alter_topic(AlterTopicRequest) -> TopicDescription = topics.alter.await;
+        compact_topic(CompactTopicRequest) -> CompactTopicResponse = topics.compact.await;
         trim_topic(TrimTopicRequest) -> TrimTopicResponse = topics.trim.await;
         delete_group(DeleteGroupRequest) -> DeleteGroupResponse = groups.delete.await;
         list_consumer_groups(ListConsumerGroupsRequest) -> ListConsumerGroupsResponse = groups.list_consumer_groups.await;

@@ -58,7 +58,7 @@ impl Source {
         if offset == self.end() || size_max == 0 {
             return Ok((Bytes::new(), offset));
         }
-        let request = wire::Fetch { offset, bytes_max: size_max as u32, ..Default::default() };
+        let request = wire::Fetch { offset, bytes_max: size_max as u32, accepts_gaps: true, ..Default::default() };
         let (_, batches) = Box::pin(self.partition.fetch(request)).await?;
         self.convert(&batches, offset, size_max).or(Err(Code::CorruptMessage))
     }
@@ -118,9 +118,14 @@ impl Source {
         if time_ms < 0 {
             return Ok(listed);
         }
-        let (_, batches) = self.partition.fetch(wire::Fetch { offset, bytes_max: 1, ..Default::default() }).await?;
-        let found = batches.first().map(|batch| batch.header.time_ms as i64).filter(|found| *found >= time_ms);
-        Ok(found.map(|time_ms| ListedOffset { time_ms, ..listed }).unwrap_or_default())
+        let request = wire::Fetch { offset, bytes_max: 1, accepts_gaps: true, ..Default::default() };
+        let (_, batches) = self.partition.fetch(request).await?;
+        let Some(found) = batches.iter().find(|batch| batch.header.time_ms as i64 >= time_ms) else {
+            return Ok(ListedOffset::default());
+        };
+        // Compaction may have removed the record at `offset`.
+        let offset = offset.max(found.header.base_offset.0) as i64;
+        Ok(ListedOffset { offset, time_ms: found.header.time_ms as i64, ..listed })
     }
 }
 

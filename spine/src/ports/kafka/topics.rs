@@ -12,7 +12,7 @@ use super::{
     client::{Client, uuid_of},
     deduplicate,
     errors::of_topic_change,
-    settings,
+    settings::{self, Change, CleanupPolicy},
 };
 use crate::{
     api::authorize,
@@ -27,6 +27,8 @@ const GROUP: i8 = 32;
 /// Operations on a setting.
 const SET: i8 = 0;
 const DELETE: i8 = 1;
+const APPEND: i8 = 2;
+const SUBTRACT: i8 = 3;
 
 fn no_assignments() -> Refusal {
     Code::InvalidReplicaAssignment.because("ArqonBus places replicas itself; see `arqon cluster --help` to move them")
@@ -67,7 +69,7 @@ impl Client {
             partitioner: wire::Partitioner::Murmur2.into(),
             ..Default::default()
         };
-        settings::apply(&mut config, new.settings.iter().map(|it| (&*it.name, it.value.as_deref())))?;
+        settings::apply(&mut config, new.settings.iter().map(|it| (&*it.name, Change::Set(it.value.as_deref()))))?;
         let config = Some(config);
         if validate_only {
             let command = Command::CreateTopic(wire::CreateTopicCommand { config, ..Default::default() });
@@ -133,6 +135,7 @@ impl Client {
                 local_retention_ms: request.local_retention_ms,
                 local_retention_bytes: request.local_retention_bytes,
                 compression: request.compression,
+                compaction: request.compaction,
                 attempts_max: request.attempts_max,
                 partitions: request.partitions,
                 empty: request.partitions.is_some() && self.api.topics.is_empty(&topic.config.tenant, topic).await?,
@@ -186,6 +189,10 @@ impl Client {
     }
 
     async fn trim(&self, topic: &str, index: u32, offset: i64) -> Result<i64, Code> {
+        let is_compact_only = self.topic(topic).is_ok_and(|topic| !CleanupPolicy::of(&topic.config).deletes);
+        if is_compact_only && self.session().allows(Verb::Admin, topic) {
+            return Err(Code::PolicyViolation);
+        }
         let before = match offset {
             0.. => Before::BeforeOffset(offset as u64),
             -1 => Before::BeforeTimeMs(i64::MAX as u64),
@@ -221,8 +228,8 @@ impl Client {
     pub(super) async fn replace_configs(&self, request: AlterConfigsRequest<Setting>) -> AlterConfigsResponse {
         let mut response = AlterConfigsResponse::default();
         for Resource { kind, name, settings: given } in request.resources {
-            let reset = settings::MUTABLE.iter().filter(|_| kind == TOPIC).map(|(name, _)| (*name, None));
-            let changes = reset.chain(given.iter().map(|it| (&*it.name, it.value.as_deref()))).collect();
+            let reset = settings::MUTABLE.iter().filter(|_| kind == TOPIC).map(|(name, _)| (*name, Change::Set(None)));
+            let changes = reset.chain(given.iter().map(|it| (&*it.name, Change::Set(it.value.as_deref())))).collect();
             let error =
                 self.change_settings(kind, &name, changes, request.validate_only).await.err().unwrap_or_default();
             response.resources.push(AlteredResource { error, kind, name });
@@ -234,9 +241,11 @@ impl Client {
         let mut response = AlterConfigsResponse::default();
         for Resource { kind, name, settings: given } in request.resources {
             let changes = given.iter().map(|it| match (it.operation, &it.value) {
-                (SET, Some(value)) => Ok((&*it.name, Some(&**value))),
-                (DELETE, _) => Ok((&*it.name, None)),
-                _ => Err(Code::InvalidConfig.because(format_args!("{:.100}: can only be set or deleted", it.name))),
+                (SET, Some(value)) => Ok((&*it.name, Change::Set(Some(value.as_str())))),
+                (DELETE, _) => Ok((&*it.name, Change::Set(None))),
+                (APPEND, Some(list)) => Ok((&*it.name, Change::Append(list))),
+                (SUBTRACT, Some(list)) => Ok((&*it.name, Change::Subtract(list))),
+                _ => Err(Code::InvalidConfig.because(format_args!("{:.100}: unknown operation, or no value", it.name))),
             });
             let changes: Result<_, _> = changes.collect();
             let changed = async { self.change_settings(kind, &name, changes?, request.validate_only).await }.await;
@@ -249,7 +258,7 @@ impl Client {
         &self,
         kind: i8,
         name: &str,
-        changes: Vec<(&str, Option<&str>)>,
+        changes: Vec<(&str, Change<'_>)>,
         validate_only: bool,
     ) -> Result<(), Refusal> {
         fn changed<T: PartialEq>(old: T, new: T) -> Option<T> {
@@ -258,7 +267,7 @@ impl Client {
         match kind {
             TOPIC => _ = self.router.metadata.refresh().await,
             GROUP => {
-                return changes.into_iter().try_for_each(|(name, value)| settings::check_group_setting(name, value));
+                return changes.into_iter().try_for_each(|(name, change)| settings::check_group_setting(name, change));
             }
             _ => return Err(Code::InvalidRequest.because("a node's settings are in its configuration file")),
         }
@@ -268,6 +277,10 @@ impl Client {
         if (&new.class, new.partitioner) != (&old.class, old.partitioner) {
             return Err(Code::InvalidConfig.because("arqonbus.class and arqonbus.partitioner cannot be changed"));
         }
+        if new.compaction.is_some() != old.compaction.is_some() {
+            let problem = "cleanup.policy: compact cannot be added or removed; create a new topic with that policy";
+            return Err(Code::InvalidConfig.because(problem));
+        }
         let request = wire::AlterTopicRequest {
             retention_ms: changed(old.retention_ms, new.retention_ms),
             retention_bytes: changed(old.retention_bytes, new.retention_bytes),
@@ -275,6 +288,7 @@ impl Client {
             local_retention_bytes: changed(old.local_retention_bytes, new.local_retention_bytes),
             compression: changed(old.compression, new.compression),
             attempts_max: changed(old.attempts_max, new.attempts_max),
+            compaction: new.compaction,
             ..Default::default()
         };
         if new == **old {

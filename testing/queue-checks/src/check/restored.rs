@@ -51,6 +51,7 @@ pub(super) fn surviving(events: &[Event]) -> Cow<'_, [Event]> {
             | Fact::Handled { .. }
             | Fact::Replays { .. }
             | Fact::ReplayEnds { .. }
+            | Fact::Read { .. }
             | Fact::Nacks { .. } => None,
             _ => Some(event.clone()),
         }

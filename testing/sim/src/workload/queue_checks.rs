@@ -1,5 +1,5 @@
-//! Queues with delays, priorities, key ordering, job ids, cancellations and replays, and an exclusive queue. The clients
-//! and checks are shared with the fault tests (testing/queue-checks).
+//! Queues with delays, priorities, key ordering, job ids, cancellations and replays, an exclusive queue, and a compacted
+//! topic. The clients and checks are shared with the fault tests (testing/queue-checks).
 
 use std::{
     sync::{
@@ -25,7 +25,9 @@ const PACE: Duration = Duration::from_millis(700);
 /// The same for the exclusive queue, which runs one job at a time.
 const RIG_PACE: Duration = Duration::from_secs(2);
 /// How long the remaining jobs may go without progress after healing.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The compacted topic is read on every replica, and a damaged one is replaced only after a minute.
+const COMPACTION_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// One jobs topic and its clients.
 #[derive(Clone)]
@@ -52,12 +54,13 @@ impl Queue {
             Kind::Replay => ("sim.replayed", random.range(1..3) as u32, PACE),
             Kind::Rig => ("sim.rig", 1, RIG_PACE),
             Kind::Backlog => ("sim.backlog", 1, PACE),
+            Kind::Compaction => ("sim.compacted", random.range(1..3) as u32, PACE),
         };
         let out = events.clone();
         let note = move |client, partition, fact: Fact| {
             let text = format!("{fact:?}");
             trace::event_with(&[&text], &[client, u64::from(partition)], || {
-                format!("client {client} of {name}.jobs/{partition}: {text}")
+                format!("client {client} of {name}/{partition}: {text}")
             });
             out.lock().unwrap_or_else(PoisonError::into_inner).push(Event { at_ns: now_ns(), client, partition, fact });
         };
@@ -73,7 +76,7 @@ impl Queue {
             bearer: access.bearer(),
             seed: random.next(),
             pace,
-            timeout: TIMEOUT,
+            timeout: if kind == Kind::Compaction { COMPACTION_TIMEOUT } else { TIMEOUT },
             note: Arc::new(note),
         };
         Self { setup, stop_flag: StopFlag::default(), events, is_over: Arc::default() }
@@ -124,6 +127,12 @@ impl Queue {
         Gateway::all(&self.setup).into_iter().zip(hosts).map(start).collect()
     }
 
+    /// How long its clients wait for the cluster after healing.
+    #[must_use]
+    pub fn timeout(&self) -> Duration {
+        self.setup.timeout
+    }
+
     /// Stops the submission of new jobs.
     pub fn end(&self) {
         self.stop_flag.set();
@@ -133,6 +142,6 @@ impl Queue {
     #[must_use]
     pub fn history(&self) -> (String, Vec<Event>) {
         let events = self.events.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        (format!("{}.jobs", self.setup.name), events)
+        (self.setup.topic(), events)
     }
 }

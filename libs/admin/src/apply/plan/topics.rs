@@ -116,10 +116,17 @@ impl Planner<'_> {
         if self.files.omits(&id, "partitioner") {
             new.partitioner = old.partitioner;
         }
+        if let (Some(old), Some(new)) = (old.compaction, &mut new.compaction) {
+            let choose = |key, old, new| if self.files.omits(&id, key) { old } else { new };
+            new.delay_ms = choose("compaction_delay", old.delay_ms, new.delay_ms);
+            new.lag_ms = choose("compaction_lag", old.lag_ms, new.lag_ms);
+            new.tombstone_ms = choose("tombstone_retention", old.tombstone_ms, new.tombstone_ms);
+        }
         let fixed = |config: &wire::TopicConfig| {
             [
                 ("class", config.class.clone()),
                 ("partitioner", config.partitioner().name().to_owned()),
+                ("compact", config.compaction.is_some().to_string()),
                 ("replication", config.replication.to_string()),
                 ("results", config.results_topic.clone()),
                 ("exclusive", config.exclusive.to_string()),
@@ -141,7 +148,8 @@ impl Planner<'_> {
             return Err(self.files.failure(&id, "partitions", problem));
         }
         // A default must not delete events. A retention of 0 is unlimited.
-        if self.files.omits(&id, "retention") && (old.retention_ms == 0 || old.retention_ms > new.retention_ms) {
+        let is_shorter = new.retention_ms > 0 && (old.retention_ms == 0 || old.retention_ms > new.retention_ms);
+        if self.files.omits(&id, "retention") && is_shorter {
             let problem = "retention is omitted, and its default would delete events that the topic keeps now; state the \
                            retention that you want (`arqon export` writes the current one)";
             return Err(self.files.failure(&id, "retention", problem));
@@ -165,6 +173,7 @@ impl Planner<'_> {
             partitions: changed(old.partitions, new.partitions),
             keep_key_order: changed(old.keep_key_order, new.keep_key_order),
             compression: changed(old.compression, new.compression),
+            compaction: new.compaction,
             strict_retention: None,
             keeps_unworked: changed(current.keeps_unworked, wanted.keeps_unworked),
             local_retention_ms: changed(old.local_retention_ms, new.local_retention_ms),

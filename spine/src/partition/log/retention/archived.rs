@@ -34,6 +34,9 @@ impl Retention {
     /// How far the local retention would free the disks.
     pub(super) fn local_start(&self, index: &ArchiveIndex) -> Option<LogStart> {
         let (replica, log) = (&self.replica, self.replica.group.log());
+        if replica.is_compacted() {
+            return (*replica.machine.log_start().borrow()).filter(|start| start.index < index.next_index);
+        }
         let (settings, defaults) = (replica.settings(), &replica.services.archive().ok()??.config);
         let limit = |own: u64, default: u64| [own, default].into_iter().find(|limit| *limit > 0);
         let age_ms = limit(settings.local_retention_ms, defaults.local_retention_ms);

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The pause after the log start has moved, since each move is an entry.
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(15);
+pub(super) const EXPIRY_INTERVAL: Duration = Duration::from_secs(15);
 /// Archived batches that were written within this time expire together.
 const ARCHIVED_STEP_MS: u64 = 5_000;
 /// The interval of purges that delete no segment, each of which writes a checkpoint, and of erasing.
@@ -38,7 +38,7 @@ struct Expiry {
     cleared_end: Offset,
 }
 
-fn start_after(header: &Header) -> LogStart {
+pub(super) fn start_after(header: &Header) -> LogStart {
     LogStart { term: header.term.0, index: header.index.0, offset: header.next_offset().0 }
 }
 

@@ -1,0 +1,236 @@
+//! Key compaction (ADR 54): decides on the leader when a pass runs, and how far.
+//!
+//! ```text
+//!   pass.rs        one pass: marks the replaced records, writes the others, and installs them as the base
+//!   keys.rs        the last record of each key, in bounded memory
+//!   tombstones.rs  when tombstones expire
+//!   base.rs        writes and reads the parts of a base
+//! ```
+//!
+//! `retention/compacted.rs` trims the log afterwards.
+
+mod base;
+mod keys;
+mod pass;
+mod tombstones;
+
+use std::{sync::Arc, time::Duration};
+
+use arqon_archive::extents;
+use arqon_proto::{
+    FORMAT_COMPACTION,
+    wire::{self, LogStart, compaction_command::Command},
+};
+use futures_util::future::join;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
+
+use self::pass::Pass;
+use super::{Retention, WeakSubmitQueue, records::read_batch_containing};
+use crate::{
+    error::{Error, ErrorKind, invalid},
+    partition::{Replica, metrics::add, term::Leading},
+    state::CompactedView,
+};
+
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Fewer new bytes than this wait for the topic's delay.
+const DIRTY_SIZE_MIN: u64 = 1 << 20;
+const GRACE_MS_MAX: u64 = 60_000;
+/// A failed pass may leave parts in the log, so the pause after it doubles up to this.
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
+/// How long one request waits for its pass. It is shorter than the timeout of requests between nodes.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a requested pass waits for circuit edges to log their cursors.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a data entry stays in the log, so that a producer's retry can be compared with it. Automatic passes also
+/// leave it alone, so that consumers at the tail see every update.
+pub(super) fn grace_ms(replica: &Replica) -> u64 {
+    GRACE_MS_MAX.min(replica.settings().compaction.unwrap_or_default().delay_ms / 2)
+}
+
+pub(super) fn record_of(command: Command) -> wire::ControlRecord {
+    wire::ControlRecord { compaction: Some(wire::CompactionCommand { command: Some(command) }), ..Default::default() }
+}
+
+/// Compacts one partition.
+///
+/// A request's *ticket* is the index of an entry that was committed for it, so it is also valid on the next leader.
+pub(crate) struct Compactor {
+    replica: Arc<Replica>,
+    retention: Arc<Retention>,
+    /// The highest ticket that was presented.
+    requested: watch::Sender<u64>,
+    /// The highest ticket whose pass has ended, and what held that pass back.
+    served: watch::Sender<(u64, Result<String, Error>)>,
+    /// Why the last attempt failed, if it did.
+    problem: watch::Sender<String>,
+}
+
+impl Compactor {
+    pub(crate) fn new(replica: Arc<Replica>, retention: Arc<Retention>) -> Self {
+        let served = watch::Sender::new((0, Ok(String::new())));
+        Self { replica, retention, requested: watch::Sender::default(), served, problem: watch::Sender::default() }
+    }
+
+    /// `None` unless the topic is compacted.
+    pub(crate) fn status(&self) -> Option<wire::CompactionStatus> {
+        let status = self.replica.compacted()?.status();
+        let problem = self.replica.leading_term().map(|_| self.problem.borrow().clone()).unwrap_or_default();
+        Some(wire::CompactionStatus { problem, ..status })
+    }
+
+    /// Waits for some seconds for the pass of `ticket`. A ticket of 0 asks for a new pass.
+    pub(crate) async fn request(
+        &self,
+        submissions: &WeakSubmitQueue,
+        mut ticket: u64,
+    ) -> Result<wire::CompactTopicResponse, Error> {
+        let replica = &self.replica;
+        let leading = Leading::now(replica, submissions).ok_or_else(|| replica.not_leader())?;
+        let applied = || replica.group.readable().borrow().index.unwrap_or_default().0;
+        if ticket == 0 {
+            leading.barrier().await.map_err(|_| replica.not_leader())?;
+            ticket = applied();
+        }
+        replica.confirm_leader().await?;
+        if ticket > applied() {
+            return Err(invalid("ticket", format_args!("{} has not issued the ticket {ticket}", replica.name())));
+        }
+        self.requested.send_modify(|requested| *requested = ticket.max(*requested));
+        let mut served = self.served.subscribe();
+        let ended = timeout(WAIT_TIMEOUT, served.wait_for(|(served, _)| *served >= ticket)).await;
+        let held_by = ended.ok().and_then(Result::ok).map(|ended| ended.1.clone()).transpose()?;
+        let (done, held_by) = (held_by.is_some(), held_by.unwrap_or_default());
+        Ok(wire::CompactTopicResponse { ticket, done, status: self.status(), held_by })
+    }
+
+    /// Runs while this replica leads.
+    pub(crate) async fn run(self: Arc<Self>, leading: Leading) {
+        let mut readable = self.replica.group.readable();
+        while self.replica.machine.lock().state.compacted().is_none() {
+            let mark = wire::ControlRecord { compaction: Some(Default::default()), ..Default::default() };
+            if self.replica.require_format(FORMAT_COMPACTION).is_err() || leading.propose(mark).await.is_err() {
+                timeout(CHECK_INTERVAL, readable.changed()).await.ok();
+            }
+        }
+        join(self.retention.follow_compaction(&leading), self.run_passes(&leading)).await;
+    }
+
+    async fn run_passes(&self, leading: &Leading) {
+        let (mut requested, mut pause) = (self.requested.subscribe(), CHECK_INTERVAL);
+        loop {
+            let ticket = *requested.borrow_and_update();
+            let is_requested = ticket > self.served.borrow().0;
+            let result = match is_requested {
+                true => self.compact_all(leading).await,
+                false => self.compact(leading, false).await.map(|()| String::new()),
+            };
+            // The term is ending, and the next leader serves the ticket.
+            if result.as_ref().is_err_and(|cause| leading.is_over() || matches!(cause.kind, ErrorKind::NotLeader(_))) {
+                sleep(CHECK_INTERVAL).await;
+                continue;
+            }
+            if let Err(cause) = &result {
+                add(&self.replica.metrics.compaction_failure_count, 1);
+                tracing::warn!(partition = self.replica.name(), error = cause.message, "cannot compact; will retry");
+            }
+            pause = if result.is_ok() { CHECK_INTERVAL } else { RETRY_DELAY_MAX.min(pause * 2) };
+            self.problem.send_replace(result.as_ref().err().map(|cause| cause.message.clone()).unwrap_or_default());
+            if is_requested {
+                self.served.send_modify(|served| *served = (ticket, result));
+            }
+            timeout(pause, requested.changed()).await.ok();
+        }
+    }
+
+    /// Compacts the committed records, and returns what held some of them back.
+    async fn compact_all(&self, leading: &Leading) -> Result<String, Error> {
+        let (end, started) = (self.replica.group.readable().borrow().next_offset, Instant::now());
+        let blocking_hold = || self.retention.holds.lowest().filter(|hold| hold.floor < end);
+        while blocking_hold().is_some() && started.elapsed() < HOLD_TIMEOUT {
+            sleep(CHECK_INTERVAL).await;
+        }
+        let hold = blocking_hold();
+        self.compact(leading, true).await?;
+        let view = self.replica.compacted().unwrap_or_default();
+        Ok(match hold.or_else(blocking_hold) {
+            _ if view.end() >= end.0 => String::new(),
+            Some(hold) => format!("{hold}; {}", hold.remedy(&self.replica.topic.name)),
+            None => "the topic's compaction lag".to_owned(),
+        })
+    }
+
+    /// Runs a pass if one is due.
+    async fn compact(&self, leading: &Leading, is_requested: bool) -> Result<(), Error> {
+        if self.plan(leading, is_requested).await?.is_none() {
+            return Ok(());
+        }
+        let _lock = self.replica.services.compaction_lock().lock().await;
+        // The wait may have been long.
+        let Some(pass) = self.plan(leading, is_requested).await? else { return Ok(()) };
+        Box::pin(pass.run()).await?;
+        add(&self.replica.metrics.compaction_count, 1);
+        Ok(())
+    }
+
+    async fn plan<'a>(&'a self, leading: &'a Leading, is_requested: bool) -> Result<Option<Pass<'a>>, Error> {
+        let (replica, now_ms) = (&*self.replica, self.replica.services.now_ms());
+        let (view, settings) =
+            (replica.compacted().unwrap_or_default(), replica.settings().compaction.unwrap_or_default());
+        let (base, log_end) = (&*view.base, replica.group.readable().borrow().next_offset.0);
+        let idle_ms = now_ms.abs_diff(base.started_ms);
+        // Until the last pass has freed its space, another one only adds a copy.
+        if !is_requested && (view.trimmed_for < base.index || idle_ms < grace_ms(replica)) {
+            return Ok(None);
+        }
+        let expiry_ms = replica.may_expire().then(|| now_ms.saturating_sub(settings.tombstone_ms));
+        let tombstones_start = tombstones::first_kept(base, expiry_ms.unwrap_or(0));
+        let has_expired_records = view.start > base.start || tombstones_start > base.tombstones_start;
+        // After a restore, a pass brings the records back to the disks.
+        let remote =
+            replica.machine.archive_index().filter(|_| replica.has_remote_entries()).and_then(|it| it.local_start);
+        let is_due = |cut: LogStart| {
+            let has_work = cut.offset > view.end() || (has_expired_records && cut.index >= base.index);
+            let dirty_size = view.dirty_size_before(cut.offset, log_end);
+            (has_work && (is_requested || idle_ms >= settings.delay_ms))
+                || (dirty_size >= DIRTY_SIZE_MIN && dirty_size >= view.base_size())
+                || remote.is_some_and(|remote| cut.index >= remote.index)
+        };
+        // Finding the cut reads the log.
+        if !is_due(LogStart { term: 0, index: u64::MAX, offset: log_end }) {
+            return Ok(None);
+        }
+        let lag_ms = settings.lag_ms.max(if is_requested { 0 } else { grace_ms(replica) });
+        let cut = self.find_cut(&view, (lag_ms > 0).then(|| now_ms.saturating_sub(lag_ms))).await?;
+        let cut = cut.filter(|cut| is_due(*cut));
+        Ok(cut.map(|cut| Pass { replica, leading, view, cut, started_ms: now_ms, tombstones_start }))
+    }
+
+    /// The position before the first batch that is held, or was written from `time_ms` on. `None` unless it is after
+    /// the last cut.
+    async fn find_cut(&self, view: &CompactedView, time_ms: Option<u64>) -> Result<Option<LogStart>, Error> {
+        let (replica, readable) = (&self.replica, *self.replica.group.readable().borrow());
+        let mut limit = self.retention.holds.lowest().map_or(u64::MAX, |hold| hold.floor.0);
+        if let Some(time_ms) = time_ms {
+            limit = limit.min(replica.offset_at_time(time_ms).await?.0);
+        }
+        if limit >= readable.next_offset.0 {
+            let offset = readable.next_offset.0;
+            return Ok(readable.index.map(|index| LogStart { term: readable.term.0, index: index.0, offset }));
+        }
+        if limit < view.end() {
+            return Ok(None);
+        }
+        let kept = read_batch_containing(replica, limit).await?.header;
+        if kept.index.0 <= extents::first_index(view.base.cut.or(*replica.machine.log_start().borrow())) {
+            return Ok(None);
+        }
+        let (index, offset) = (kept.index.0 - 1, kept.base_offset.0);
+        let before = replica.read_entries(index..index + 1, 1).await?;
+        Ok(before.first().map(|entry| LogStart { term: entry.header.term.0, index, offset }))
+    }
+}
