@@ -57,7 +57,7 @@ test("a compacted topic is browsed over its gaps in both directions", async () =
   await cluster.arqon(["topic", "compact", "table"]);
   for (const order of ["oldest", "newest"]) {
     const seen = [];
-    for (let cursor: string | null = ""; cursor !== null;) {
+    for (let cursor: string | null = "0:0-6001"; cursor !== null;) {
       const page: Events = await call<Events>("GET", `/topics/table/events?limit=2&order=${order}&cursor=${cursor}`);
       seen.push(...page.events.map((event) => event.tombstone ?? event.offset));
       cursor = page.cursor;
@@ -139,8 +139,10 @@ test("a topic shows every topic and queue setting", async () => {
       .exec(source)?.[0]
       .match(/\w+(?= = \d+;)/g)
       ?.filter((field) => !(field in shown));
-  assert.deepEqual(missing("TopicConfig", description), ["tenant", "name"]);
-  assert.deepEqual(missing("AlterTopicRequest", description), []);
+  await cluster.arqon("topic create set.table --compact".split(" "));
+  const both = { ...description, ...(await call<Schemas["TopicStatus"]>("GET", "/topics/set.table")).description };
+  assert.deepEqual(missing("TopicConfig", both), ["tenant", "name"]);
+  assert.deepEqual(missing("AlterTopicRequest", both), []);
   assert.deepEqual(missing("QueueSettingsChange", description?.queue), []);
 });
 
