@@ -101,7 +101,8 @@ def test_a_table_is_copied_and_every_change_is_answered(postgres, own_brokers, c
     # The second time replaces a record in Connect's configuration topic.
     shell(2 * register.replace("127.0.0.1:8083", address))
     catch_up()
-    assert "subscribe" in shell(try_out)
+    shell(try_out)
+    assert 0 not in catch_up()
     snapshot = unchanged_rows()
     # A short delay gives passes and trims during the changes.
     for topic in TOPIC, *INTERNAL_TOPICS:
