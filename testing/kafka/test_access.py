@@ -6,11 +6,10 @@ import tomllib
 
 import pytest
 from brokers import ROOT
-from clients import answer, check, receive, refused, result, send, settle, stored, values
+from clients import alter, answer, check, receive, refused, result, send, settings_of, settle, stored, values
 from cluster import TIMEOUT, wait_until
 from confluent_kafka import OFFSET_INVALID, KafkaError, KafkaException, TopicPartition
 from confluent_kafka.admin import NewPartitions
-from test_topics import alter, settings
 
 # The table of docs/reference/kafka.md: a request on the topic T and group G, what allows it, and what does not.
 PERMISSIONS = {
@@ -19,11 +18,11 @@ PERMISSIONS = {
     "look up offsets": (lambda it, t, g: it.offset(t), "read:T subscribe:T", "publish:T"),
     "join": (lambda it, t, g: receive(it.member(t, g)), "subscribe:T subscribe:T/G", "read:T subscribe:T/other"),
     "commit": (lambda it, t, g: it.commit(t, g, 0), "subscribe:T subscribe:T/G admin:T", "read:T subscribe:T/other"),
-    "describe a topic": (lambda it, t, g: settings(it, t), "publish:T read:T", ""),
+    "describe a topic": (lambda it, t, g: settings_of(it, t), "publish:T read:T", ""),
     "describe a group": (lambda it, t, g: it.describe(g), "publish:T read:T", ""),
     "fetch offsets": (lambda it, t, g: it.committed(t, g), "publish:T read:T", ""),
     "create": (lambda it, t, g: it.create(f"{t}-new"), "admin:T-new", "publish:T-new"),
-    "alter": (lambda it, t, g: alter(it, t, "retention.ms", "3600000"), "admin:T", "publish:T"),
+    "alter": (lambda it, t, g: alter(it, t, {"retention.ms": "3600000"}), "admin:T", "publish:T"),
     "grow": (lambda it, t, g: result(it.admin.create_partitions([NewPartitions(t, 2)])), "admin:T", "publish:T"),
     "trim": (lambda it, t, g: result(it.admin.delete_records([TopicPartition(t, 0, 1)])), "admin:T", "publish:T"),
     "delete a topic": (lambda it, t, g: result(it.admin.delete_topics([t])), "admin:T", "publish:T"),
