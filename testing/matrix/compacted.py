@@ -124,7 +124,9 @@ def export_and_apply(run):
 
 def wait_for_backup(run):
     now_ms = time.time() * 1_000
-    run.wait_until(lambda: (json.loads(run.arqon("archive", "status", "--json"))["backup"] or {}).get("time_ms", 0) > now_ms)
+    run.wait_until(
+        lambda: (json.loads(run.arqon("archive", "status", "--json"))["backup"] or {}).get("time_ms", 0) > now_ms
+    )
 
 
 def archive(run):
@@ -133,8 +135,9 @@ def archive(run):
     direct(run, delay=1)
     wait_for_backup(run)
     topics = json.loads(run.arqon("archive", "status", "--json"))["topics"]
-    assert [it["remote_events"] for it in topics if it["topic"] == run.name] == [0]
     assert by_offset(run.read(run.name)) == KEPT
+    [status] = [it for it in topics if it["topic"] == run.name]
+    assert status["archived_bytes"] > 0 and status["remote_events"] == 0, status
 
 
 @contextmanager
