@@ -21,8 +21,16 @@ const FILES: [&str; 10] =
     ["event", "identity", "jobs", "policy", "quota", "lifecycle", "log", "frame", "peer", "control"];
 const OUTPUTS: [&str; 4] = ["client.rs", "control.rs", "descriptors.bin", "operator.rs"];
 /// The messages that clients need. Their dependencies are included too.
-const CLIENT_MESSAGES: [&str; 7] =
-    ["Frame", "FrameClient", "Event", "Stamps", "LeaseClaims", "OperatorRegistration", "OperatorHeartbeat"];
+const CLIENT_MESSAGES: [&str; 8] = [
+    "Frame",
+    "FrameClient",
+    "Event",
+    "RecordExtension",
+    "Stamps",
+    "LeaseClaims",
+    "OperatorRegistration",
+    "OperatorHeartbeat",
+];
 const PACKAGE: &str = ".arqonbus.v1.";
 
 fn main() -> Result<(), Box<dyn Error>> {

@@ -68,6 +68,15 @@ pub struct Cause {
     #[prost(enumeration = "Outcome", tag = "15")]
     pub outcome: i32,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordExtension {
+    #[prost(sint64, optional, tag = "16")]
+    pub create_time_ms: ::core::option::Option<i64>,
+    #[prost(bool, tag = "17")]
+    pub null_payload: bool,
+    #[prost(bool, tag = "18")]
+    pub empty_key: bool,
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum EventType {

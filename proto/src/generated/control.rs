@@ -1,12 +1,3 @@
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RecordExtension {
-    #[prost(sint64, optional, tag = "16")]
-    pub create_time_ms: ::core::option::Option<i64>,
-    #[prost(bool, tag = "17")]
-    pub null_payload: bool,
-    #[prost(bool, tag = "18")]
-    pub empty_key: bool,
-}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetIssuerKeysCommand {
     #[prost(message, optional, tag = "1")]

@@ -102,6 +102,7 @@ fn format_1_matches_its_fixture() {
     assert!(state.topic(SYSTEM_TENANT, OPERATOR_TOPIC).is_some());
     let jobs = state.topic("acme", "a.jobs").unwrap();
     let expected = wire::TopicConfig {
+        compaction: None,
         tenant: "acme".into(),
         name: "a.jobs".into(),
         class: "jobs".into(),

@@ -491,6 +491,7 @@ impl Partition {
         }
         let topic = if fetch.offset == self.next { "(nothing)".to_owned() } else { fetch.topic.clone() };
         let fetched = wire::Fetched {
+            compacted_end: 0,
             committed: self.next,
             log_start: self.log_start,
             topic,

@@ -121,6 +121,7 @@ impl Pass<'_> {
     }
 
     async fn mark(&self) -> Result<Replaced, Error> {
+        #[expect(clippy::disallowed_methods, reason = "the marks do not depend on the seed")]
         let mut keys = KeyMap::new(limits::COMPACTION_KEYS_SIZE_MAX, RandomState::new().hash_one(()));
         while !self.new_offsets().is_empty() {
             keys = self.add_keys(keys, self.new_offsets(), KeyMap::add_new).await?;
