@@ -415,7 +415,10 @@ impl Partition {
 
     /// `None` if the partition is not archived.
     pub(crate) fn archive_status(&self) -> Option<wire::PartitionArchiveStatus> {
-        let (local_start, now_ms) = (self.group().log().log_start().0, self.replica().services.now_ms());
+        // Compaction keeps the records from before the local log's start in that log.
+        let is_local = self.replica().is_compacted() && !self.replica().has_remote_entries();
+        let local_start = if is_local { self.log_start() } else { self.group().log().log_start() }.0;
+        let now_ms = self.replica().services.now_ms();
         self.replica().machine.lock().state.archived().map(|archived| wire::PartitionArchiveStatus {
             size: self.parts.retention.archived_size(&archived.index),
             local_start,

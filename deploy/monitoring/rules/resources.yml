@@ -50,6 +50,15 @@ groups:
           summary: Node {{ $labels.instance }} cannot erase expired events from its disk
           runbook_url: docs/operating/runbook.md#arqonerasingblocked
 
+      # A failed pass is retried within five minutes.
+      - alert: ArqonCompactionFailing
+        expr: increase(arqon_compaction_failures_total[10m]) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.instance }} cannot compact a topic
+          runbook_url: docs/operating/runbook.md#arqoncompactionfailing
+
       # A Shield without TLS reports 0.
       - alert: ArqonCertificateExpiresSoon
         expr: |

@@ -123,6 +123,25 @@ tests:
     alert_rule_test:
       - {alertname: ArqonErasingBlocked, eval_time: 25m, exp_alerts: []}
 
+  - name: ArqonCompactionFailing fires
+    interval: 1m
+    input_series:
+      - {series: 'arqon_compaction_failures_total{instance="a"}', values: 0+1x60}
+    alert_rule_test:
+      - alertname: ArqonCompactionFailing
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: Node a cannot compact a topic
+              runbook_url: docs/operating/runbook.md#arqoncompactionfailing
+  - name: ArqonCompactionFailing is quiet when healthy
+    interval: 1m
+    input_series:
+      - {series: 'arqon_compaction_failures_total{instance="a"}', values: 0x22 1x37}
+    alert_rule_test:
+      - {alertname: ArqonCompactionFailing, eval_time: 25m, exp_alerts: []}
+
   - name: ArqonCertificateExpiresSoon fires
     interval: 1m
     input_series:

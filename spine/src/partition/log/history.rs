@@ -21,7 +21,7 @@ impl Replica {
     }
 
     /// Whether replicas may have some retained entries only in the archive.
-    pub(super) fn has_remote_entries(&self) -> bool {
+    pub(in crate::partition) fn has_remote_entries(&self) -> bool {
         let first_index = extents::first_index(*self.machine.log_start().borrow());
         self.machine.archive_index().is_some_and(|index| extents::first_index(index.local_start) > first_index)
     }
