@@ -276,9 +276,9 @@ impl Partition {
         self.replica().partition
     }
 
-    /// The size of the log in bytes, if this replica leads.
+    /// The bytes that count toward a quota, if this replica leads.
     pub(crate) fn led_size(&self) -> Option<u64> {
-        self.replica().leading_term().map(|_| self.parts.retention.retained_size())
+        self.replica().leading_term().map(|_| self.parts.retention.charged_size())
     }
 
     /// Positions and queues of this replica, whether it leads or not.

@@ -35,5 +35,11 @@ fn commands_read_over_gaps_and_never_add_a_default_retention() {
     assert!(topic["retention_ms"] == 0 && topic["compaction"]["tombstone_ms"] == 3_600_000, "{topic}");
     text(&cluster, "publish table --key a", "4\n");
     refused("topic compact table", "held back by");
+
+    text(&cluster, "quota set --stored-bytes 30KiB", "");
+    text(&cluster, "publish table --key large", &"x".repeat(40_000));
+    let error = fail(&mut cluster.arqon(&["publish", "table", "--key", "a"]), b"5\n", 1);
+    assert!(error.contains("30"), "{error}");
+    text(&cluster, "publish table --key large --tombstone", "");
     cluster.stop();
 }

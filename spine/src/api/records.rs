@@ -24,6 +24,15 @@ fn may_be_job_output(session: &Session, topic: &wire::TopicConfig) -> bool {
     is_artifact || topic.class == TopicClass::Streams.name() && session.executes_any()
 }
 
+fn has_only_tombstones(batch: &Batch) -> bool {
+    let mut has_value = false;
+    let read = records::<DecodeError>(batch, |_, record| {
+        has_value |= !record.is_tombstone();
+        Ok(())
+    });
+    read.is_ok() && !has_value
+}
+
 /// Refuses a batch from a client that does not use the topic's partitioner, if that could split a key over partitions.
 fn check_other_partitioner(topic: &wire::TopicConfig, batch: &Batch) -> Result<(), Error> {
     let (mut has_keys, is_queue) = (false, topic.class == TopicClass::Jobs.name());
@@ -113,10 +122,11 @@ impl RecordApi {
             authorize(session, &Need::Topic(Verb::Publish, OPERATOR_TOPIC))?;
             batch = self.operators.rewrite(session, &batch)?;
         }
+        let only_deletes = || partition.topic().compaction.is_some() && has_only_tombstones(&batch);
         // No quota may keep a worker from finishing its job, or an operator from sending heartbeats.
         let charge = match is_result || request.topic == OPERATOR_TOPIC {
             true => None,
-            false => match quota.admit(&batch.header, || may_be_job_output(session, partition.topic())) {
+            false => match quota.admit(&batch.header, || may_be_job_output(session, partition.topic()), only_deletes) {
                 // The producer must learn that its batch is stored, before retention frees the quota and the proof.
                 Err(Error { kind: ErrorKind::QuotaExceeded { quota: QuotaKind::StoredBytes, .. }, .. })
                     if partition.is_repeated(&batch) =>

@@ -20,6 +20,8 @@ const FREE_COUNT_LOW: u64 = 64;
 const CONNECT_RETRY_MS: u32 = 500;
 /// How long after a refusal's retry delay a client's batches count as retries.
 const RETRY_WINDOW: Duration = Duration::from_secs(1);
+/// Tombstones free space, so they are accepted up to this share of the stored-bytes quota.
+const TOMBSTONE_PERCENT_MAX: u64 = 200;
 
 /// The clients of one tenant, by id. A client that is connected to several nodes counts once.
 #[derive(Default)]
@@ -109,17 +111,24 @@ impl ClientQuota {
         }
     }
 
-    /// Admits a batch. `may_be_job_output` returns whether a running job might need this write to succeed.
+    /// Admits a batch. `may_be_job_output` returns whether a running job might need this write to succeed, and
+    /// `only_deletes` whether it has only tombstones for a compacted topic.
     ///
     /// # Errors
     /// QUOTA_EXCEEDED for stored bytes or a rate.
-    pub(crate) fn admit(&self, header: &Header, may_be_job_output: impl FnOnce() -> bool) -> Result<Charge, Error> {
+    pub(crate) fn admit(
+        &self,
+        header: &Header,
+        may_be_job_output: impl FnOnce() -> bool,
+        only_deletes: impl FnOnce() -> bool,
+    ) -> Result<Charge, Error> {
         let tenant = &self.tenant;
         if !tenant.writes.is_limited() {
             return tenant.charge(header, false);
         }
         if let Err(refusal) = tenant.check_stored()
             && !(may_be_job_output() && tenant.runs_jobs())
+            && (tenant.stores_at_least(TOMBSTONE_PERCENT_MAX) || !only_deletes())
         {
             tenant.count_exceeded(QuotaKind::StoredBytes);
             return Err(refusal);

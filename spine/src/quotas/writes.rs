@@ -204,6 +204,13 @@ impl Tenant {
         Err(quota_exceeded(&self.name, kind, kind.show(used), limit).retry_after(STORED_RETRY_MS))
     }
 
+    /// Whether the tenant has a stored-bytes quota, and uses at least `percent` of it.
+    pub(crate) fn stores_at_least(&self, percent: u64) -> bool {
+        let state = lock(&self.writes.state);
+        let used = self.writes.own_stored_in(&state) + state.peer_stored;
+        state.stored_limit.is_some_and(|limit| used >= limit.saturating_mul(percent) / 100)
+    }
+
     /// Charges a batch to the rates.
     ///
     /// # Errors

@@ -166,12 +166,17 @@ impl<'a> Restoring<'a> {
         };
         state.archive = Some(wire::ArchiveState { index: Some(archived.clone()), ..Default::default() });
         state.format = self.metadata.format();
+        // The manifest shows the administrator where each partition can be read from.
+        let readable = |start: LogStart| LogStart {
+            offset: state.compaction.as_ref().map_or(start.offset, |it| it.start),
+            ..start
+        };
         let partition = PartitionBackup {
             recoveries: tail.topic.partitions[tail.partition as usize].recoveries + 1,
             checkpoint: None,
             checkpoint_index: index,
             index: Some(archived),
-            log_start: state.log_start,
+            log_start: state.log_start.map(readable),
             time_ms: tail.backup.time_ms.max(state.last_time_ms),
             stale: false,
             ..tail.backup.clone()

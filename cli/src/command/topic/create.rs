@@ -118,7 +118,13 @@ pub async fn create(args: CreateArgs) -> Result<(), Failure> {
     }
     let name = config.name.clone();
     let request = control.request(wire::CreateTopicRequest { config: Some(config) });
-    let mut topic = control.client().create_topic(request).await?.into_inner();
+    let mut topic = match control.client().create_topic(request).await {
+        // An older node ignores the compaction, and then misses a retention limit.
+        Err(refusal) if args.compact && refusal.message().contains("needs a retention limit") => {
+            return Err(Failure::failed("--compact: the node runs an older version; upgrade the cluster"));
+        }
+        created => created?.into_inner(),
+    };
     super::check_key_order(args.keep_key_order, &topic)?;
     super::check_compression(args.compression, &topic)?;
     if args.partitioner != topic.partitioner() {

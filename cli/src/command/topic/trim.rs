@@ -60,7 +60,8 @@ pub async fn trim(args: TrimArgs) -> Result<(), Failure> {
         output::line(format_args!("{}/{} starts at offset {}", args.topic, at.partition, at.log_start))
     })?;
     if changed == Some(false) {
-        return change::unchanged(match description.is_some_and(|topic| topic.strict_retention) {
+        return change::unchanged(match description.as_ref().is_some_and(|topic| topic.strict_retention) {
+            _ if description.is_some_and(|topic| topic.compaction.is_some()) => "no event is before that point",
             true => "only whole batches are deleted, and none ends before that point",
             false => {
                 "only whole segments are deleted, and none ends before that point; see `arqon topic alter --strict-retention`"

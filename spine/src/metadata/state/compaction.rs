@@ -33,7 +33,7 @@ impl MetadataState {
         if *delay_ms < DELAY_MS_MIN.max(*lag_ms) {
             let problem = format!(
                 "the compaction delay is {delay_ms} ms; it must be at least {DELAY_MS_MIN} ms, and at least the \
-                 compaction lag of {lag_ms} ms"
+                 compaction lag of {lag_ms} ms; raise --compaction-delay"
             );
             return Err(invalid("compaction", problem));
         }

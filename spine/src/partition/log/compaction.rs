@@ -21,6 +21,7 @@ use arqon_proto::{
     FORMAT_COMPACTION,
     wire::{self, LogStart, compaction_command::Command},
 };
+use arqon_storage::SpaceState;
 use futures_util::future::join;
 use tokio::{
     sync::watch,
@@ -38,6 +39,9 @@ use crate::{
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Fewer new bytes than this wait for the topic's delay.
 const DIRTY_SIZE_MIN: u64 = 1 << 20;
+/// From this share of its stored-bytes quota on, a tenant's passes start at a fraction of the base's size.
+const TIGHT_QUOTA_PERCENT: u64 = 75;
+const TIGHT_QUOTA_DIVISOR: u64 = 8;
 const GRACE_MS_MAX: u64 = 60_000;
 /// A failed pass may leave parts in the log, so the pause after it doubles up to this.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
@@ -193,12 +197,20 @@ impl Compactor {
         // After a restore, a pass brings the records back to the disks.
         let remote =
             replica.machine.archive_index().filter(|_| replica.has_remote_entries()).and_then(|it| it.local_start);
+        // With a full quota or disk, the usual amount of new data may never arrive.
+        let tenant = replica.services.quotas(&replica.topic.tenant);
+        let is_overdue = is_requested
+            || idle_ms >= settings.delay_ms
+            || tenant.stores_at_least(100)
+            || replica.group.log().store_space().state != SpaceState::Enough;
+        let due_size = match tenant.stores_at_least(TIGHT_QUOTA_PERCENT) {
+            true => view.base_size() / TIGHT_QUOTA_DIVISOR + 1,
+            false => view.base_size().max(DIRTY_SIZE_MIN),
+        };
         let is_due = |cut: LogStart| {
             let has_work = cut.offset > view.end() || (has_expired_records && cut.index >= base.index);
             let dirty_size = view.dirty_size_before(cut.offset, log_end);
-            (has_work && (is_requested || idle_ms >= settings.delay_ms))
-                || (dirty_size >= DIRTY_SIZE_MIN && dirty_size >= view.base_size())
-                || remote.is_some_and(|remote| cut.index >= remote.index)
+            (has_work && is_overdue) || dirty_size >= due_size || remote.is_some_and(|remote| cut.index >= remote.index)
         };
         // Finding the cut reads the log.
         if !is_due(LogStart { term: 0, index: u64::MAX, offset: log_end }) {

@@ -181,8 +181,8 @@ impl Pass<'_> {
                 let (started, batches) = (Instant::now(), self.read(&mut offsets).await?);
                 let step = move || batches.iter().try_for_each(|batch| survivors.add(batch)).map(|()| survivors);
                 survivors = self.replica.decode(step).await?;
-                self.append(&mut survivors.parts).await?;
                 pause_after(started).await;
+                self.append(&mut survivors.parts).await?;
             }
         }
         Ok(survivors)
@@ -240,8 +240,10 @@ impl Pass<'_> {
                 return Err(error(ErrorKind::StorageFull, message));
             }
             add(&self.replica.metrics.compaction_size, part.data.len());
+            let started = Instant::now();
             self.propose(Command::Part(part)).await?;
             planted::crash_point("base-part-written");
+            pause_after(started).await;
         }
         Ok(())
     }

@@ -26,8 +26,18 @@ use crate::{
 
 /// An archived object with trimmed entries is replaced if no pass has followed for this many grace periods.
 const QUIET_PERIOD_COUNT: u64 = 4;
+/// The log can be this many times as large as its readable records before that counts toward a quota.
+const UNCHARGED_FACTOR: u64 = 4;
 
 impl Retention {
+    /// The bytes that count toward a quota. The copies that a pass makes and leaves to be trimmed normally do not.
+    pub(crate) fn charged_size(&self) -> u64 {
+        let size = self.retained_size();
+        self.replica
+            .compacted()
+            .map_or(size, |view| (view.base_size() + view.dirty_size).clamp(size / UNCHARGED_FACTOR, size))
+    }
+
     /// Runs while this replica leads.
     pub(in crate::partition::log) async fn follow_compaction(&self, leading: &Leading) {
         let (mut awaited, mut expired_at) = (None, Instant::now());
