@@ -60,3 +60,12 @@ def test_settings_are_altered_but_compaction_and_partitions_are_fixed(kafka, nam
 def test_compaction_settings_do_not_make_a_topic_compacted(kafka, name):
     kafka.create(name, config={DELAY: "1000", LAG: "1", "delete.retention.ms": "0"})
     assert settings_of(kafka, name)[POLICY] == "delete"
+
+
+def test_a_key_is_refused_outside_the_partition_of_its_native_value(kafka, brokers, name):
+    brokers.run("topic", "create", name, "--compact", "--partitions", "2")
+    brokers.run("publish", name, "--key", "a", "--tombstone")
+    native = 0 if kafka.offset(name, None) else 1
+    send(kafka.producer(), name, {"key": b"a", "value": b"1", "partition": native})
+    with refused("INVALID_RECORD"):
+        send(kafka.producer(), name, {"key": b"a", "value": None, "partition": 1 - native})

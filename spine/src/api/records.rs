@@ -55,6 +55,28 @@ fn check_other_partitioner(topic: &wire::TopicConfig, batch: &Batch) -> Result<(
     Err(invalid("partitioner", problem))
 }
 
+/// Refuses a Kafka record that could not replace or delete the value that a native client has written to a compacted
+/// topic. With murmur2, Kafka's rules apply: Streams chooses the partitions of its changelogs itself.
+fn check_key_partitions(topic: &wire::TopicConfig, partition: u32, batch: &Batch) -> Result<(), Error> {
+    let (mut is_misplaced, partitioner) = (false, topic.partitioner());
+    if topic.compaction.is_some() && topic.partitions > 1 && partitioner == wire::Partitioner::Xxh3 {
+        let read = records::<DecodeError>(batch, |_, record| {
+            is_misplaced |= record.has_key() && partitioner.partition_of(record.key, topic.partitions) != partition;
+            Ok(())
+        });
+        read.map_err(|cause| bad_batch(&cause))?;
+    }
+    if !is_misplaced {
+        return Ok(());
+    }
+    let problem = format!(
+        "topic {:?} is compacted and partitions keys with xxh3, which puts this key in another partition; for Kafka \
+         producers, create it with `--partitioner murmur2`",
+        topic.name
+    );
+    Err(invalid("key", problem))
+}
+
 /// Serves client requests for records and offsets.
 pub(crate) struct RecordApi {
     pub(super) router: Arc<Router>,
@@ -95,6 +117,7 @@ impl RecordApi {
         batch: Batch,
     ) -> Result<(Submitted, Option<Charge>), Error> {
         let partition = self.produce_target(session, &request)?;
+        check_key_partitions(partition.topic(), request.partition, &batch)?;
         self.submit(session, quota, &partition, request, batch)
     }
 
