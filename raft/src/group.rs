@@ -120,8 +120,6 @@ struct Inner {
     halt: HaltState,
     log: Log,
     repairs: Arc<Repairs>,
-    /// Shared by the groups of a node.
-    trims: Arc<Semaphore>,
     readable: watch::Receiver<Readable>,
     status: watch::Receiver<Status>,
     uncommitted: Arc<Semaphore>,
@@ -176,13 +174,12 @@ impl Group {
     pub(crate) fn new(
         id: GroupId,
         replica: ReplicaId,
-        (raft, liveness, apply_delay, appended, repairs, trims): (
+        (raft, liveness, apply_delay, appended, repairs): (
             Raft,
             Arc<Liveness>,
             ApplyDelay,
             Arc<Appended>,
             Arc<Repairs>,
-            Arc<Semaphore>,
         ),
         log: Log,
         readable: watch::Receiver<Readable>,
@@ -211,7 +208,6 @@ impl Group {
                 halt,
                 log,
                 repairs,
-                trims,
                 readable,
                 status,
                 uncommitted,
@@ -499,7 +495,6 @@ impl Group {
     async fn compute_checkpoint(&self, blank: Box<dyn StateMachine>, through: LogPosition) -> io::Result<Bytes> {
         let (log, repairs) = (&self.inner.log, &self.inner.repairs);
         let (has_threads, replay_log) = (log.store_has_threads(), log.clone());
-        let mut permit = Some(self.inner.trims.acquire().await);
         let mut replay = run_blocking(has_threads, move || Replay::begin(blank, replay_log, through)).await??;
         let mut unrepaired = None;
         loop {
@@ -512,8 +507,6 @@ impl Group {
             match result {
                 // The entry may have been repaired before the wait began; the next read will show that.
                 Err(ReadError::Damaged { index, .. }) if unrepaired != Some(index) => {
-                    // A damaged log must not hold up the others.
-                    drop(permit.take());
                     let is_repaired = repairs.repaired(log, index, Some(REPAIR_TIMEOUT)).await;
                     unrepaired = (!is_repaired).then_some(index);
                 }

@@ -311,8 +311,7 @@ impl Host {
                 }
             })?;
             self.lock_open_failures().forget((group, replica));
-            let trims = self.shared.trims.clone();
-            let parts = (raft.clone(), liveness, ApplyDelay::new(commit_delay_max), appended, repairs, trims);
+            let parts = (raft.clone(), liveness, ApplyDelay::new(commit_delay_max), appended, repairs);
             let handle = Group::new(group, replica, parts, log, readable, blank, halt);
             let running = Replica::Running(handle.clone());
             self.shared.groups.write().insert(group, running);

@@ -6,13 +6,9 @@ use arqon_proto::NodeId;
 use arqon_storage::Store;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 use crate::{clock::Clock, damage::Repairs, group_table::GroupTable, peer::table::PeerTable};
-
-/// Retention checkpoints that a node computes at a time. Each takes a thread and read buffers, and the partitions of a
-/// topic tend to reach their limits together.
-const TRIM_COUNT_MAX: usize = 2;
 
 /// Handles requests that other nodes forward: (from, kind, body).
 pub type ForwardHandler = Arc<dyn Fn(NodeId, String, Bytes) -> BoxFuture<'static, Result<Bytes, String>> + Send + Sync>;
@@ -24,7 +20,6 @@ pub(crate) struct Shared {
     pub peers: PeerTable,
     pub groups: GroupTable,
     pub repairs: Arc<Repairs>,
-    pub trims: Arc<Semaphore>,
     pub stopping: watch::Sender<bool>,
     forward: RwLock<Option<ForwardHandler>>,
 }
@@ -38,7 +33,6 @@ impl Shared {
             peers,
             groups: GroupTable::new(node),
             repairs: Arc::default(),
-            trims: Arc::new(Semaphore::new(TRIM_COUNT_MAX)),
             stopping: watch::Sender::new(false),
             forward: RwLock::default(),
         }
