@@ -29,6 +29,8 @@ use crate::{
 
 /// The longest pause after a step. On a busy node a step mostly waits, and the pass must still keep up.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
+/// This many bytes can always arrive during a pass without ending its pauses.
+const UNHURRIED_SIZE: u64 = 64 << 20;
 /// About what a batch header takes in a compressed part, in bytes.
 const HEADER_SIZE: u64 = 32;
 
@@ -76,11 +78,6 @@ impl Survivors {
     }
 }
 
-/// Leaves half of the time to others.
-async fn pause_after(step_started: Instant) {
-    sleep(step_started.elapsed().min(PAUSE_MAX)).await;
-}
-
 impl Pass<'_> {
     pub(super) async fn run(self) -> Result<(), Error> {
         let (replica, old) = (self.replica, &self.view.base);
@@ -108,6 +105,15 @@ impl Pass<'_> {
         }
         planted::crash_point("base-installed");
         Ok(())
+    }
+
+    /// Leaves half of the time to others, unless producers would outrun the passes.
+    async fn pause_after(&self, step_started: Instant) {
+        let arrived_size =
+            self.replica.compacted().map_or(0, |now| now.dirty_size.saturating_sub(self.view.dirty_size));
+        if arrived_size <= (self.view.dirty_size / 4).max(UNHURRIED_SIZE) {
+            sleep(step_started.elapsed().min(PAUSE_MAX)).await;
+        }
     }
 
     /// The readable offsets of the base.
@@ -155,7 +161,7 @@ impl Pass<'_> {
                 Ok((keys, number))
             };
             (keys, number) = self.replica.decode(step).await?;
-            pause_after(started).await;
+            self.pause_after(started).await;
         }
         Ok(keys)
     }
@@ -181,7 +187,7 @@ impl Pass<'_> {
                 let (started, batches) = (Instant::now(), self.read(&mut offsets).await?);
                 let step = move || batches.iter().try_for_each(|batch| survivors.add(batch)).map(|()| survivors);
                 survivors = self.replica.decode(step).await?;
-                pause_after(started).await;
+                self.pause_after(started).await;
                 self.append(&mut survivors.parts).await?;
             }
         }
@@ -243,7 +249,7 @@ impl Pass<'_> {
             let started = Instant::now();
             self.propose(Command::Part(part)).await?;
             planted::crash_point("base-part-written");
-            pause_after(started).await;
+            self.pause_after(started).await;
         }
         Ok(())
     }
