@@ -207,6 +207,12 @@ def replay_manifests(run):
     run.arqon("replay", "start", "--source", run.jobs, "--operator", f"{run.name}@1")
 
 
+def key_from_payload(run):
+    for suffix in "", ".to":
+        create(run, run.name + suffix)
+    add_edge(run, key="data.id")
+
+
 PATHS = {
     "continuous backup": partial(restore, continuous=True),
     "cluster backup": partial(restore, continuous=False),
@@ -219,6 +225,7 @@ PATHS = {
     "export and apply": export_and_apply,
     "archive": archive,
     "topic backup": topic_backup,
+    "key from the payload": key_from_payload,
     "failed events": failed_events,
     "policy records": policy_records,
     "replay manifests": replay_manifests,
@@ -227,6 +234,7 @@ PATHS = {
 # The explanations for the manual.
 REFUSED = {
     "topic backup": "A topic backup needs consecutive offsets. Use `arqon cluster backup`.",
+    "key from the payload": "An edge between compacted topics would lose deletions, unless it tests for tombstones.",
     "failed events": "`CIRCUIT.failed` must keep every event, with or without a key, so the circuit is not applied.",
     "policy records": "`overseer.verdicts` and `overseer.quarantine` must keep every event, so the policy is not bound.",
     "replay manifests": "`QUEUE.replays` must keep every manifest, so the replay does not start.",

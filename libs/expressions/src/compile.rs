@@ -31,25 +31,30 @@ struct Typed {
     kind: Type,
 }
 
-/// Also returns whether the expression uses `event.tombstone`.
-///
+/// Whether an expression mentions `event.tombstone`, and `data` or `event.payload`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Uses {
+    pub tombstone: bool,
+    pub payload: bool,
+}
+
 /// # Errors
 /// The first syntax, name or type error.
 pub(crate) fn compile(
     text: &str,
     scope: Scope,
     check_result_type: impl FnOnce(Type) -> Result<(), String>,
-) -> Result<(Node, bool), CompileError> {
+) -> Result<(Node, Uses), CompileError> {
     if text.len() > SOURCE_SIZE_MAX {
         return Err(error_at(1, 1, format!("the expression is {} bytes, the limit is {SOURCE_SIZE_MAX}", text.len())));
     }
     // The AST has one level per operator in a chain, so all recursion over it, including its drop, runs on this stack.
     stacker::grow(PARSER_STACK_SIZE, || {
         let (tree, source) = parse(text)?;
-        let mut compiler = Compiler { source, scope, node_count: 0, depth: 0, uses_tombstone: false };
+        let mut compiler = Compiler { source, scope, node_count: 0, depth: 0, uses: Uses::default() };
         let Typed { node, kind } = compiler.compile(&tree)?;
         check_result_type(kind).map_err(|reason| error_at(1, 1, reason))?;
-        Ok((node, compiler.uses_tombstone))
+        Ok((node, compiler.uses))
     })
 }
 
@@ -58,7 +63,7 @@ struct Compiler {
     scope: Scope,
     node_count: usize,
     depth: usize,
-    uses_tombstone: bool,
+    uses: Uses,
 }
 
 impl Compiler {
@@ -134,7 +139,10 @@ impl Compiler {
             return Ok(constant(Value::Type(kind)));
         }
         match name {
-            "data" => Ok(Typed { node: Node::Data, kind: Type::Dyn }),
+            "data" => {
+                self.uses.payload = true;
+                Ok(Typed { node: Node::Data, kind: Type::Dyn })
+            }
             "event" => self.unknown(
                 from.id,
                 "",
@@ -158,7 +166,8 @@ impl Compiler {
                     format!("event has no field {:?}; its fields are {}", select.field, fields()),
                 );
             };
-            self.uses_tombstone |= field == Field::Tombstone;
+            self.uses.tombstone |= field == Field::Tombstone;
+            self.uses.payload |= field == Field::Payload;
             return Ok(match select.test {
                 true => Typed { node: Node::HasEvent(field), kind: Type::Bool },
                 false => Typed { node: Node::Event(field), kind },

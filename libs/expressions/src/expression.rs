@@ -2,7 +2,7 @@ use std::{fmt, sync::Arc};
 
 use crate::{
     CompileError, EvalError, Event, Type, Value,
-    compile::{Scope, compile},
+    compile::{Scope, Uses, compile},
     evaluate::Evaluator,
     node::Node,
 };
@@ -23,7 +23,7 @@ pub enum ResultType {
 pub struct Expression {
     node: Arc<Node>,
     rounds_numbers: bool,
-    uses_tombstone: bool,
+    uses: Uses,
 }
 
 impl fmt::Debug for Expression {
@@ -40,14 +40,20 @@ impl Expression {
         compile(source, scope, |kind| check(kind, wants)).map(Self::new)
     }
 
-    fn new((node, uses_tombstone): (Node, bool)) -> Self {
-        Self { node: Arc::new(node), rounds_numbers: false, uses_tombstone }
+    fn new((node, uses): (Node, Uses)) -> Self {
+        Self { node: Arc::new(node), rounds_numbers: false, uses }
     }
 
     /// Whether it uses `event.tombstone`, which versions before cluster format 17 cannot compile.
     #[must_use]
     pub fn uses_tombstone(&self) -> bool {
-        self.uses_tombstone
+        self.uses.tombstone
+    }
+
+    /// Whether it uses `data` or `event.payload`.
+    #[must_use]
+    pub fn uses_payload(&self) -> bool {
+        self.uses.payload
     }
 
     /// Version 1 of the language, which reads every number that is not a 64-bit integer as the nearest double. Edges that

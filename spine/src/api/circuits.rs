@@ -75,6 +75,7 @@ impl CircuitApi {
         for edge in earlier.iter().flat_map(|circuit| &circuit.edges).chain(&edges) {
             check_expressions(edge)?;
             published.state.check_edge_format(edge)?;
+            published.state.check_edge_deletions(&session.tenant, edge)?;
             job_options::check(&published.state, &session.tenant, edge)?;
             if is_broker_edge(edge) {
                 authorize(session, &Need::Topic(Verb::Subscribe, &edge.from))?;

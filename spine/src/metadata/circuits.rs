@@ -156,6 +156,24 @@ impl MetadataState {
         options.chain([&*edge.when, &*edge.map, &*edge.key]).try_for_each(|text| self.check_expression_format(text))
     }
 
+    /// Rejects an edge between compacted topics that cannot compute a tombstone's key, and so would lose every deletion.
+    pub(crate) fn check_edge_deletions(&self, tenant: &str, edge: &EdgeSpec) -> Result<(), Error> {
+        let is_compacted = |name: &str| self.topic(tenant, name).is_some_and(|topic| topic.config.compaction.is_some());
+        if !is_compacted(&edge.from) || !is_compacted(&edge.to) || edge.key.is_empty() {
+            return Ok(());
+        }
+        let [key, when] = [&edge.key, &edge.when].map(|text| Expression::compile(text, ResultType::Any).ok());
+        if !key.iter().any(Expression::uses_payload) || key.iter().chain(&when).any(Expression::uses_tombstone) {
+            return Ok(());
+        }
+        let problem = format!(
+            "edge {:?} computes its key from the payload, which a tombstone lacks, so deleted keys would stay in the \
+             compacted topic {:?}; use `event.key`, or accept that with `when: \"!event.tombstone\"`",
+            edge.name, edge.to
+        );
+        Err(invalid(&format!("edges.{}.key", edge.name), problem))
+    }
+
     /// Rejects a compacted topic as the destination of `records`, which may lack keys and must all be kept.
     pub(super) fn check_uncompacted(&self, tenant: &str, name: &str, field: &str, records: &str) -> Result<(), Error> {
         if self.topic(tenant, name).is_some_and(|topic| topic.config.compaction.is_some()) {
