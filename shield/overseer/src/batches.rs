@@ -6,7 +6,7 @@ use std::{
 };
 
 use arqon_proto::{
-    Batch, BatchBuilder, BatchVerdict, DecodeError, ProducerStamp, Record, is_tombstone, records,
+    Batch, BatchBuilder, BatchVerdict, DecodeError, ProducerStamp, Record, records,
     wire::{self, PolicyState},
 };
 use bytes::Bytes;
@@ -20,8 +20,6 @@ const WASTED_TIME_MAX: Duration = Duration::from_millis(500);
 const REASONS_SIZE_MAX: usize = 64 << 10;
 /// Maximum number of distinct reasons reported per batch.
 const REASON_COUNT_MAX: usize = 10;
-/// Appended to a record's extension, it sets `null_payload` back to false.
-const VALUE_EXTENSION: &[u8] = &[0x88, 0x01, 0x00];
 
 /// Totals, with one entry per verdict.
 #[derive(Default)]
@@ -149,11 +147,6 @@ fn rebuild(batch: &Batch, redacted: Vec<(u32, Bytes)>) -> Result<Batch, DecodeEr
     records(batch, |index, record| {
         let record = record.to_record();
         match redacted.next_if(|(changed, _)| *changed == index) {
-            // A value that a circuit made from a tombstone has its extension, and must stay a value when emptied.
-            Some((_, payload)) if is_tombstone(&record.extension, &payload) => {
-                let extension = [&record.extension[..], VALUE_EXTENSION].concat().into();
-                builder.push(&Record { extension, payload, ..record })
-            }
             Some((_, payload)) => builder.push(&Record { payload, ..record }),
             None => builder.push(&record),
         }
@@ -165,26 +158,4 @@ fn rebuild(batch: &Batch, redacted: Vec<(u32, Bytes)>) -> Result<Batch, DecodeEr
         base_sequence: header.base_sequence,
     });
     Ok(builder.build(header.compression, producer))
-}
-
-#[cfg(test)]
-mod tests {
-    use arqon_proto::{Compression, TOMBSTONE_EXTENSION};
-
-    use super::*;
-
-    #[test]
-    fn a_value_that_is_redacted_to_nothing_is_no_tombstone() {
-        let mut builder = BatchBuilder::new();
-        for payload in ["secret", ""] {
-            let (extension, payload) = (TOMBSTONE_EXTENSION.into(), payload.into());
-            builder.push(&Record { key: "a".into(), extension, payload, ..Record::default() }).unwrap();
-        }
-        let batch = rebuild(&builder.build(Compression::None, None), vec![(0, Bytes::new())]).unwrap();
-        records(&batch, |index, record| {
-            assert_eq!((record.has_key(), record.payload.len(), record.is_tombstone()), (true, 0, index == 1));
-            Ok::<_, DecodeError>(())
-        })
-        .unwrap();
-    }
 }

@@ -136,7 +136,7 @@ impl Rule {
         let (payload, is_null) = match map.map(|map| map.run(input)).transpose().map_err(named("map"))? {
             Some(Value::Null) if compacted.is_some() => (Bytes::new(), true),
             Some(value) => (value.to_payload().map_err(named("map"))?, false),
-            None => (event.payload.clone(), is_deletion),
+            None => (event.payload.clone(), input.is_tombstone),
         };
         let key_field = if is_deletion { "key of a tombstone" } else { "key" };
         let key = match &self.key {
@@ -173,9 +173,14 @@ impl Rule {
             extension: Bytes::copy_from_slice(event.record.extension),
             payload,
         };
+        // The copied extension describes the source's payload.
+        if is_tombstone(&record.extension, b"") != is_null {
+            let copied = RecordExtension::decode(event.record.extension).unwrap_or_default();
+            record.extension = RecordExtension { null_payload: is_null, ..copied }.encode_to_vec().into();
+        }
         let partition = match compacted {
             Some(target) => {
-                self.prepare_for_compaction(&mut record, event, is_null)?;
+                self.check_for_compaction(&record, event)?;
                 target.partitioner().partition_of(&record.key, target.partition_count)
             }
             None => partition_for(&record.key, event.offset, self.definition.target.as_ref()),
@@ -184,23 +189,14 @@ impl Rule {
         Ok(Some((partition, record)))
     }
 
-    /// Checks an output for a compacted target, and makes it a tombstone exactly if its payload `is_null`.
-    fn prepare_for_compaction(
-        &self,
-        record: &mut Record,
-        event: &SourceEvent<'_>,
-        is_null: bool,
-    ) -> Result<(), String> {
+    /// Checks an output for a compacted target.
+    fn check_for_compaction(&self, record: &Record, event: &SourceEvent<'_>) -> Result<(), String> {
         // Kafka's empty key can be copied, but not computed.
         if record.key.is_empty() && (self.key.is_some() || !event.record.has_key()) {
             return Err("the output has no key, which a compacted topic requires".to_owned());
         }
         if record.headers.iter().any(|(name, _)| name == LARGE_PAYLOAD_HEADER) {
             return Err("a compacted topic cannot keep a large payload, which is stored as an artifact".to_owned());
-        }
-        if is_tombstone(&record.extension, &record.payload) != is_null {
-            let copied = RecordExtension::decode(event.record.extension).unwrap_or_default();
-            record.extension = RecordExtension { null_payload: is_null, ..copied }.encode_to_vec().into();
         }
         Ok(())
     }
