@@ -213,6 +213,11 @@ def key_from_payload(run):
     add_edge(run, key="data.id")
 
 
+def trim(run):
+    create(run)
+    run.arqon("topic", "trim", run.name, "--before-time", "1s")
+
+
 PATHS = {
     "continuous backup": partial(restore, continuous=True),
     "cluster backup": partial(restore, continuous=False),
@@ -226,6 +231,7 @@ PATHS = {
     "archive": archive,
     "topic backup": topic_backup,
     "key from the payload": key_from_payload,
+    "trim": trim,
     "failed events": failed_events,
     "policy records": policy_records,
     "replay manifests": replay_manifests,
@@ -235,6 +241,7 @@ PATHS = {
 REFUSED = {
     "topic backup": "A topic backup needs consecutive offsets. Use `arqon cluster backup`.",
     "key from the payload": "An edge between compacted topics would lose deletions, unless it tests for tombstones.",
+    "trim": "It would delete current values, so the topic must have a retention limit.",
     "failed events": "`CIRCUIT.failed` must keep every event, with or without a key, so the circuit is not applied.",
     "policy records": "`overseer.verdicts` and `overseer.quarantine` must keep every event, so the policy is not bound.",
     "replay manifests": "`QUEUE.replays` must keep every manifest, so the replay does not start.",

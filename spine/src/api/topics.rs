@@ -240,6 +240,14 @@ impl TopicApi {
     ) -> Result<wire::TrimTopicResponse, Error> {
         authorize(session, &request)?;
         let topic = self.router.current_topic(&session.tenant, &request.topic)?;
+        if topic.config.retention_ms == 0 && topic.config.retention_bytes == 0 && topic.config.compaction.is_some() {
+            let problem = format!(
+                "topic {:?} is compacted and has no retention limit, so a trim would delete current values; free space \
+                 with tombstones and `arqon topic compact`, or set a retention limit first",
+                request.topic
+            );
+            return Err(invalid("topic", problem));
+        }
         let before = match request.before {
             Some(trim_topic_request::Before::BeforeOffset(offset)) => trim_request::Before::Offset(offset),
             Some(trim_topic_request::Before::BeforeTimeMs(time_ms)) => trim_request::Before::TimeMs(time_ms),
