@@ -168,7 +168,7 @@ impl Pass<'_> {
 
     /// Appends all parts but the last, which is still open.
     async fn write(&self, replaced: Replaced) -> Result<Survivors, Error> {
-        let compression = match Compression::of_setting(self.replica.topic.compression) {
+        let compression = match Compression::of_setting(self.replica.settings().compression) {
             Compression::None => Compression::Lz4,
             chosen => chosen,
         };
