@@ -19,6 +19,8 @@ use tokio::time::timeout;
 use crate::{
     child::{self, RunSpec, Simulated},
     edge::policies_anomaly,
+    ledger::{self, Entry},
+    run::ledger_commit,
 };
 
 /// How long one run injects faults.
@@ -167,14 +169,19 @@ const CONTROLS: &[Control] = &[
     ),
 ];
 
-/// Renders the planted bugs and their tests for the results page.
-pub fn planted_bug_table() -> String {
-    let mut out = String::from("| planted bug | effect | must be caught by |\n|---|---|---|\n");
+/// Renders the planted bugs, their tests and their last results in `entries` for the results page.
+pub fn planted_bug_table(entries: &[Entry]) -> String {
+    let mut out = String::from("| planted bug | effect | must be caught by | caught on |\n|---|---|---|---|\n");
     for control in CONTROLS {
         let by: Vec<String> = control.attempts.iter().map(Attempt::name).collect();
         let by = by.join("; or ");
+        let caught = match entries.iter().rfind(|entry| entry.planted.as_deref() == Some(control.bug)) {
+            Some(entry) if entry.valid => format!("`{}`", entry.commit),
+            Some(entry) => format!("**missed** on `{}`", entry.commit),
+            None => "not recorded".to_owned(),
+        };
         // Writing to a String cannot fail.
-        let _ = writeln!(out, "| {} | {} | {by} |", control.bug, control.about);
+        let _ = writeln!(out, "| {} | {} | {by} | {caught} |", control.bug, control.about);
     }
     out
 }
@@ -204,6 +211,9 @@ pub struct ControlsArgs {
     /// Seed of the first run; later runs increment it
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
+    /// Record each result in this ledger
+    #[arg(long, value_name = "FILE")]
+    ledger: Option<PathBuf>,
     /// Directory for the runs
     #[arg(long, value_name = "DIR", default_value = "jepsen-controls")]
     dir: PathBuf,
@@ -245,10 +255,25 @@ pub async fn controls(args: &ControlsArgs) -> Result<(String, bool), String> {
     let is_asked = |control: &&Control| args.bugs.is_empty() || args.bugs.iter().any(|bug| bug == control.bug);
     let asked: Vec<&Control> = CONTROLS.iter().filter(is_asked).collect();
     let binaries = Binaries::find(args, &asked).await?;
+    let recorded = match &args.ledger {
+        Some(path) => Some((path, ledger_commit(path, &binaries.node).await?)),
+        None => None,
+    };
     let mut results = Vec::new();
     for control in asked {
         let caught = catch(control, args, &binaries).await;
         eprintln!("{}: {} {}", caught.bug, caught.outcome, caught.detail);
+        if let Some((path, commit)) = &recorded {
+            let entry = Entry {
+                unix_seconds: ledger::now(),
+                commit: commit.clone(),
+                planted: Some(control.bug.to_owned()),
+                seed: caught.seed,
+                valid: caught.outcome == "caught",
+                ..Entry::default()
+            };
+            ledger::append(path, &entry)?;
+        }
         results.push(caught);
     }
     let all = results.iter().all(|caught| caught.outcome != "missed");
@@ -474,6 +499,7 @@ mod tests {
             planted: Some(dir.join("program")),
             sim: None,
             no_sim: true,
+            ledger: None,
             bugs: Vec::new(),
             time_max: Duration::from_secs(20),
             seed: 1,

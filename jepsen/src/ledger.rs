@@ -25,6 +25,9 @@ pub struct Entry {
     pub commit: String,
     /// The requested fault list.
     pub faults_asked: String,
+    /// For a result of `controls`: the planted bug. `valid` then says whether it was caught.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub planted: Option<String>,
     /// The script, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub script: Option<String>,
