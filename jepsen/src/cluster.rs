@@ -94,6 +94,8 @@ pub struct Options<'a> {
     pub plain_io: bool,
     /// Whether the nodes listen for Kafka clients. On loopback, those need no token.
     pub kafka: bool,
+    /// Whether the nodes archive to a shared directory, and delete uploaded segments at once.
+    pub archive: bool,
 }
 
 impl Options<'_> {
@@ -112,6 +114,7 @@ impl Options<'_> {
             tls: false,
             plain_io: false,
             kafka: false,
+            archive: false,
         }
     }
 }
@@ -203,6 +206,7 @@ impl Cluster {
                 tls: options.tls,
                 plain_io: options.plain_io,
                 kafka: options.kafka,
+                archive: options.archive,
             };
             let (config, listen) = config::relocate(dir, *number, &placement)?;
             nodes.push(Node {

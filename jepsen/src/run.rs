@@ -361,6 +361,7 @@ impl Attempt {
             tls: self.choice.faults.contains(&Fault::ForeignCa),
             plain_io: false,
             kafka: self.args.workload.contains(&workload::Kind::Kafka),
+            archive: self.args.workload.contains(&workload::Kind::Archive),
             faketime: self.machine.faketime().filter(|_| has_clock).map(Path::to_owned),
         };
         let mut cluster = Cluster::start_on(&options).await.map_err(|error| error.to_string())?;
@@ -372,12 +373,15 @@ impl Attempt {
                 let _ = std::fs::copy(log, dir.join(format!("node-{number}.log")));
             }
         }
-        made?;
+        let inconclusive_reasons = made?;
         history.finish().map_err(|error| error.to_string())?;
         report::progress(self.args.json, "checking the history");
         let loaded = History::load(history_path).map_err(|error| error.to_string())?;
         let mut verdict = check_history(&loaded);
         self.apply_requirements(&mut verdict);
+        for reason in inconclusive_reasons {
+            verdict.mark_inconclusive(reason);
+        }
         let origin = Origin { history: history_path, replay: Some(replay), twin: self.twin.as_ref() };
         report::write(dir, &loaded, &verdict, &origin)?;
         if !verdict.valid || self.args.keep {
@@ -397,7 +401,8 @@ impl Attempt {
         }
     }
 
-    async fn work(&self, cluster: &mut Cluster, history: &Arc<Writer>) -> Result<(), String> {
+    /// Runs the workloads and the faults. Returns the workloads' reasons why the run is inconclusive.
+    async fn work(&self, cluster: &mut Cluster, history: &Arc<Writer>) -> Result<Vec<String>, String> {
         let quiet = self.args.json;
         let setup = Setup {
             server: cluster.server().to_owned(),
@@ -455,6 +460,10 @@ impl Attempt {
             workload.resume(limit).await;
         }
         sleep(QUIET_TIME).await;
+        let mut inconclusive_reasons = Vec::new();
+        for workload in &workloads {
+            inconclusive_reasons.extend(workload.inconclusive_reason().await);
+        }
         report::progress(quiet, "reading every replica to its end");
         let mut ends = JoinSet::new();
         for workload in workloads {
@@ -466,7 +475,7 @@ impl Attempt {
                 Err(error) => return Err(format!("a workload ended early: {error}")),
             }
         }
-        Ok(())
+        Ok(inconclusive_reasons)
     }
 }
 

@@ -7,6 +7,7 @@
 //!   expiry     a topic with a retention shorter than clock jumps ─┤  (append, producers, expiry)
 //!   group      a consumer group whose members join and leave     ─┤
 //!   kafka      a Kafka producer and consumer group, in Python    ─┤
+//!   archive    appends, reread from the archive                  ─┤
 //!   circuit    events, and a circuit that derives from them      ─┤
 //!   jobs       delays, priorities, keys, ids, pauses, retries     │  (checked by testing/queue-checks/)
 //!   replay     past jobs rerun on another version                 │
@@ -19,6 +20,7 @@
 //! Each workload has one [`Kind`].
 
 mod append;
+mod archived;
 mod circuit;
 mod control;
 mod drain;
@@ -103,11 +105,13 @@ pub enum Kind {
     Kafka,
     /// A compacted topic with tombstones, frequent passes and a lagging reader.
     Compaction,
+    /// Appends that are reread from the archive, which is on for all topics of the run.
+    Archive,
 }
 
 impl Kind {
     /// All workloads.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Append,
         Self::Producers,
         Self::Queue,
@@ -122,6 +126,7 @@ impl Kind {
         Self::Rig,
         Self::Kafka,
         Self::Compaction,
+        Self::Archive,
     ];
 
     /// The name used on the command line.
@@ -142,6 +147,7 @@ impl Kind {
             Self::Rig => "rig",
             Self::Kafka => "kafka",
             Self::Compaction => "compaction",
+            Self::Archive => "archive",
         }
     }
 
@@ -165,6 +171,7 @@ impl Kind {
             Self::Rig => "an exclusive queue with a budget, stops, and gateways that die in mid-pulse",
             Self::Kafka => "an idempotent Kafka producer and a consumer group; needs python3 with confluent-kafka",
             Self::Compaction => "a compacted topic with tombstones, frequent passes and a lagging reader",
+            Self::Archive => "appends that are reread from the archive, which is on for all topics of the run",
         }
     }
 
@@ -197,6 +204,8 @@ pub(crate) const SOURCE_TOPIC: &str = "jepsen.circuit";
 const DERIVED_TOPIC: &str = "jepsen.circuit.derived";
 /// The topic of [`Kind::Group`].
 const GROUP_TOPIC: &str = "jepsen.group";
+/// The topic of [`Kind::Archive`].
+const ARCHIVE_TOPIC: &str = "jepsen.archive";
 /// The topic of [`Kind::Compaction`].
 pub(crate) const COMPACTED_TOPIC: &str = "jepsen.compacted";
 
@@ -254,6 +263,7 @@ impl Setup {
             Kind::Rig => &[RIG_TOPIC],
             Kind::Kafka => &[KAFKA_TOPIC],
             Kind::Compaction => &[COMPACTED_TOPIC],
+            Kind::Archive => &[ARCHIVE_TOPIC],
         };
         topics.iter().map(|topic| (*topic).to_owned()).collect()
     }
@@ -351,7 +361,7 @@ impl Shared {
             acked_counts: counters(),
             settled_counts: counters(),
             waiting_count_max: if kind == Kind::Queue { queue::WAITING_COUNT_MAX } else { u64::MAX },
-            fill_count: if kind == Kind::Expiry { expiry::FILL_COUNT } else { 0 },
+            fill_count: if matches!(kind, Kind::Expiry | Kind::Archive) { expiry::FILL_COUNT } else { 0 },
             setup,
         })
     }
@@ -473,6 +483,7 @@ impl Workload {
         let mut consumers = None;
         match kind {
             Kind::Append => append::start(&shared, &mut tasks)?,
+            Kind::Archive => archived::start(&shared, &mut tasks)?,
             Kind::Producers => producers::start(&shared, &mut tasks)?,
             Kind::Queue => consumers = Some(Consumers::Workers(queue::start(&shared, &mut tasks)?)),
             Kind::Metadata => metadata::start(&shared, &control, &mut tasks),
@@ -494,6 +505,14 @@ impl Workload {
         let missing = || self.shared.acked_after_heal.iter().any(|count| count.load(Ordering::Relaxed) == 0);
         while missing() && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Why the final read would not test what this workload is for, if the history cannot show that.
+    pub async fn inconclusive_reason(&self) -> Option<String> {
+        match self.kind {
+            Kind::Archive => archived::inconclusive_reason(&self.shared).await,
+            _ => None,
         }
     }
 

@@ -7,6 +7,9 @@ use toml::{Table, Value};
 
 use super::{Error, certificates};
 
+/// The `[archive]` section. Its directory is next to the configuration files, where no fault reaches it.
+const ARCHIVE: &str = "url = 'archive'\nlocal_retention_bytes = 1\nbackup_interval_ms = 2000\n";
+
 /// Where a node runs.
 pub(super) struct Placement {
     /// Nodes up to this number are initial members. The others know all peers and wait to be added.
@@ -21,6 +24,8 @@ pub(super) struct Placement {
     pub plain_io: bool,
     /// Whether to keep the Kafka listener.
     pub kafka: bool,
+    /// Whether to use an archive.
+    pub archive: bool,
 }
 
 /// A node's listen addresses.
@@ -62,6 +67,9 @@ fn move_to(config: &mut Table, number: u64, placement: &Placement) -> Option<()>
     if placement.plain_io {
         let storage = config.entry("storage").or_insert_with(|| Table::new().into()).as_table_mut()?;
         storage.insert("backend".to_owned(), "plain".into());
+    }
+    if placement.archive {
+        config.insert("archive".to_owned(), Value::Table(toml::from_str(ARCHIVE).ok()?));
     }
     if !placement.kafka {
         config.remove("kafka");
@@ -132,7 +140,15 @@ peer = "127.0.0.1:21"
         let (path, listen) = relocate(
             dir.path(),
             number,
-            &Placement { members, hosts, data: "/disk/data".into(), tls: false, plain_io: false, kafka: false },
+            &Placement {
+                members,
+                hosts,
+                data: "/disk/data".into(),
+                tls: false,
+                plain_io: false,
+                kafka: false,
+                archive: false,
+            },
         )
         .unwrap();
         assert_eq!(listen.admin, format!("10.0.0.{number}:13"));
@@ -156,7 +172,15 @@ peer = "127.0.0.1:21"
         let error = relocate(
             dir.path(),
             1,
-            &Placement { members: 1, hosts: None, data: "d".into(), tls: false, plain_io: false, kafka: false },
+            &Placement {
+                members: 1,
+                hosts: None,
+                data: "d".into(),
+                tls: false,
+                plain_io: false,
+                kafka: false,
+                archive: false,
+            },
         )
         .unwrap_err();
         assert!(error.to_string().contains("node-1.toml"), "{error}");

@@ -237,7 +237,11 @@ impl Nemesis<'_> {
                 _ => choose(&all, &mut self.random),
             };
             let Some(path) = chosen.filter(|path| path.is_file()) else { continue };
-            let message = corrupt(&path, how, self.old.as_ref(), &mut self.random).map_err(corruption_error(&path))?;
+            let message = match corrupt(&path, how, self.old.as_ref(), &mut self.random) {
+                // Retention has just deleted the file.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                result => result.map_err(corruption_error(&path))?,
+            };
             let name = path.strip_prefix(data).unwrap_or(&path).display().to_string();
             done = message.map(|message| (path, format!("{name}: {message}")));
             if done.is_some() {

@@ -159,6 +159,12 @@ impl Control {
         Ok(self.call(node, request, call).await?.topics)
     }
 
+    /// The archive status of each topic, from one node.
+    pub(super) async fn archived(&self, node: usize) -> Result<Vec<wire::TopicArchiveStatus>, CallError> {
+        let call = |mut client: Client, request| async move { client.archive_status(request).await };
+        Ok(self.call(node, wire::ArchiveStatusRequest {}, call).await?.topics)
+    }
+
     /// The cluster status from the first node that responds; empty if none does.
     pub(super) async fn status(&self) -> wire::ClusterStatusResponse {
         for node in 0..self.addresses.len() {

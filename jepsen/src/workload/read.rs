@@ -15,6 +15,8 @@ use crate::history::{Kind, Line, Value};
 pub(super) const POLL_COUNT_MAX: usize = 500;
 /// Duration of one poll.
 const POLL_TIME: Duration = Duration::from_millis(250);
+/// Delay before a reader starts from the beginning again.
+const REWIND_PAUSE: Duration = Duration::from_secs(3);
 /// Delay before a reader retries after an error.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -33,14 +35,21 @@ pub(super) fn start(shared: &Arc<Shared>, topic: &str, partition: u32, tasks: &m
     let replicas = shared.setup.nodes.iter().map(|node| Some(*node));
     for node in [None].into_iter().chain(replicas) {
         let client = shared.setup.client("reader")?;
-        tasks.spawn(run(shared.clone(), client, topic.to_owned(), partition, node));
+        tasks.spawn(run(shared.clone(), client, topic.to_owned(), partition, node, u64::MAX));
     }
     Ok(())
 }
 
 /// Polls one partition, from the leader or from the replica on `node`, until the workload stops. After an error, a new
-/// process resumes from the same offset.
-async fn run(shared: Arc<Shared>, client: Client, topic: String, partition: u32, node: Option<u64>) {
+/// process resumes from the same offset. At offset `end`, a new process starts from the beginning.
+pub(super) async fn run(
+    shared: Arc<Shared>,
+    client: Client,
+    topic: String,
+    partition: u32,
+    node: Option<u64>,
+    end: u64,
+) {
     let key = key(&topic, partition);
     let mut next = 0;
     while !shared.stops() {
@@ -70,6 +79,11 @@ async fn run(shared: Arc<Shared>, client: Client, topic: String, partition: u32,
                 break;
             }
             shared.history.record(Line { offset: Some(begin), value: Some(Value::Many(values)), ..line(Kind::Ok) });
+            if next >= end {
+                next = 0;
+                shared.pause(REWIND_PAUSE).await;
+                break;
+            }
         }
         shared.pause(RETRY_PAUSE).await;
     }
