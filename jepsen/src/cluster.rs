@@ -14,6 +14,7 @@ mod config;
 mod control;
 mod misconfig;
 mod process;
+mod shield;
 
 use std::{
     path::{Path, PathBuf},
@@ -146,6 +147,8 @@ pub struct Cluster {
     network: Option<Network>,
     faketime: Option<PathBuf>,
     running: Running,
+    /// The Shield, which is killed on drop.
+    shield: Option<Child>,
     /// The CA certificate for clients, in PEM, if the nodes use TLS.
     ca: Option<Vec<u8>>,
 }
@@ -236,6 +239,7 @@ impl Cluster {
             network,
             faketime: options.faketime.clone(),
             running: Running::default(),
+            shield: None,
             ca,
         })
     }

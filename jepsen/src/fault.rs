@@ -38,6 +38,7 @@ use std::fmt;
 use crate::{
     disk::DiskKind,
     host::{Machine, Requirement},
+    workload::Kind,
 };
 
 pub use crash_point::parse_point;
@@ -114,6 +115,7 @@ faults! {
     Refill, "refill", 0, [], "a node's disk is wiped, and another node is killed as soon as the first reports ready";
     ClockJump, "clock-jump", 14, [Clock], "a node's clock jumps an hour ahead, then an hour behind";
     ClockStrobe, "clock-strobe", 14, [Clock], "a node's clock flips repeatedly between an hour ahead and an hour behind";
+    KillShield, "kill-shield", 0, [], "the Shield and a node are killed together and restarted";
 }
 
 impl fmt::Display for Fault {
@@ -134,8 +136,9 @@ pub struct FaultSet {
 }
 
 impl FaultSet {
-    /// Parses a comma-separated list. Each item is a fault name, a scorecard row number, `none`, `mix` (all compatible
-    /// faults, several at a time) or `ci` (the fixed set that CI runs, each injected at least once).
+    /// Parses a comma-separated list. Each item is a fault name, a scorecard row number, `none`, `mix-all` (all
+    /// compatible faults, several at a time), `mix` (a fixed subset of those) or `ci` (the fixed set that CI runs, each
+    /// injected at least once).
     ///
     /// # Errors
     /// An item is not recognized.
@@ -144,14 +147,15 @@ impl FaultSet {
         for name in list.split(',').map(str::trim).filter(|name| !name.is_empty() && *name != "none") {
             let of_row = |fault: &&Fault| name.parse() == Ok(fault.row()) && fault.row() != 0;
             let found: Vec<Fault> = match name {
-                "mix" => Fault::ALL.iter().copied().filter(|fault| fault.mixes()).collect(),
+                "mix" => Fault::ALL.iter().copied().filter(|fault| fault.mixes() && *fault <= MIX_LAST).collect(),
+                "mix-all" => Fault::ALL.iter().copied().filter(|fault| fault.mixes()).collect(),
                 "ci" => CI.to_vec(),
                 _ => Fault::ALL.iter().filter(|fault| fault.name() == name || of_row(fault)).copied().collect(),
             };
             if found.is_empty() {
                 return Err(format!("unknown fault {name:?}; see `arqon-jepsen list`"));
             }
-            if name == "mix" {
+            if matches!(name, "mix" | "mix-all") {
                 choice.width = MIX_WIDTH;
             }
             choice.requires_each |= name == "ci";
@@ -184,6 +188,8 @@ impl FaultSet {
 
 /// Maximum concurrent faults in a mix.
 const MIX_WIDTH: usize = 3;
+/// The last fault of `mix`. Another fault in that set would change what the recorded seeds do.
+const MIX_LAST: Fault = Fault::ClockStrobe;
 
 /// The faults that CI runs.
 const CI: [Fault; 13] = [
@@ -255,6 +261,17 @@ impl Fault {
         )
     }
 
+    /// Checks that the fault can be injected under these workloads.
+    ///
+    /// # Errors
+    /// The workloads that it needs.
+    pub fn suits(self, workloads: &[Kind]) -> Result<(), String> {
+        match self {
+            Self::KillShield if !workloads.contains(&Kind::Shield) => Err("needs the shield workload".to_owned()),
+            _ => Ok(()),
+        }
+    }
+
     /// Checks that the machine supports the fault.
     ///
     /// # Errors
@@ -274,7 +291,8 @@ mod tests {
         assert_eq!(names("none"), Ok(vec![]));
         assert_eq!(names("pause,kill,pause"), Ok(vec![Fault::Kill, Fault::Pause]));
         assert_eq!(names("8").map(|faults| faults.len()), Ok(4));
-        let mix = FaultSet::parse("mix").unwrap();
+        assert_eq!(names("mix").map(|faults| faults.len()), Ok(27), "recorded seeds depend on this set");
+        let mix = FaultSet::parse("mix-all").unwrap();
         let left_out: Vec<&Fault> = Fault::ALL.iter().filter(|fault| !mix.faults.contains(fault)).collect();
         assert_eq!((left_out, mix.width, mix.requires_each), (vec![&Fault::BadRecordAll], MIX_WIDTH, false));
         let ci = FaultSet::parse("ci").unwrap();

@@ -45,7 +45,7 @@ pub struct RunArgs {
     /// How long to inject faults, such as 30s, 5m or 1h
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_time)]
     time: Duration,
-    /// Fault names, scorecard row numbers, `mix`, `ci` or `none`, comma-separated
+    /// Fault names, scorecard row numbers, `mix`, `mix-all`, `ci` or `none`, comma-separated
     #[arg(long, value_name = "LIST", default_value = "mix")]
     faults: String,
     /// Run a fixed sequence of faults, which sets its own workload and rate
@@ -317,7 +317,7 @@ fn possible(args: &RunArgs, machine: &Machine) -> Result<(FaultSet, Vec<String>)
     let mut choice = FaultSet::parse(&args.faults).map_err(|reason| format!("--faults: {reason}"))?;
     let wanted = choice.faults.len();
     let mut missing = Vec::new();
-    choice.faults.retain(|fault| match fault.possible(machine) {
+    choice.faults.retain(|fault| match fault.possible(machine).and_then(|()| fault.suits(&args.workload)) {
         Ok(()) => true,
         Err(reason) => {
             missing.push(format!("row {} not run, {fault}: {reason}", fault.row()));
@@ -404,7 +404,12 @@ impl Attempt {
     /// Runs the workloads and the faults. Returns the workloads' reasons why the run is inconclusive.
     async fn work(&self, cluster: &mut Cluster, history: &Arc<Writer>) -> Result<Vec<String>, String> {
         let quiet = self.args.json;
+        let shield = match self.args.workload.contains(&workload::Kind::Shield) {
+            true => cluster.start_shield().await.map_err(|error| error.to_string())?,
+            false => String::new(),
+        };
         let setup = Setup {
+            shield,
             server: cluster.server().to_owned(),
             kafka: cluster.kafka(),
             controls: cluster.controls(),
@@ -505,7 +510,8 @@ pub fn list(previous: bool, planted: Option<&Path>) -> String {
         let not = fault.possible(&machine).err().map_or_else(String::new, |reason| format!(" [NOT HERE: {reason}]"));
         lines.push(format!("  {row} {:18} {}{not}", fault.name(), fault.about()));
     }
-    lines.push("  20 mix                all compatible faults, several at a time, from a changing subset".to_owned());
+    lines.push("  20 mix                compatible faults up to clock-strobe, several at a time".to_owned());
+    lines.push("  20 mix-all            the same with all compatible faults".to_owned());
     lines.push("scripts (fixed sequences of faults, for --script):".to_owned());
     lines.extend(SCRIPTS.iter().map(|script| format!("     {:18} {}", script.name, script.about)));
     lines.push("anomalies (checked in every run):".to_owned());

@@ -8,6 +8,7 @@
 //!   group      a consumer group whose members join and leave     ─┤
 //!   kafka      a Kafka producer and consumer group, in Python    ─┤
 //!   archive    appends, reread from the archive                  ─┤
+//!   shield     appends and leader reads through a Shield         ─┤
 //!   circuit    events, and a circuit that derives from them      ─┤
 //!   jobs       delays, priorities, keys, ids, pauses, retries     │  (checked by testing/queue-checks/)
 //!   replay     past jobs rerun on another version                 │
@@ -107,11 +108,13 @@ pub enum Kind {
     Compaction,
     /// Appends that are reread from the archive, which is on for all topics of the run.
     Archive,
+    /// Appends and leader reads through a Shield (the WebSocket gateway).
+    Shield,
 }
 
 impl Kind {
     /// All workloads.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Append,
         Self::Producers,
         Self::Queue,
@@ -127,6 +130,7 @@ impl Kind {
         Self::Kafka,
         Self::Compaction,
         Self::Archive,
+        Self::Shield,
     ];
 
     /// The name used on the command line.
@@ -147,6 +151,7 @@ impl Kind {
             Self::Rig => "rig",
             Self::Kafka => "kafka",
             Self::Compaction => "compaction",
+            Self::Shield => "shield",
             Self::Archive => "archive",
         }
     }
@@ -171,6 +176,7 @@ impl Kind {
             Self::Rig => "an exclusive queue with a budget, stops, and gateways that die in mid-pulse",
             Self::Kafka => "an idempotent Kafka producer and a consumer group; needs python3 with confluent-kafka",
             Self::Compaction => "a compacted topic with tombstones, frequent passes and a lagging reader",
+            Self::Shield => "appends and leader reads through a Shield (the WebSocket gateway)",
             Self::Archive => "appends that are reread from the archive, which is on for all topics of the run",
         }
     }
@@ -206,6 +212,8 @@ const DERIVED_TOPIC: &str = "jepsen.circuit.derived";
 const GROUP_TOPIC: &str = "jepsen.group";
 /// The topic of [`Kind::Archive`].
 const ARCHIVE_TOPIC: &str = "jepsen.archive";
+/// The topic of [`Kind::Shield`].
+const SHIELD_TOPIC: &str = "jepsen.shield";
 /// The topic of [`Kind::Compaction`].
 pub(crate) const COMPACTED_TOPIC: &str = "jepsen.compacted";
 
@@ -222,6 +230,8 @@ pub struct Setup {
     pub server: String,
     /// The same for their Kafka listeners.
     pub kafka: String,
+    /// The URL of the Shield, for [`Kind::Shield`].
+    pub shield: String,
     /// Addresses of the nodes' control planes, `host:port`, in the order of `nodes`.
     pub controls: Vec<String>,
     /// The CA certificate in PEM, if the nodes use TLS.
@@ -263,6 +273,7 @@ impl Setup {
             Kind::Rig => &[RIG_TOPIC],
             Kind::Kafka => &[KAFKA_TOPIC],
             Kind::Compaction => &[COMPACTED_TOPIC],
+            Kind::Shield => &[SHIELD_TOPIC],
             Kind::Archive => &[ARCHIVE_TOPIC],
         };
         topics.iter().map(|topic| (*topic).to_owned()).collect()
@@ -368,6 +379,14 @@ impl Shared {
 
     fn key(&self, partition: u32) -> String {
         key(&self.topic, partition)
+    }
+
+    /// A client for requests to leaders, which [`Kind::Shield`] sends through the Shield.
+    fn leader_client(&self, name: &str) -> Result<Client, arqon_sdk::Error> {
+        match self.topic.as_str() {
+            SHIELD_TOPIC => Setup { server: self.setup.shield.clone(), ca: None, ..self.setup.clone() }.client(name),
+            _ => self.setup.client(name),
+        }
     }
 
     fn new_value(&self) -> u64 {
@@ -482,7 +501,7 @@ impl Workload {
         let mut tasks = JoinSet::new();
         let mut consumers = None;
         match kind {
-            Kind::Append => append::start(&shared, &mut tasks)?,
+            Kind::Append | Kind::Shield => append::start(&shared, &mut tasks)?,
             Kind::Archive => archived::start(&shared, &mut tasks)?,
             Kind::Producers => producers::start(&shared, &mut tasks)?,
             Kind::Queue => consumers = Some(Consumers::Workers(queue::start(&shared, &mut tasks)?)),

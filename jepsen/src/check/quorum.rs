@@ -58,7 +58,7 @@ fn has_quorum<'a>(nodes: &[u64], faults: impl Iterator<Item = &'a Fault>) -> boo
         let half = fault.nodes.len() / 2;
         match fault.f.as_str() {
             "kill" | "power-cut-one" | "pause" | "pause-leader" | "eio-write" | "eio-fsync" | "disk-full"
-            | "slow-disk" | "foreign-ca" | "refill" | "bit-flip" | "file-damage"
+            | "slow-disk" | "foreign-ca" | "refill" | "kill-shield" | "bit-flip" | "file-damage"
                 if fault.node != Some(0) =>
             {
                 unavailable.extend(fault.node);

@@ -41,6 +41,12 @@ fn files(name: &str) -> [String; 3] {
     ["certificate", "key", "ca"].map(|part| format!("{name}-{part}.pem"))
 }
 
+/// Makes a Shield's configuration trust the nodes.
+pub(super) fn trust(config: &mut Table) {
+    let [_, _, ca] = files(OWN);
+    config.insert("tls".to_owned(), Value::Table(Table::from_iter([("ca_file".to_owned(), Value::String(ca))])));
+}
+
 /// Points a node's configuration at the trusted or the untrusted certificates.
 pub(super) fn configure(config: &mut Table, is_foreign: bool) {
     let keys = ["certificate_file", "key_file", "ca_file"].map(str::to_owned);

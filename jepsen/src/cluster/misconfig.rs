@@ -72,7 +72,7 @@ impl Cluster {
     }
 }
 
-fn write(path: &std::path::Path, config: &Table) -> Result<(), Error> {
+pub(super) fn write(path: &std::path::Path, config: &Table) -> Result<(), Error> {
     let to_error = |error: String| Error::new(format!("{}: {error}", path.display()));
     let text = toml::to_string(config).map_err(|error| to_error(error.to_string()))?;
     fs::write(path, text).map_err(|error| to_error(error.to_string()))

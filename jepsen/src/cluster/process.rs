@@ -22,7 +22,7 @@ const READY_SECONDS_MAX: u64 = 60;
 /// Timeout for a graceful shutdown.
 const STOP_SECONDS_MAX: u64 = 30;
 /// The signal number of SIGKILL.
-const SIGKILL: i32 = 9;
+pub(super) const SIGKILL: i32 = 9;
 
 /// How a node exited.
 #[derive(Clone, Debug)]

@@ -202,7 +202,7 @@ impl<'a> Nemesis<'a> {
     /// Starts a fault. Returns false if it had no eligible target.
     async fn begin(&mut self, fault: Fault) -> Result<bool, Error> {
         let begun = match fault {
-            Fault::Kill => self.kill().await,
+            Fault::Kill | Fault::KillShield => self.kill(fault).await,
             Fault::Pause | Fault::PauseLeader => self.pause(fault).await,
             Fault::Roll => self.roll().await,
             Fault::Upgrade => self.upgrade().await,

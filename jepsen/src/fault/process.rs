@@ -42,16 +42,24 @@ fn pauses(budget: Duration) -> Vec<(u64, u64)> {
 }
 
 impl Nemesis<'_> {
-    pub(super) async fn kill(&mut self) -> Result<Option<Active>, Error> {
+    pub(super) async fn kill(&mut self, fault: Fault) -> Result<Option<Active>, Error> {
         let Some(node) = self.pick(&self.cluster.nodes()) else { return Ok(None) };
-        self.begins(Fault::Kill, node, &[node]).await;
+        self.begins(fault, node, &[node]).await;
+        if fault == Fault::KillShield
+            && let Err(error) = self.cluster.kill_shield().await
+        {
+            self.not_ready(0, error.to_string());
+        }
         let is_proven = self.cluster.runs(node) && self.cluster.kill(node).await?;
-        self.record_proof(Fault::Kill, node, is_proven, "killed by signal 9".to_owned());
+        self.record_proof(fault, node, is_proven, "killed by signal 9".to_owned());
         let until = Instant::now() + Duration::from_millis(self.random.random_range(0..=DOWN_MS_MAX));
-        Ok(Some(Active { fault: Fault::Kill, label: node, nodes: vec![node], until, undo: Undo::Start }))
+        Ok(Some(Active { fault, label: node, nodes: vec![node], until, undo: Undo::Start }))
     }
 
     pub(super) async fn restart_nodes(&mut self, active: &Active) -> Result<(), Error> {
+        if active.fault == Fault::KillShield {
+            self.cluster.launch_shield()?;
+        }
         for node in &active.nodes {
             self.history.record(Line { node: Some(*node), ..Line::nemesis("restart") });
             self.cluster.begin(*node)?;

@@ -54,7 +54,7 @@ pub(super) fn producers(
 ) -> Result<(), Error> {
     let interval = shared.interval(shared.setup.partition_count as usize * count * PROCESS_COUNT);
     for _ in 0..count {
-        let client = shared.setup.client("producer")?;
+        let client = shared.leader_client("producer")?;
         tasks.spawn(run(shared.clone(), client, partition, interval));
     }
     Ok(())

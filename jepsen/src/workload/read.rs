@@ -34,7 +34,7 @@ pub(super) fn kind_of(error: &Error) -> Kind {
 pub(super) fn start(shared: &Arc<Shared>, topic: &str, partition: u32, tasks: &mut JoinSet<()>) -> Result<(), Error> {
     let replicas = shared.setup.nodes.iter().map(|node| Some(*node));
     for node in [None].into_iter().chain(replicas) {
-        let client = shared.setup.client("reader")?;
+        let client = if node.is_some() { shared.setup.client("reader")? } else { shared.leader_client("reader")? };
         tasks.spawn(run(shared.clone(), client, topic.to_owned(), partition, node, u64::MAX));
     }
     Ok(())

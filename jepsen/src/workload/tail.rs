@@ -22,7 +22,7 @@ const PROCESS_COUNT: usize = 2;
 /// Starts the readers of a partition's tail.
 pub(super) fn start(shared: &Arc<Shared>, partition: u32, tasks: &mut JoinSet<()>) -> Result<(), Error> {
     for _ in 0..PROCESS_COUNT {
-        let client = shared.setup.client("tail")?;
+        let client = shared.leader_client("tail")?;
         tasks.spawn(run(shared.clone(), client, partition));
     }
     Ok(())
