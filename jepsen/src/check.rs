@@ -30,6 +30,7 @@ mod queue_rules;
 mod quorum;
 mod read_error;
 mod send_order;
+mod stalls;
 mod tokens;
 mod unseen;
 mod verdict;

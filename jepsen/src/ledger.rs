@@ -51,6 +51,8 @@ pub struct Entry {
     pub faults: Vec<FaultCount>,
     pub anomaly_counts: BTreeMap<String, u64>,
     pub failover_ms: Option<FailoverMs>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub stalls: Vec<String>,
     pub memory_mib: Option<MemoryMib>,
     /// The run's own fault-free twin, if it had one.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -97,6 +97,7 @@ pub fn text(verdict: &Verdict, origin: &Origin<'_>) -> String {
             failover.with_majority_at
         ));
     }
+    lines.extend(verdict.stalls.iter().map(|stall| format!("stall: {stall}")));
     if let Some(memory) = &verdict.memory_mib {
         lines.push(format!(
             "memory per node: {:.0} MiB at the start, {:.0} MiB at the end, peak {:.0} MiB",

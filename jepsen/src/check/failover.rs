@@ -83,14 +83,14 @@ fn failovers(history: &History) -> Vec<Failover<'_>> {
 }
 
 /// One acknowledgement.
-struct Write {
-    acked: u64,
+pub(super) struct Write {
+    pub(super) acked: u64,
     /// When a client started waiting for it, including earlier failed attempts.
-    awaited: u64,
+    pub(super) awaited: u64,
 }
 
 /// The acknowledgements in time order.
-fn acked_writes(appends: &[Append]) -> Vec<Write> {
+pub(super) fn acked_writes(appends: &[Append]) -> Vec<Write> {
     let mut writes: Vec<Write> =
         appends.iter().filter_map(|append| Some(Write { acked: append.acked()?.1, awaited: append.invoked })).collect();
     writes.sort_unstable_by_key(|write| write.acked);
@@ -126,7 +126,7 @@ pub(super) fn measured(history: &History) -> Option<FailoverMs> {
     let ms = |nanos: u64| nanos as f64 / 1e6;
     let with_majority: Vec<((u64, u64), &str)> = all
         .iter()
-        .map(|failover| (quorum::longest(history, failover.begun, failover.begun + failover.nanos), failover.key))
+        .map(|failover| (quorum::longest(history, failover.begun, failover.begun + failover.nanos, &[]), failover.key))
         .collect();
     let ((longest, since), key) = with_majority.iter().max()?;
     Some(FailoverMs {

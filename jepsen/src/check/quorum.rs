@@ -21,12 +21,15 @@ const RECOVERY_NANOS: u64 = 10 * NANOS;
 const DISK_FAULTS: [&str; 5] = ["bit-flip", "file-damage", "eio-write", "eio-fsync", "disk-full"];
 
 /// Returns the length and start, in nanoseconds, of the longest interval within `begin..end` with a connected quorum.
-pub(super) fn longest(history: &History, begin: u64, end: u64) -> (u64, u64) {
+/// The `ignored` faults are assumed to have no effect on it.
+pub(super) fn longest(history: &History, begin: u64, end: u64, ignored: &[&str]) -> (u64, u64) {
     let until = |fault: &Fault| {
         let recovery = if DISK_FAULTS.contains(&fault.f.as_str()) { RECOVERY_NANOS } else { 0 };
         fault.ended.unwrap_or(fault.time + FAULT_NANOS_MAX) + recovery
     };
-    let faults: Vec<&Fault> = history.faults.iter().filter(|fault| fault.time < end && until(fault) > begin).collect();
+    let mut faults: Vec<&Fault> =
+        history.faults.iter().filter(|fault| fault.time < end && until(fault) > begin).collect();
+    faults.retain(|fault| !ignored.contains(&fault.f.as_str()));
     let mut changes: Vec<u64> = faults.iter().flat_map(|fault| [fault.time, until(fault)]).collect();
     changes.retain(|time| (begin..end).contains(time));
     changes.extend([begin, end]);
@@ -94,7 +97,7 @@ mod tests {
 
     /// The longest time with a quorum between 0 and 100 s, in seconds.
     fn seconds(faults: Vec<Fault>) -> u64 {
-        longest(&History { nodes: vec![1, 2, 3], faults, ..History::default() }, 0, 100 * NANOS).0 / NANOS
+        longest(&History { nodes: vec![1, 2, 3], faults, ..History::default() }, 0, 100 * NANOS, &[]).0 / NANOS
     }
 
     #[test]

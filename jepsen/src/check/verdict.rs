@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Anomaly, FailoverMs, KEY_CHECKS, Key, MemoryMib, Order, circuit, error_in_roll, failover, fault_target, group,
-    liveness, memory_growth, metadata, queue, queue_rules, tokens,
+    liveness, memory_growth, metadata, queue, queue_rules, stalls, tokens,
 };
 use crate::history::{History, Outcome};
 
@@ -62,6 +62,8 @@ pub struct Verdict {
     pub anomalies: Vec<Anomaly>,
     /// How long partitions stalled after a fault hit their leader; absent if none did.
     pub failover_ms: Option<FailoverMs>,
+    /// Each write stall of over 3 s with a connected quorum, and the faults around it.
+    pub stalls: Vec<String>,
     /// Memory use of the nodes; absent if it was not sampled.
     pub memory_mib: Option<MemoryMib>,
     /// The seed recorded in the history.
@@ -162,6 +164,7 @@ pub fn check_history(history: &History) -> Verdict {
         anomaly_counts,
         anomalies,
         failover_ms: failover::measured(history),
+        stalls: stalls::listed(history),
         memory_mib: memory_growth::measured(history),
         seed: history.seed,
         workloads: history.workloads.clone(),

@@ -64,17 +64,15 @@ pub(super) fn of(page: &Page<'_>) -> String {
          <h1>Run of {workloads}: <span class=\"{class}\">{word}</span></h1>"
     );
     summary(&mut out, page, &seed);
-    if !verdict.not_counted.is_empty() {
-        out.push_str("<h2>Why the run is inconclusive</h2><ul>");
-        for reason in &verdict.not_counted {
-            let _ = write!(out, "<li>{}</li>", escaped(reason));
-        }
-        out.push_str("</ul>");
-    }
-    if !verdict.not_run.is_empty() {
-        out.push_str("<h2>Skipped faults</h2><ul>");
-        for reason in &verdict.not_run {
-            let _ = write!(out, "<li>{}</li>", escaped(reason));
+    let lists = [
+        ("Why the run is inconclusive", &verdict.not_counted),
+        ("Skipped faults", &verdict.not_run),
+        ("Stalls with a connected quorum", &verdict.stalls),
+    ];
+    for (heading, items) in lists.into_iter().filter(|(_, items)| !items.is_empty()) {
+        let _ = write!(out, "<h2>{heading}</h2><ul>");
+        for item in items {
+            let _ = write!(out, "<li>{}</li>", escaped(item));
         }
         out.push_str("</ul>");
     }
