@@ -116,6 +116,9 @@ faults! {
     ClockJump, "clock-jump", 14, [Clock], "a node's clock jumps an hour ahead, then an hour behind";
     ClockStrobe, "clock-strobe", 14, [Clock], "a node's clock flips repeatedly between an hour ahead and an hour behind";
     KillShield, "kill-shield", 0, [], "the Shield and a node are killed together and restarted";
+    FsyncPowerCut, "fsync-power-cut", 0, [FuseDisk], "an fsync fails on a leader, and then all nodes lose power";
+    EioRead, "eio-read", 0, [FuseDisk], "some reads fail with EIO while a minority node recovers from a power cut";
+    CorruptRead, "corrupt-read", 0, [FuseDisk], "some reads return a flipped bit while a minority node recovers from a power cut";
 }
 
 impl fmt::Display for Fault {
@@ -258,6 +261,9 @@ impl Fault {
                 | Self::Refill
                 | Self::BadRecordAll
                 | Self::FailPoint
+                | Self::FsyncPowerCut
+                | Self::EioRead
+                | Self::CorruptRead
         )
     }
 

@@ -497,7 +497,16 @@ mod tests {
         }
         let has_row = |fault: &&Fault| ROWS.iter().any(|row| row.number == fault.row());
         let without: Vec<&Fault> = Fault::ALL.iter().filter(|fault| !has_row(fault)).collect();
-        let alone = [&Fault::Kill, &Fault::WrongNode, &Fault::ForeignCa, &Fault::Refill, &Fault::KillShield];
+        let alone = [
+            &Fault::Kill,
+            &Fault::WrongNode,
+            &Fault::ForeignCa,
+            &Fault::Refill,
+            &Fault::KillShield,
+            &Fault::FsyncPowerCut,
+            &Fault::EioRead,
+            &Fault::CorruptRead,
+        ];
         assert_eq!(without, alone, "these count only for row 20");
     }
 

@@ -18,7 +18,8 @@ use crate::history::{Fault, History};
 const FAULT_NANOS_MAX: u64 = 10 * NANOS;
 /// How long a node may still be down or missing data after one of [`DISK_FAULTS`], in nanoseconds.
 const RECOVERY_NANOS: u64 = 10 * NANOS;
-const DISK_FAULTS: [&str; 5] = ["bit-flip", "file-damage", "eio-write", "eio-fsync", "disk-full"];
+const DISK_FAULTS: [&str; 7] =
+    ["eio-read", "corrupt-read", "bit-flip", "file-damage", "eio-write", "eio-fsync", "disk-full"];
 
 /// Returns the length and start, in nanoseconds, of the longest interval within `begin..end` with a connected quorum.
 /// The `ignored` faults are assumed to have no effect on it.
@@ -61,7 +62,8 @@ fn has_quorum<'a>(nodes: &[u64], faults: impl Iterator<Item = &'a Fault>) -> boo
         let half = fault.nodes.len() / 2;
         match fault.f.as_str() {
             "kill" | "power-cut-one" | "pause" | "pause-leader" | "eio-write" | "eio-fsync" | "disk-full"
-            | "slow-disk" | "foreign-ca" | "refill" | "kill-shield" | "bit-flip" | "file-damage"
+            | "slow-disk" | "foreign-ca" | "refill" | "kill-shield" | "eio-read" | "corrupt-read" | "bit-flip"
+            | "file-damage"
                 if fault.node != Some(0) =>
             {
                 unavailable.extend(fault.node);

@@ -227,6 +227,8 @@ impl<'a> Nemesis<'a> {
             Fault::ForeignCa => self.foreign_ca().await,
             Fault::Refill => self.refill().await,
             Fault::FailPoint => self.fail_point().await,
+            Fault::FsyncPowerCut => self.fsync_power_cut().await,
+            Fault::EioRead | Fault::CorruptRead => self.bad_reads(fault).await,
         };
         let begun = begun?;
         let was_injected = begun.is_some();

@@ -33,6 +33,13 @@ const WRITING_TIME: Duration = Duration::from_millis(200);
 const WRITING_COUNT_MIN: u64 = 4;
 /// Delays of a slow disk, in milliseconds.
 const SLOW_MS: (u32, u32) = (50, 5_000);
+/// Time from the start of fsync errors to the power cut, in milliseconds. The longest lets the node restart itself.
+const FSYNC_TO_CUT_MS: (u64, u64) = (200, 8_000);
+/// How long reads go wrong, and the percentage of them that do.
+const BAD_READ_TIME: Duration = Duration::from_secs(4);
+const BAD_READ_PERCENT: u8 = 30;
+/// Spares the small files, without which a node would not get as far as reading its logs.
+const BAD_READ_OFFSET_MIN: u64 = 4_096;
 
 impl Nemesis<'_> {
     /// Cuts the power of `nodes` at once. Either the disk stops first, in the middle of the node's writes, or the
@@ -169,6 +176,58 @@ impl Nemesis<'_> {
         self.cluster.disk(node)?.inject_faults(faults).await?;
         let until = Instant::now() + self.time(DISK_FAULT_MS.0, DISK_FAULT_MS.1);
         Ok(Some(Active { fault, label: node, nodes: vec![node], until, undo: Undo::Disk }))
+    }
+
+    /// The pages of a failed fsync stay readable until the power cut, so a leader that still relies on them loses data.
+    pub(super) async fn fsync_power_cut(&mut self) -> Result<Option<Active>, Error> {
+        let fault = Fault::FsyncPowerCut;
+        let leaders = self.writing_leaders().await?;
+        let Some(leader) = self.pick(&leaders) else { return Ok(None) };
+        let nodes = self.cluster.nodes();
+        self.begins(fault, 0, &nodes).await;
+        // The first fsync always fails, and nearly all later ones succeed.
+        let failing = DiskFaults { sync_errors_percent: 1, seed: self.random.random(), ..DiskFaults::default() };
+        self.cluster.disk(leader)?.inject_faults(failing).await?;
+        sleep(self.time(FSYNC_TO_CUT_MS.0, FSYNC_TO_CUT_MS.1)).await;
+        let count = self.cluster.disk(leader)?.count().await?.unwrap_or_default().sync_errors;
+        self.lose_power(&nodes).await?;
+        self.cluster.disk(leader)?.inject_faults(DiskFaults::default()).await?;
+        let cut = self.restore_power(&nodes).await?;
+        let detail = format!("{count} fsyncs failed on node {leader}; {}", cut.detail);
+        self.record_proof(fault, 0, count > 0 && cut.bytes > 0, detail);
+        Ok(Some(Active { fault, label: 0, nodes, until: Instant::now(), undo: Undo::Start }))
+    }
+
+    /// Runs a node on a disk whose reads go wrong. A power cut before and after empties the page cache, so that reads
+    /// reach the disk and no bad page outlives the fault.
+    pub(super) async fn bad_reads(&mut self, fault: Fault) -> Result<Option<Active>, Error> {
+        let Some(node) = self.pick(&self.damaged.clone()) else { return Ok(None) };
+        let none = DiskFaults {
+            bad_read_offset_min: BAD_READ_OFFSET_MIN,
+            seed: self.random.random(),
+            ..DiskFaults::default()
+        };
+        let faults = match fault {
+            Fault::EioRead => DiskFaults { read_errors_percent: BAD_READ_PERCENT, ..none },
+            _ => DiskFaults { rot_percent: BAD_READ_PERCENT, ..none },
+        };
+        self.begins(fault, node, &[node]).await;
+        self.lose_power(&[node]).await?;
+        self.restore_power(&[node]).await?;
+        self.cluster.disk(node)?.inject_faults(faults).await?;
+        self.cluster.begin(node)?;
+        let exit = self.cluster.ends(node, BAD_READ_TIME).await?;
+        // The kernel reads ahead and retries, so the disk's counters alone do not show that the node was affected.
+        let found = self.cluster.metric(node, "log_damage_found").await.unwrap_or(0.0);
+        let counted = self.cluster.disk(node)?.count().await?.unwrap_or_default();
+        let count = counted.read_errors + counted.rotten_reads;
+        let is_proven = count > 0 && (found > 0.0 || exit.is_some());
+        let effect = exit.map_or_else(|| format!("found {found} damaged ranges"), |exit| exit.description);
+        self.record_proof(fault, node, is_proven, format!("{count} bad reads; the node {effect}"));
+        self.lose_power(&[node]).await?;
+        self.cluster.disk(node)?.inject_faults(DiskFaults::default()).await?;
+        self.restore_power(&[node]).await?;
+        Ok(Some(Active { fault, label: node, nodes: vec![node], until: Instant::now(), undo: Undo::Start }))
     }
 
     /// The leaders of workload partitions that are writing to disk now, and so are not waiting for a quorum or stuck

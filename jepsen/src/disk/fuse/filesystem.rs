@@ -44,6 +44,12 @@ pub struct DiskFaults {
     pub low: bool,
     /// Percentage of reads that have one bit flipped.
     pub rot_percent: u8,
+    /// Percentage of reads that fail with EIO.
+    #[serde(default)]
+    pub read_errors_percent: u8,
+    /// Reads that start before this offset of a file neither fail nor have a bit flipped.
+    #[serde(default)]
+    pub bad_read_offset_min: u64,
     /// Minimum extra latency of reads, writes and fsyncs, in milliseconds.
     pub delay_ms_min: u32,
     /// Maximum extra latency.
@@ -63,6 +69,7 @@ pub struct Counters {
     pub full_errors: u64,
     /// `statfs` calls that reported little or no free space.
     pub full_looks: u64,
+    pub read_errors: u64,
     pub rotten_reads: u64,
     pub delays: u64,
 }
@@ -135,7 +142,14 @@ impl State {
     fn read(&mut self, number: u64, offset: u64, size: usize) -> io::Result<Vec<u8>> {
         self.powered()?;
         let mut bytes = self.volume.read(number, offset, size)?;
-        if !bytes.is_empty() && self.should_fail(self.faults.rot_percent) {
+        if bytes.is_empty() || offset < self.faults.bad_read_offset_min {
+            return Ok(bytes);
+        }
+        if self.should_fail(self.faults.read_errors_percent) {
+            self.counters.read_errors += 1;
+            return Err(rustix::io::Errno::IO.into());
+        }
+        if self.should_fail(self.faults.rot_percent) {
             let bit = self.random.random_range(0..bytes.len() * 8);
             bytes[bit / 8] ^= 1 << (bit % 8);
             self.counters.rotten_reads += 1;
