@@ -119,6 +119,7 @@ faults! {
     FsyncPowerCut, "fsync-power-cut", 0, [FuseDisk], "an fsync fails on a leader, and then all nodes lose power";
     EioRead, "eio-read", 0, [FuseDisk], "some reads fail with EIO while a minority node recovers from a power cut";
     CorruptRead, "corrupt-read", 0, [FuseDisk], "some reads return a flipped bit while a minority node recovers from a power cut";
+    Join, "join", 0, [], "a member is killed or isolated while another node joins";
 }
 
 impl fmt::Display for Fault {
@@ -223,7 +224,7 @@ impl Fault {
     /// Relative frequency. Slow faults are chosen less often.
     fn weight(self) -> u32 {
         match self {
-            Self::WrongNode | Self::ForeignCa | Self::Refill => 1,
+            Self::WrongNode | Self::ForeignCa | Self::Refill | Self::Join => 1,
             Self::Membership | Self::Roll | Self::Upgrade | Self::FailPoint | Self::ClockStrobe => 2,
             Self::MajoritySwap | Self::PauseLeader | Self::Pause | Self::ClockJump => 3,
             _ => 4,
@@ -261,6 +262,7 @@ impl Fault {
                 | Self::Refill
                 | Self::BadRecordAll
                 | Self::FailPoint
+                | Self::Join
                 | Self::FsyncPowerCut
                 | Self::EioRead
                 | Self::CorruptRead

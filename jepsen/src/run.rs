@@ -345,7 +345,7 @@ impl Attempt {
         replay: &str,
     ) -> Result<Verdict, String> {
         let has_clock = self.choice.faults.iter().any(|fault| fault.needs().contains(&Requirement::Clock));
-        let changes = self.choice.faults.contains(&Fault::Membership);
+        let changes = self.choice.faults.iter().any(|fault| matches!(fault, Fault::Membership | Fault::Join));
         let disk = match self.args.disk {
             Some(disk) => disk,
             None => self.choice.disk(&self.machine, self.seed)?,

@@ -506,6 +506,7 @@ mod tests {
             &Fault::FsyncPowerCut,
             &Fault::EioRead,
             &Fault::CorruptRead,
+            &Fault::Join,
         ];
         assert_eq!(without, alone, "these count only for row 20");
     }

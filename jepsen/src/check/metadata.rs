@@ -147,7 +147,8 @@ fn moved_back(history: &History, name: &str, topic: &TopicHistory, listing: &Lis
 
 /// Whether a membership change drained a node, or may have.
 fn drains_node(fault: &Fault) -> bool {
-    fault.f == MEMBERSHIP && fault.detail.as_deref().is_none_or(|detail| detail.starts_with("leave"))
+    fault.f == "join"
+        || (fault.f == MEMBERSHIP && fault.detail.as_deref().is_none_or(|detail| detail.starts_with("leave")))
 }
 
 fn created_twice(name: &str, topic: &TopicHistory) -> Option<Anomaly> {

@@ -12,7 +12,7 @@ const STALL_NANOS: u64 = 3 * NANOS;
 /// Faults that ended within this many nanoseconds before a stall are listed with it.
 const EARLIER_NANOS: u64 = 10 * NANOS;
 /// Faults that usually leave a quorum, although the history does not show it.
-const IGNORED_FAULTS: &[&str] = &["fail-point", "membership"];
+const IGNORED_FAULTS: &[&str] = &["fail-point", "membership", "join"];
 
 /// One line per stall and partition, in time order.
 pub(super) fn listed(history: &History) -> Vec<String> {

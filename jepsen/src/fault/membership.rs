@@ -142,9 +142,55 @@ impl Nemesis<'_> {
         Ok(Some(Self::over(fault, 0)))
     }
 
+    /// Adds a spare node, and kills or isolates a member before the spare starts, so that it cannot catch up earlier.
+    /// The spare then leaves again.
+    pub(super) async fn join(&mut self) -> Result<Option<Active>, Error> {
+        let fault = Fault::Join;
+        let Some(spare) = self.cluster.spares().first().copied() else { return Ok(None) };
+        let Some(victim) = self.pick(&self.cluster.nodes()) else { return Ok(None) };
+        let is_cut = self.random.random_bool(0.5) && self.plan.may_partition;
+        self.begins(fault, victim, &[victim]).await;
+        self.register(spare).await?;
+        let mut disruption = Disruption { in_time: true, ..Disruption::default() };
+        if is_cut {
+            self.exclude(victim, false).await?;
+        } else {
+            disruption.killed = self.cluster.kill(victim).await?.then_some(victim);
+        }
+        self.cluster.begin(spare)?;
+        sleep(self.time(DISRUPTION_MS.0, DISRUPTION_MS.1)).await;
+        if is_cut {
+            disruption.cut = Some((victim, self.include(victim, false).await?));
+        } else {
+            self.history.record(Line { node: Some(victim), ..Line::nemesis("restart") });
+            self.cluster.begin(victim)?;
+        }
+        let took_effect = disruption.killed.is_some() || disruption.cut.is_some_and(|(_, packets)| packets > 0);
+        let is_ready = self.settle().await;
+        self.record_proof(
+            fault,
+            victim,
+            took_effect && is_ready,
+            format!("node {spare} added; {}", disruption.details()),
+        );
+        let is_draining = is_ready && self.cluster.drain_node(spare, false).await.is_ok();
+        if is_draining && self.wait_done(&Change::Leave { node: spare }).await {
+            self.remove(spare).await?;
+        } else {
+            self.keep(spare).await;
+        }
+        Ok(Some(Self::over(fault, victim)))
+    }
+
     /// Starts a spare node and adds it to the cluster.
     async fn add(&mut self, node: u64) -> Result<(), Error> {
         self.cluster.begin(node)?;
+        self.register(node).await?;
+        self.cluster.ready(node).await
+    }
+
+    /// Adds a spare node to the cluster's list of nodes.
+    async fn register(&mut self, node: u64) -> Result<(), Error> {
         let end = Instant::now() + CHANGE_TIMEOUT;
         while let Err(error) = self.cluster.add_node(node).await {
             if Instant::now() > end {
@@ -153,7 +199,7 @@ impl Nemesis<'_> {
             sleep(POLL_INTERVAL).await;
         }
         self.cluster.joined(node);
-        self.cluster.ready(node).await
+        Ok(())
     }
 
     /// Chooses a change and requests it; `None` if no change is possible.

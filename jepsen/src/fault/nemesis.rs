@@ -229,6 +229,7 @@ impl<'a> Nemesis<'a> {
             Fault::FailPoint => self.fail_point().await,
             Fault::FsyncPowerCut => self.fsync_power_cut().await,
             Fault::EioRead | Fault::CorruptRead => self.bad_reads(fault).await,
+            Fault::Join => self.join().await,
         };
         let begun = begun?;
         let was_injected = begun.is_some();
