@@ -120,6 +120,7 @@ faults! {
     EioRead, "eio-read", 0, [FuseDisk], "some reads fail with EIO while a minority node recovers from a power cut";
     CorruptRead, "corrupt-read", 0, [FuseDisk], "some reads return a flipped bit while a minority node recovers from a power cut";
     Join, "join", 0, [], "a member is killed or isolated while another node joins";
+    ClockMajority, "clock-majority", 0, [Clock], "the clocks of all nodes but one jump an hour ahead together, then an hour behind";
 }
 
 impl fmt::Display for Fault {
@@ -233,7 +234,7 @@ impl Fault {
 
     /// Whether it skews a clock. Only one may be active, because the majority of clocks defines the time.
     fn is_clock(self) -> bool {
-        matches!(self, Self::ClockJump | Self::ClockStrobe)
+        matches!(self, Self::ClockJump | Self::ClockStrobe | Self::ClockMajority)
     }
 
     /// Whether it is a network fault. Only one may be active, because each affects all nodes.
@@ -262,6 +263,7 @@ impl Fault {
                 | Self::Refill
                 | Self::BadRecordAll
                 | Self::FailPoint
+                | Self::ClockMajority
                 | Self::Join
                 | Self::FsyncPowerCut
                 | Self::EioRead
@@ -274,8 +276,13 @@ impl Fault {
     /// # Errors
     /// The workloads that it needs.
     pub fn suits(self, workloads: &[Kind]) -> Result<(), String> {
+        // Most clocks define the cluster's time, so tokens, jobs and records rightly expire when they jump.
+        let ignores_time = |kind: &Kind| matches!(kind, Kind::Append | Kind::Producers | Kind::Archive | Kind::Shield);
         match self {
             Self::KillShield if !workloads.contains(&Kind::Shield) => Err("needs the shield workload".to_owned()),
+            Self::ClockMajority if !workloads.iter().all(ignores_time) => {
+                Err("works only with the append, producers, archive and shield workloads".to_owned())
+            }
             _ => Ok(()),
         }
     }

@@ -507,6 +507,7 @@ mod tests {
             &Fault::EioRead,
             &Fault::CorruptRead,
             &Fault::Join,
+            &Fault::ClockMajority,
         ];
         assert_eq!(without, alone, "these count only for row 20");
     }

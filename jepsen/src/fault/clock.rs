@@ -1,5 +1,5 @@
-//! Clock faults: one node's clock jumps by an hour, or flips back and forth. Only one clock is skewed at a time,
-//! because the majority of clocks defines the cluster's time and so the age of its records.
+//! Clock faults: one node's clock jumps by an hour, or flips back and forth. Only `clock-majority` skews several clocks
+//! at a time, because the majority of clocks defines the cluster's time and so the age of its records.
 //!
 //! Other faults can start and end while a clock is skewed.
 
@@ -26,13 +26,13 @@ const STROBE_COUNT: usize = 6;
 pub struct Skew {
     /// The remaining offsets from true time, in seconds, in reverse order. The final offset is 0.
     steps: Vec<i64>,
-    /// The largest skew that the node reported, in seconds.
+    /// The largest skew that all affected nodes reported together, in seconds.
     skew_max: u64,
 }
 
 /// The offsets for a fault, in reverse order.
 fn steps(fault: Fault) -> Vec<i64> {
-    let count = if fault == Fault::ClockJump { 2 } else { STROBE_COUNT };
+    let count = if fault == Fault::ClockStrobe { STROBE_COUNT } else { 2 };
     let skew = (0..count).map(|step| if step % 2 == 0 { JUMP_SECONDS } else { -JUMP_SECONDS });
     skew.chain([0]).rev().collect()
 }
@@ -45,12 +45,23 @@ fn set(file: &Path, seconds: i64) -> Result<(), Error> {
 impl Nemesis<'_> {
     pub(super) async fn clock(&mut self, fault: Fault) -> Result<Option<Active>, Error> {
         let Some(node) = self.pick(&self.cluster.nodes()) else { return Ok(None) };
-        self.begins(fault, node, &[node]).await;
-        let mut skew = Skew { steps: steps(fault), skew_max: 0 };
-        if let Some(seconds) = skew.steps.pop() {
-            set(&self.cluster.clock(node)?, seconds)?;
+        let (label, nodes) = match fault {
+            Fault::ClockMajority => {
+                (0, self.cluster.nodes().into_iter().filter(|other| *other != node).collect::<Vec<_>>())
+            }
+            _ => (node, vec![node]),
+        };
+        self.begins(fault, label, &nodes).await;
+        self.next_offset(&Active { nodes, ..Self::over(fault, label) }, Skew { steps: steps(fault), skew_max: 0 })
+    }
+
+    /// Applies the next offset; `None` if there is none left.
+    fn next_offset(&self, active: &Active, mut skew: Skew) -> Result<Option<Active>, Error> {
+        let Some(seconds) = skew.steps.pop() else { return Ok(None) };
+        for node in &active.nodes {
+            set(&self.cluster.clock(*node)?, seconds)?;
         }
-        Ok(Some(next_step(fault, node, skew)))
+        Ok(Some(Active { until: Instant::now() + STEP_INTERVAL, undo: Undo::Clock(skew), ..active.clone() }))
     }
 
     /// Samples the node's clock and applies the next offset. Returns `None` once the clock has been correct again for
@@ -60,25 +71,20 @@ impl Nemesis<'_> {
         // Wait even when the run is ending, so that the node sees this offset.
         sleep_until(active.until).await;
         if !skew.steps.is_empty() {
-            let off = self.cluster.time_of(node).await.map_or(0, |seconds| seconds.abs_diff(now()));
+            let mut off = u64::MAX;
+            for skewed in &active.nodes {
+                off = off.min(self.cluster.time_of(*skewed).await.map_or(0, |seconds| seconds.abs_diff(now())));
+            }
             skew.skew_max = skew.skew_max.max(off);
-        }
-        if Instant::now() >= self.end {
-            skew.steps.truncate(1);
-        }
-        if let Some(seconds) = skew.steps.pop() {
-            set(&self.cluster.clock(node)?, seconds)?;
-            return Ok(Some(next_step(fault, node, skew)));
+            if Instant::now() >= self.end {
+                skew.steps.truncate(1);
+            }
+            return self.next_offset(active, skew);
         }
         let is_proven = skew.skew_max > JUMP_SECONDS as u64 / 2;
-        self.record_proof(fault, node, is_proven, format!("the node's clock was off by {} s", skew.skew_max));
+        self.record_proof(fault, node, is_proven, format!("the time was off by {} s", skew.skew_max));
         Ok(None)
     }
-}
-
-fn next_step(fault: Fault, node: u64, skew: Skew) -> Active {
-    let until = Instant::now() + STEP_INTERVAL;
-    Active { fault, label: node, nodes: vec![node], until, undo: Undo::Clock(skew) }
 }
 
 /// This machine's time in Unix seconds.

@@ -206,7 +206,7 @@ impl<'a> Nemesis<'a> {
             Fault::Pause | Fault::PauseLeader => self.pause(fault).await,
             Fault::Roll => self.roll().await,
             Fault::Upgrade => self.upgrade().await,
-            Fault::ClockJump | Fault::ClockStrobe => self.clock(fault).await,
+            Fault::ClockJump | Fault::ClockStrobe | Fault::ClockMajority => self.clock(fault).await,
             Fault::PartitionHalves
             | Fault::PartitionOneWay
             | Fault::PartitionBridge
