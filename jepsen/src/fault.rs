@@ -121,6 +121,7 @@ faults! {
     CorruptRead, "corrupt-read", 0, [FuseDisk], "some reads return a flipped bit while a minority node recovers from a power cut";
     Join, "join", 0, [], "a member is killed or isolated while another node joins";
     ClockMajority, "clock-majority", 0, [Clock], "the clocks of all nodes but one jump an hour ahead together, then an hour behind";
+    Reorder, "reorder", 0, [Network, Reorder], "a tenth of the packets between nodes are duplicated, and a tenth are held back";
 }
 
 impl fmt::Display for Fault {
@@ -247,6 +248,7 @@ impl Fault {
                 | Self::PartitionRing
                 | Self::Loss
                 | Self::Delay
+                | Self::Reorder
         )
     }
 

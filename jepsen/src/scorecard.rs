@@ -508,6 +508,7 @@ mod tests {
             &Fault::CorruptRead,
             &Fault::Join,
             &Fault::ClockMajority,
+            &Fault::Reorder,
         ];
         assert_eq!(without, alone, "these count only for row 20");
     }

@@ -18,6 +18,8 @@ pub enum Undo {
     Packets,
     /// Remove the bandwidth limit.
     Speed,
+    /// Stop reordering packets. Holds the number that had arrived out of order before the fault.
+    Order(u64),
     /// Stop injecting disk faults, and restart the node if it failed to start.
     Disk,
     /// Run the next step of the upgrade.

@@ -230,6 +230,7 @@ impl<'a> Nemesis<'a> {
             Fault::FsyncPowerCut => self.fsync_power_cut().await,
             Fault::EioRead | Fault::CorruptRead => self.bad_reads(fault).await,
             Fault::Join => self.join().await,
+            Fault::Reorder => self.reorder().await,
         };
         let begun = begun?;
         let was_injected = begun.is_some();
@@ -258,6 +259,7 @@ impl<'a> Nemesis<'a> {
                 Undo::Continue { since } => self.resume_node(&active, since).await?,
                 Undo::Packets => self.stop_dropping_packets(&active).await?,
                 Undo::Speed => self.full_speed(&active).await?,
+                Undo::Order(before) => self.restore_order(before).await?,
                 Undo::Disk => self.heal_disk(&active).await?,
                 Undo::Nothing => {}
             }

@@ -76,6 +76,23 @@ impl Nemesis<'_> {
         Ok(())
     }
 
+    pub(super) async fn reorder(&mut self) -> Result<Option<Active>, Error> {
+        let fault = Fault::Reorder;
+        self.begins(fault, 0, &self.cluster.nodes()).await;
+        let undo = Undo::Order(self.network()?.out_of_order_count().await?);
+        self.network()?.reorder().await?;
+        let until = Instant::now() + self.time(FAULT_MS.0, FAULT_MS.1);
+        Ok(Some(Active { fault, label: 0, nodes: Vec::new(), until, undo }))
+    }
+
+    pub(super) async fn restore_order(&mut self, before: u64) -> Result<(), Error> {
+        let reordered = self.network()?.out_of_order_count().await?.saturating_sub(before);
+        let duplicated = self.network()?.restore_order().await?;
+        let detail = format!("{duplicated} packets duplicated, {reordered} received out of order");
+        self.record_proof(Fault::Reorder, 0, duplicated > 0 && reordered > 0, detail);
+        Ok(())
+    }
+
     pub(super) async fn slow_links(&mut self) -> Result<Option<Active>, Error> {
         let fault = Fault::Delay;
         let nodes = self.cluster.nodes();

@@ -26,6 +26,8 @@ pub enum Requirement {
     Filter,
     /// Traffic shaping that delays packets.
     Shaper,
+    /// Traffic classes and nftables rules that reorder and duplicate packets.
+    Reorder,
     /// A loop device with ext4 on it.
     LoopDisk,
     /// A disk of either kind that can lose power and fill up.
@@ -46,6 +48,7 @@ pub struct Machine {
     network: Result<(), String>,
     filter: Result<(), String>,
     shaper: Result<(), String>,
+    reorder: Result<(), String>,
     loop_disk: Result<(), String>,
     fuse_disk: Result<(), String>,
     clock: Result<PathBuf, String>,
@@ -112,6 +115,11 @@ impl Machine {
                 &["qdisc", "add", "dev", "lo", "root", "tbf", "rate", "1mbit", "burst", "16kb", "latency", "50ms"],
             )
         });
+        let reorder = filter
+            .clone()
+            .and_then(|()| tools(&["tc", "nstat"]))
+            .and_then(|()| in_probe("tc", &["qdisc", "add", "dev", "aj1", "root", "htb"]))
+            .and_then(|()| in_probe("nft", &["add table ip u; add chain ip u c; add rule ip u c dup to ip daddr"]));
         if made.is_ok() {
             // Ignore a failure here: a real run reports the same failure for its own namespaces.
             let _ = tool::run_blocking("ip", &["netns", "delete", &probe], "");
@@ -121,6 +129,7 @@ impl Machine {
             network,
             filter,
             shaper,
+            reorder,
             loop_disk: mounting.clone().and_then(|()| tools(&["mkfs.ext4", "losetup"])).and_then(|()| loop_device()),
             fuse_disk: mounting.and_then(|()| device("/dev/fuse")),
             clock: FAKETIME_PATHS
@@ -142,6 +151,7 @@ impl Machine {
             Requirement::Network => self.network.clone(),
             Requirement::Filter => self.filter.clone(),
             Requirement::Shaper => self.shaper.clone(),
+            Requirement::Reorder => self.reorder.clone(),
             Requirement::LoopDisk => self.loop_disk.clone(),
             Requirement::FuseDisk => self.fuse_disk.clone(),
             Requirement::Power => self.loop_disk.clone().or_else(|_| self.fuse_disk.clone()),

@@ -159,6 +159,55 @@ impl Network {
         Ok(number_after(&shown, "overlimits "))
     }
 
+    /// Duplicates a tenth of the packets between nodes, and sends a tenth through a slow queue that the others overtake.
+    /// Unlike netem, this also works on minimal kernels.
+    ///
+    /// # Errors
+    /// tc or nft fails.
+    pub async fn reorder(&self) -> Result<(), Error> {
+        let some = format!("oifname eth0 ip daddr != {} numgen random mod 10 0", self.host(HARNESS));
+        let rules = format!(
+            "table ip reorder {{\nchain out {{\ntype filter hook output priority 0;\n\
+             {some} counter dup to ip daddr\n{some} meta priority set 1:1\n}}\n}}\n"
+        );
+        for node in &self.nodes {
+            self.tc(*node, &["qdisc", "replace", "dev", "eth0", "root", "handle", "1:", "htb"]).await?;
+            let class = ["class", "add", "dev", "eth0", "parent", "1:", "classid", "1:1", "htb", "rate", "200kbit"];
+            self.tc(*node, &class).await?;
+            self.nft(*node, &["-f", "-"], &rules).await?;
+        }
+        Ok(())
+    }
+
+    /// Undoes [`Network::reorder`]. Returns the number of duplicated packets.
+    ///
+    /// # Errors
+    /// tc or nft fails.
+    pub async fn restore_order(&self) -> Result<u64, Error> {
+        let mut count = 0;
+        for node in &self.nodes {
+            count += number_after(&self.nft(*node, &["list table ip reorder"], "").await?, "counter packets ");
+            self.nft(*node, &["delete table ip reorder"], "").await?;
+            self.tc(*node, &["qdisc", "delete", "dev", "eth0", "root"]).await?;
+        }
+        Ok(count)
+    }
+
+    /// The number of TCP packets that the nodes have received out of order.
+    ///
+    /// # Errors
+    /// nstat fails.
+    pub async fn out_of_order_count(&self) -> Result<u64, Error> {
+        let mut count = 0;
+        for node in &self.nodes {
+            let namespace = self.claim.namespace(*node);
+            let shown =
+                tool::run("ip", &["netns", "exec", &namespace, "nstat", "-asz", "TcpExtTCPOFOQueue"], "").await?;
+            count += shown.split_whitespace().find_map(|word| word.parse::<u64>().ok()).unwrap_or(0);
+        }
+        Ok(count)
+    }
+
     async fn tc(&self, node: u64, args: &[&str]) -> Result<String, Error> {
         let namespace = self.claim.namespace(node);
         let mut all = vec!["-netns", &namespace];
