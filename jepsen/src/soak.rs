@@ -1,8 +1,9 @@
 //! `arqon-jepsen soak`: repeats runs for hours and records each in the ledger.
 //!
-//! A soak resumes from the ledger. Runs alternate between the least-covered scorecard row and a mix of all faults. Each
-//! workload first runs without faults at each commit, because no run counts without that twin. Only the history of a
-//! valid run is kept; other runs keep their whole directory.
+//! A soak resumes from the ledger's runs of its commit. Each combination of workloads gets a mix of all faults and then
+//! the least-covered fault, and the combinations alternate between three and five nodes. Each workload first runs without
+//! faults, because no run counts without that twin. Only the history of a valid run is kept; other runs keep their whole
+//! directory.
 
 use std::{
     collections::BTreeSet,
@@ -10,32 +11,39 @@ use std::{
     time::{Duration, Instant},
 };
 
-use clap::ValueEnum;
-
 use crate::{
     archive,
     child::{self, RunSpec},
     cluster::{Binary, find_arqon},
-    fault::{FaultSet, Script},
+    fault::{Fault, FaultSet, Script},
     ledger::{self, Entry},
     scorecard::{Counts, ROWS, has_fault_free_run},
-    workload,
+    workload::Kind,
 };
 
-/// The workload combinations, used in rotation.
-const WORKLOADS: [&[&str]; 11] = [
-    &["append", "queue"],
-    &["producers"],
-    &["append", "metadata"],
-    &["circuit", "queue"],
-    &["group", "queue"],
-    &["queue", "tokens"],
-    &["expiry", "queue"],
-    &["append", "jobs"],
-    &["replay"],
-    &["append", "rig"],
-    &["append", "compaction"],
+/// The workload combinations, used in rotation. Their number is odd, so that two rounds give each both cluster sizes.
+const WORKLOADS: [&[Kind]; 13] = [
+    &[Kind::Append, Kind::Queue],
+    &[Kind::Archive, Kind::Shield],
+    &[Kind::Kafka, Kind::Archive],
+    &[Kind::Compaction, Kind::Archive],
+    &[Kind::Producers, Kind::Shield],
+    &[Kind::Append, Kind::Metadata],
+    &[Kind::Circuit, Kind::Queue],
+    &[Kind::Group, Kind::Queue],
+    &[Kind::Tokens, Kind::Expiry],
+    &[Kind::Append, Kind::Jobs],
+    &[Kind::Replay, Kind::Archive],
+    &[Kind::Append, Kind::Rig],
+    &[Kind::Composed, Kind::Shield],
 ];
+/// Workloads that an earlier release may not support, and that therefore run without upgrades.
+const NOT_UPGRADED: [Kind; 4] = [Kind::Kafka, Kind::Compaction, Kind::Composed, Kind::Rig];
+/// The mix of all faults.
+const MIX: &str = "mix-all";
+/// Each run of a fault list counts for at least this share of its target, so that one that is never proven, or has no
+/// target, does not get all runs.
+const RUN_SHARE_MIN: f64 = 0.02;
 /// Time limit for a script, including its workload and final read.
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(900);
 /// The subdirectory that holds the histories of valid runs.
@@ -66,15 +74,15 @@ pub struct SoakArgs {
         conflicts_with_all = ["faults", "workload", "time"]
     )]
     script: Vec<Script>,
-    /// Faults for every run, as for `run` [default: the least-covered scorecard row, alternating with a mix]
+    /// Faults for every run, as for `run` [default: the least-covered fault, alternating with a mix]
     #[arg(long, value_name = "LIST", value_parser = parse_faults)]
     faults: Option<String>,
     /// Workloads for every run, comma-separated [default: all in rotation]
-    #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = parse_workload)]
-    workload: Vec<String>,
-    /// Number of nodes: 3 or 5
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = crate::run::parse_nodes)]
-    nodes: u32,
+    #[arg(long, value_name = "LIST", value_delimiter = ',', value_enum)]
+    workload: Vec<Kind>,
+    /// Number of nodes: 3 or 5 [default: both in rotation; 3 for scripts]
+    #[arg(long, value_name = "N", value_parser = crate::run::parse_nodes)]
+    nodes: Option<u32>,
     /// Seed of the first run; later runs increment it [default: random]
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
@@ -106,10 +114,6 @@ fn parse_faults(text: &str) -> Result<String, String> {
     FaultSet::parse(text).map(|_| text.to_owned())
 }
 
-fn parse_workload(text: &str) -> Result<String, String> {
-    workload::Kind::from_str(text, false).map(|kind| kind.name().to_owned())
-}
-
 /// The totals of a soak.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SoakSummary {
@@ -138,27 +142,35 @@ struct Plan {
     script: Option<Script>,
     faults: String,
     workloads: Vec<String>,
+    nodes: u32,
+    /// Whether the run gets the earlier release, if there is one.
+    upgrades: bool,
 }
 
 struct Soak<'a> {
     args: &'a SoakArgs,
     binary: PathBuf,
     commit: String,
+    /// The runs of this commit.
     entries: Vec<Entry>,
     /// Fault lists that this machine cannot inject.
     impossible: BTreeSet<String>,
     seed: u64,
     count: u64,
+    /// The position in the rotation.
+    turn: usize,
 }
 
 impl<'a> Soak<'a> {
     fn new(args: &'a SoakArgs, binary: PathBuf, commit: String) -> Result<Self, String> {
-        let entries = ledger::read(&args.ledger)?;
+        let mut entries = ledger::read(&args.ledger)?;
         let seed = args.seed.unwrap_or_else(|| u64::from(rand::random::<u32>()));
         let count = entries.len() as u64;
+        entries.retain(|entry| entry.commit == commit && entry.planted.is_none());
+        let turn = entries.iter().filter(|entry| ends_turn(entry, args)).count();
         // Known in advance, so do not waste a run on it.
         let impossible = args.arqon_before.is_none().then(|| "upgrade".to_owned()).into_iter().collect();
-        Ok(Self { args, binary, commit, entries, impossible, seed, count })
+        Ok(Self { args, binary, commit, entries, impossible, seed, count, turn })
     }
 
     /// Executes runs while `keep_going`, called before each, returns true.
@@ -181,6 +193,7 @@ impl<'a> Soak<'a> {
                     entry.not_counted.join("; ")
                 ));
             }
+            self.turn += usize::from(ends_turn(&entry, self.args));
             self.entries.push(entry);
             self.count += 1;
         }
@@ -191,48 +204,58 @@ impl<'a> Soak<'a> {
     fn plan(&self) -> Plan {
         let script = match self.args.script.as_slice() {
             [] => None,
-            scripts => Some(scripts[self.count as usize % scripts.len()]),
+            scripts => Some(scripts[self.turn % scripts.len()]),
         };
-        let workloads = match script {
-            Some(script) => script.workloads.iter().map(|kind| kind.name().to_owned()).collect(),
-            None => self.workloads(),
+        let pair = self.turn / 2;
+        let kinds = match script {
+            Some(script) => script.workloads,
+            None if self.args.workload.is_empty() => WORKLOADS[pair % WORKLOADS.len()],
+            None => self.args.workload.as_slice(),
         };
-        if !has_fault_free_run(&self.entries, &self.commit, self.args.nodes as usize, &workloads) {
-            return Plan { script: None, faults: "none".to_owned(), workloads };
+        let nodes = self.args.nodes.unwrap_or(if script.is_some() || pair.is_multiple_of(2) { 3 } else { 5 });
+        let workloads: Vec<String> = kinds.iter().map(|kind| kind.name().to_owned()).collect();
+        let upgrades = self.args.faults.is_some() || suits(Fault::Upgrade, kinds, nodes);
+        if !has_fault_free_run(&self.entries, &self.commit, nodes as usize, &workloads) {
+            return Plan { script: None, faults: "none".to_owned(), workloads, nodes, upgrades };
         }
-        let faults = script.map_or_else(|| self.faults(), |script| script.faults());
-        Plan { script, faults, workloads }
-    }
-
-    fn workloads(&self) -> Vec<String> {
-        if !self.args.workload.is_empty() {
-            return self.args.workload.clone();
-        }
-        let turn = (self.count / 2) as usize % WORKLOADS.len();
-        WORKLOADS[turn].iter().map(|name| (*name).to_owned()).collect()
+        let faults = script.map_or_else(|| self.faults(kinds, nodes), |script| script.faults());
+        Plan { script, faults, workloads, nodes, upgrades }
     }
 
     /// The fault list for the next run.
-    fn faults(&self) -> String {
+    fn faults(&self, workloads: &[Kind], nodes: u32) -> String {
         if let Some(faults) = &self.args.faults {
             return faults.clone();
         }
-        if self.count.is_multiple_of(2) && !self.impossible.contains("mix") {
-            return "mix".to_owned();
+        if self.turn.is_multiple_of(2) && !self.impossible.contains(MIX) {
+            return MIX.to_owned();
         }
         let rows = ROWS.iter().filter_map(|row| match row.counts {
             Counts::Kinds(kinds) => Some((row.share(&row.tally(&self.entries)), kinds.join(","))),
             Counts::Points(_) | Counts::Handovers | Counts::Mixed | Counts::Edge(_) => None,
         });
-        let possible = rows.filter(|(_, faults)| !self.impossible.contains(faults));
+        let others = Fault::ALL.iter().filter(|fault| fault.row() == 0).map(|fault| (0.0_f64, fault.name().to_owned()));
+        let is_possible = |list: &str| {
+            !self.impossible.contains(list)
+                && FaultSet::parse(list).is_ok_and(|set| set.faults.iter().all(|fault| suits(*fault, workloads, nodes)))
+        };
+        let possible = rows.chain(others).filter(|(_, list)| is_possible(list.as_str())).map(|(share, list)| {
+            let run_count = self.entries.iter().filter(|entry| entry.faults_asked == list).count();
+            (share.max(run_count as f64 * RUN_SHARE_MIN), list)
+        });
         let least = possible.min_by(|one, other| one.0.total_cmp(&other.0));
-        least.map_or("mix".to_owned(), |(_, faults)| faults)
+        least.map_or(MIX.to_owned(), |(_, faults)| faults)
     }
 
     async fn one(&self, plan: &Plan) -> Result<Entry, String> {
         let seed = self.seed.wrapping_add(self.count);
         let name = format!("run-{}-{seed}", self.count);
-        let before = self.args.arqon_before.as_ref().map(|file| ["--arqon-before".into(), file.into()]);
+        let before = self
+            .args
+            .arqon_before
+            .as_ref()
+            .filter(|_| plan.upgrades)
+            .map(|file| ["--arqon-before".into(), file.into()]);
         let time = match plan.script {
             Some(_) => SCRIPT_TIMEOUT,
             None if plan.faults == "none" => self.args.twin,
@@ -243,7 +266,7 @@ impl<'a> Soak<'a> {
             script: plan.script.map(|script| script.name),
             faults: plan.faults.clone(),
             workloads: plan.workloads.clone(),
-            nodes: self.args.nodes,
+            nodes: plan.nodes,
             seed,
             time,
             dir: self.args.dir.join(&name),
@@ -271,6 +294,22 @@ impl<'a> Soak<'a> {
     }
 }
 
+/// Whether the rotation advances after this run. A valid twin is followed by the run that needed it.
+fn ends_turn(entry: &Entry, args: &SoakArgs) -> bool {
+    !entry.valid || entry.faults_asked != "none" || args.faults.as_deref() == Some("none")
+}
+
+/// Whether a soak may choose this fault for these workloads and this many nodes.
+fn suits(fault: Fault, workloads: &[Kind], nodes: u32) -> bool {
+    let skips_damage = |kind: &Kind| matches!(kind, Kind::Append | Kind::Producers | Kind::Metadata | Kind::Shield);
+    match fault {
+        Fault::Upgrade => !workloads.iter().any(|kind| NOT_UPGRADED.contains(kind)),
+        // The record must be on every node and in no archive, and no consumer may have to process it.
+        Fault::BadRecordAll => nodes == 3 && workloads.iter().all(skips_damage),
+        _ => fault.suits(workloads).is_ok(),
+    }
+}
+
 /// A one-line summary of a run.
 fn line(entry: &Entry, seed: u64) -> String {
     let proven: u64 = entry.faults.iter().map(|fault| fault.proven).sum();
@@ -280,10 +319,12 @@ fn line(entry: &Entry, seed: u64) -> String {
         (false, true) => format!("not counted: {}", entry.not_counted.join("; ")),
     };
     format!(
-        "seed {seed} {} on {}: {proven} faults proven, {} writes acknowledged, {outcome}",
+        "seed {seed} {} on {}, {} nodes: {proven} faults proven, {} writes acknowledged, {} stalls, {outcome}",
         entry.script.as_ref().unwrap_or(&entry.faults_asked),
         entry.workloads.join("+"),
-        entry.acked
+        entry.nodes,
+        entry.acked,
+        entry.stalls.len()
     )
 }
 
@@ -313,7 +354,7 @@ echo "{\"valid\":true,\"nodes\":3,\"workloads\":[\"$workloads\"],\"acked\":5,\"s
             histories: 1,
             faults: None,
             workload: Vec::new(),
-            nodes: 3,
+            nodes: Some(3),
             seed: Some(100),
             dir: dir.join("runs"),
             keep: false,
@@ -341,7 +382,7 @@ echo "{\"valid\":true,\"nodes\":3,\"workloads\":[\"$workloads\"],\"acked\":5,\"s
         assert_eq!(first, SoakSummary { runs: 3, invalid: 0 });
         let recorded = ledger::read(&args.ledger).unwrap();
         let are_fault_free: Vec<bool> = recorded.iter().map(|entry| entry.faults_asked == "none").collect();
-        assert_eq!(are_fault_free, [true, false, true], "each workload's fault-free twin runs first: {recorded:?}");
+        assert_eq!(are_fault_free, [true, false, false], "each workload's fault-free twin runs first: {recorded:?}");
         assert!(!recorded[1].faults.is_empty(), "{recorded:?}");
         let left = names(&args.dir);
         assert_eq!(left, ["histories"], "valid runs leave nothing else");
@@ -352,7 +393,23 @@ echo "{\"valid\":true,\"nodes\":3,\"workloads\":[\"$workloads\"],\"acked\":5,\"s
         assert_eq!(soak.run(|summary| summary.runs < 1).await.unwrap().runs, 1);
         let recorded = ledger::read(&args.ledger).unwrap();
         assert_eq!(recorded.len(), 4);
-        assert_ne!(recorded[3].faults_asked, "none", "a twin in the ledger is not repeated");
+        assert_eq!(recorded[3].workloads, ["archive", "shield"], "the rotation continues");
+        let resumed = Soak::new(&args, "unused".into(), "c".into()).unwrap();
+        assert_eq!(resumed.plan().faults, MIX, "a twin in the ledger is not repeated");
+    }
+
+    #[test]
+    fn rotation_runs_every_workload_on_three_and_five_nodes() {
+        let dir = tempfile::tempdir().unwrap();
+        let args = SoakArgs { nodes: None, ..args(dir.path()) };
+        let mut soak = Soak::new(&args, "unused".into(), "c".into()).unwrap();
+        let mut seen = BTreeSet::new();
+        for turn in 0..4 * WORKLOADS.len() {
+            soak.turn = turn;
+            let Plan { workloads, nodes, .. } = soak.plan();
+            seen.extend(workloads.into_iter().map(|name| (name, nodes)));
+        }
+        assert_eq!(seen.len(), 2 * Kind::ALL.len(), "{seen:?}");
     }
 
     #[test]
@@ -360,12 +417,12 @@ echo "{\"valid\":true,\"nodes\":3,\"workloads\":[\"$workloads\"],\"acked\":5,\"s
         let dir = tempfile::tempdir().unwrap();
         let args = args(dir.path());
         let mut soak = Soak::new(&args, "unused".into(), "c".into()).unwrap();
-        assert_eq!(soak.faults(), "mix");
-        soak.count = 1;
-        let first = soak.faults();
+        assert_eq!(soak.faults(&[Kind::Append], 3), MIX);
+        soak.turn = 1;
+        let first = soak.faults(&[Kind::Append], 3);
         assert_eq!(first, "power-cut-all,power-cut-one");
         soak.impossible.insert(first);
-        assert_eq!(soak.faults(), "majority-swap", "unsupported faults are skipped");
+        assert_eq!(soak.faults(&[Kind::Append], 3), "majority-swap", "unsupported faults are skipped");
         assert!(soak.impossible.contains("upgrade"), "no earlier release was given");
         let with = SoakArgs { arqon_before: Some("before".into()), ..args.clone() };
         assert!(!Soak::new(&with, "unused".into(), "c".into()).unwrap().impossible.contains("upgrade"));
@@ -383,8 +440,8 @@ echo "{\"valid\":true,\"nodes\":3,\"workloads\":[\"$workloads\"],\"acked\":5,\"s
         assert_eq!(first.workloads, ["append", "queue"]);
         let twin = Entry { commit: "c".into(), nodes: 3, workloads: first.workloads, valid: true, ..Entry::default() };
         soak.entries.push(twin);
-        for (count, name, faults) in [(1, "flipped-bits", "bit-flip,roll"), (2, "power-cut-of-all", "power-cut-all")] {
-            soak.count = count;
+        for (turn, name, faults) in [(1, "flipped-bits", "bit-flip,roll"), (2, "power-cut-of-all", "power-cut-all")] {
+            soak.turn = turn;
             let plan = soak.plan();
             assert_eq!((plan.script.map(|script| script.name), plan.faults.as_str()), (Some(name), faults));
         }
