@@ -168,6 +168,8 @@ pub const PARTITION_COUNT_MAX: u32 = 1_000;
 pub const NAME_SIZE_MAX: usize = 200;
 /// Default of the longest time between two compaction passes of a partition that has work, in milliseconds.
 pub const COMPACTION_DELAY_MS_DEFAULT: u64 = 24 * 3_600_000;
+/// Shortest compaction delay, in milliseconds.
+pub const COMPACTION_DELAY_MS_MIN: u64 = 1_000;
 /// Default of how long a tombstone stays after its first compaction pass, in milliseconds.
 pub const TOMBSTONE_MS_DEFAULT: u64 = 24 * 3_600_000;
 /// Memory for the keys of a compaction pass, in bytes. With more keys, it reads the log several times.

@@ -39,7 +39,7 @@ fn commands_read_over_gaps_and_never_add_a_default_retention() {
     text(&cluster, "quota set --stored-bytes 30KiB", "");
     text(&cluster, "publish table --key large", &"x".repeat(40_000));
     let error = fail(&mut cluster.arqon(&["publish", "table", "--key", "a"]), b"5\n", 1);
-    assert!(error.contains("30"), "{error}");
+    assert!(error.contains("the limit is 30"), "{error}");
     text(&cluster, "publish table --key large --tombstone", "");
     cluster.stop();
 }

@@ -5,8 +5,6 @@ use arqon_proto::{FORMAT_COMPACTION, TopicClass, limits, wire};
 use super::MetadataState;
 use crate::error::{Error, invalid};
 
-const DELAY_MS_MIN: u64 = 1_000;
-
 impl MetadataState {
     /// Checks that either retention or compaction bounds a topic, and fills in the defaults of compaction.
     pub(super) fn complete_cleanup(&self, config: &mut wire::TopicConfig) -> Result<(), Error> {
@@ -30,9 +28,10 @@ impl MetadataState {
         if *tombstone_ms == 0 {
             *tombstone_ms = limits::TOMBSTONE_MS_DEFAULT;
         }
-        if *delay_ms < DELAY_MS_MIN.max(*lag_ms) {
+        let min_ms = limits::COMPACTION_DELAY_MS_MIN;
+        if *delay_ms < min_ms.max(*lag_ms) {
             let problem = format!(
-                "the compaction delay is {delay_ms} ms; it must be at least {DELAY_MS_MIN} ms, and at least the \
+                "the compaction delay is {delay_ms} ms; it must be at least {min_ms} ms, and at least the \
                  compaction lag of {lag_ms} ms; raise --compaction-delay"
             );
             return Err(invalid("compaction", problem));

@@ -12,8 +12,6 @@ use crate::config::Kafka;
 
 /// Stands for an unlimited time. The policy `delete` needs a retention limit.
 const FOREVER_MS: u64 = 36_500 * 24 * 3_600_000;
-/// A shorter compaction delay is rounded up to this. Kafka's cleaner also runs only at intervals.
-const DELAY_MS_MIN: u64 = 1_000;
 /// Where a value comes from.
 const SET_ON_TOPIC: i8 = 1;
 const DEFAULT: i8 = 5;
@@ -201,7 +199,9 @@ fn set(config: &mut TopicConfig, compaction: &mut Compaction, name: &str, value:
         ("retention.bytes", Some(value)) => config.retention_bytes = limit(value, -1)?,
         ("local.retention.ms", Some(value)) => config.local_retention_ms = limit(value, -2)?.min(FOREVER_MS),
         ("local.retention.bytes", Some(value)) => config.local_retention_bytes = limit(value, -2)?,
-        ("max.compaction.lag.ms", Some(value)) => compaction.delay_ms = time(value, 1)?.max(DELAY_MS_MIN),
+        ("max.compaction.lag.ms", Some(value)) => {
+            compaction.delay_ms = time(value, 1)?.max(limits::COMPACTION_DELAY_MS_MIN);
+        }
         ("min.compaction.lag.ms", Some(value)) => compaction.lag_ms = time(value, 0)?,
         // A native 0 is the default.
         ("delete.retention.ms", Some(value)) => compaction.tombstone_ms = time(value, 0)?.max(1),
