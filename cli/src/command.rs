@@ -15,6 +15,7 @@ mod doctor;
 mod export;
 mod group;
 mod health;
+mod help;
 mod job;
 mod log;
 mod node;
@@ -36,7 +37,7 @@ mod work;
 use std::process::ExitCode;
 
 use arqon_sdk::JobScope;
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use self::artifact::ArtifactCommand;
 use self::circuit::CircuitCommand;
@@ -97,7 +98,7 @@ enum Command {
     /// Inspect the cluster and manage its nodes and replicas
     #[command(subcommand)]
     Cluster(ClusterCommand),
-    /// Create, list, describe, alter, trim, back up, restore and delete topics
+    /// Create, list, describe, alter, trim, compact, back up, restore and delete topics
     #[command(subcommand)]
     Topic(TopicCommand),
     /// List, describe, reset and delete consumer and worker groups
@@ -183,7 +184,8 @@ impl Command {
 /// Runs the command line of this process.
 #[must_use]
 pub fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let mut matches = help::grouped(Cli::command()).get_matches();
+    let cli = Cli::from_arg_matches_mut(&mut matches).unwrap_or_else(|error| error.format(&mut Cli::command()).exit());
     match run(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) if output::is_closed(&failure) => ExitCode::SUCCESS,

@@ -13,7 +13,12 @@ fn append_help(page: &mut String, command: &[&str]) {
     let level = "#".repeat(command.len().max(1) + 1);
     write!(page, "\n{level} {}\n\n```text\n{}\n```\n", [&["arqon"], command].concat().join(" "), text.join("\n"))
         .unwrap();
-    let listed = text.iter().skip_while(|line| **line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+    let is_list = |heading: &str| match command {
+        [] => heading.ends_with(':') && !heading.starts_with(' ') && heading != "Options:",
+        _ => heading == "Commands:",
+    };
+    let sections = text.split(|line| line.is_empty()).filter_map(<[_]>::split_first);
+    let listed = sections.filter(|(heading, _)| is_list(heading)).flat_map(|(_, lines)| lines);
     // Continuation lines are indented further.
     let names = listed.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
     for name in names.filter(|name| !["", "help"].contains(name)) {
