@@ -4,6 +4,7 @@ import json
 import os
 import re
 import secrets
+import shlex
 import shutil
 import signal
 import socket
@@ -13,7 +14,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
-from brokers import ROOT, java_with, output_of, wait_for_line
+from brokers import ROOT, output_of, wait_for_line
 from clients import alter, latest, written_count
 from cluster import TIMEOUT, wait_until
 
@@ -68,7 +69,7 @@ def test_a_table_is_copied_and_every_change_is_answered(postgres, own_brokers, c
         sql(f"DELETE FROM customers WHERE id > 100 AND id % {divisor} = 0")
 
     def start_connect(log):
-        worker = brokers.spawn([*java, "org.apache.kafka.connect.cli.ConnectDistributed", properties], log)
+        worker = brokers.spawn(["env", "--chdir", project, *shlex.split(run_connect)], log)
         wait_for_line(worker, log, "Finished starting connectors and tasks")
         return worker, re.search(r"listening at http://([\d.:]+)", wait_for_line(worker, log, "Connect started"))[1]
 
@@ -88,10 +89,14 @@ def test_a_table_is_copied_and_every_change_is_answered(postgres, own_brokers, c
     guide = (ROOT / "docs/guides/debezium.md").read_text()
     assert re.search(r"```yaml\n([^`]*)", guide)[1] in (EXAMPLE / "circuit.yaml").read_text()
     create, register, try_out = re.findall(r"```sh\n([^`]*)", guide)
-    java, brokers, properties = java_with(EXAMPLE, tmp_path), own_brokers(), tmp_path / "connect.properties"
+    download, run_connect = re.findall(r"^    ((?:mvn|java) .*)", guide, re.MULTILINE)
+    project = shutil.copytree(EXAMPLE, tmp_path / "example")
+    output_of(*shlex.split(download), cwd=project, timeout=600)
+    brokers, properties = own_brokers(), project / "connect.properties"
+    brokers.environment["JDK_JAVA_OPTIONS"] = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"
     brokers.environment |= postgres | {"PATH": f"{Path(brokers.program).parent}:{os.environ['PATH']}"}
     overrides = f"bootstrap.servers={brokers.bootstrap}\nlisteners=http://127.0.0.1:0\noffset.flush.interval.ms=1000\n"
-    properties.write_text((EXAMPLE / "connect.properties").read_text() + overrides)
+    properties.write_text(properties.read_text() + overrides)
     kafka = connect(brokers)
 
     shell(create)
