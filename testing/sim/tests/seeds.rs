@@ -5,13 +5,18 @@ use std::process::Command;
 
 use arqon_sim::{FailoverReport, Report};
 
+/// `ARQON_SIM_PROGRAM` names a release build for the slow tests.
+fn simulator() -> Command {
+    Command::new(std::env::var_os("ARQON_SIM_PROGRAM").unwrap_or(env!("CARGO_BIN_EXE_arqon-sim").into()))
+}
+
 /// Runs without the drawn features, which are slow in an unoptimised build.
 fn run(seed: u64, arguments: &[&str]) -> Report {
     run_with_drawn_features(seed, &[arguments, &["--basic"]].concat())
 }
 
 fn run_with_drawn_features(seed: u64, arguments: &[&str]) -> Report {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_arqon-sim"));
+    let mut command = simulator();
     let length = arguments.iter().find(|argument| argument.starts_with("--length")).unwrap_or(&"--length=6s");
     let rest = arguments.iter().filter(|argument| !argument.starts_with("--length"));
     let output = command.args(["one", length, "--seed", &seed.to_string()]).args(rest).output().unwrap();
@@ -54,7 +59,7 @@ fn disks_that_ignore_syncs_are_detected() {
 
 fn failover(scenario: &str, nodes: u64, seed: u64) -> FailoverReport {
     let arguments = ["failover", scenario, &format!("--nodes={nodes}"), &format!("--seed={seed}")];
-    let output = Command::new(env!("CARGO_BIN_EXE_arqon-sim")).args(arguments).output().unwrap();
+    let output = simulator().args(arguments).output().unwrap();
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&output.stderr)))
 }
 
@@ -155,7 +160,7 @@ fn replicas_recover_from_zeroed_old_entries() {
 #[test]
 #[ignore = "slow, or tests the harness; ./test --full runs it"]
 fn seeds_that_found_bugs_now_pass() {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_arqon-sim"));
+    let mut command = simulator();
     let output = command.args(["found", "--newest", "4", "--json"]).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     let reports: Vec<Report> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
