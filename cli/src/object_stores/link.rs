@@ -32,8 +32,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const UPLOAD_STALL_TIMEOUT_MAX: Duration = Duration::from_secs(480);
 const CHUNK_SIZE: usize = 32 << 10;
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
+/// Also limits `Retry-After`: while MinIO starts, which takes about a second, it asks for a minute.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 /// Bounds of the time between two requests while the service throttles.
 const GAP_MIN: Duration = Duration::from_millis(2);
 const GAP_MAX: Duration = Duration::from_millis(250);
@@ -266,7 +266,7 @@ impl Received {
             let wait = Duration::from_secs(header(&self.headers, RETRY_AFTER.as_str()).parse().unwrap_or(0));
             let reason =
                 code.map_or_else(|| format!("HTTP {status}"), |_| reason(&std::io::Error::other(text.to_string())));
-            return Err(Transient { reason, throttled: is_throttled.then_some(wait.min(RETRY_AFTER_MAX)) });
+            return Err(Transient { reason, throttled: is_throttled.then_some(wait.min(RETRY_DELAY_MAX)) });
         }
         if self.is_web_page(method) || (status == StatusCode::NOT_FOUND && code.is_none() && *method != Method::HEAD) {
             let reason = format!("HTTP {status}, but not from an S3 service; check the endpoint and any proxy");
@@ -299,6 +299,16 @@ impl HttpService for Link {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_retry_after_does_not_stall_backups() {
+        let seconds_waited = |asked: &str| {
+            let mut response = Received { status: StatusCode::SERVICE_UNAVAILABLE, ..Received::default() };
+            response.headers.insert(RETRY_AFTER, asked.parse().unwrap());
+            response.check(&Method::PUT).unwrap_err().throttled.unwrap().as_secs()
+        };
+        assert_eq!(["1", "60"].map(seconds_waited), [1, 10]);
+    }
 
     #[test]
     fn a_web_page_does_not_acknowledge_an_upload() {
