@@ -24,6 +24,7 @@ PRODUCE, METADATA, FIND_COORDINATOR, JOIN_GROUP, SASL_HANDSHAKE, API_VERSIONS, S
     36,
 )
 INT_MAX = struct.pack(">i", 2**31 - 1)
+RECORD = b"\x0e\0\0\0\x01\x02a\0"
 
 
 def string(text):
@@ -52,8 +53,8 @@ def assert_closes(connection, data):
         assert connection.recv(1) == b""
 
 
-def batch(records, codec=0, count=1):
-    checked = struct.pack(">hiqqqhii", codec, count - 1, 0, 0, -1, -1, -1, count) + records
+def batch(records, codec=0, count=1, producer=(-1, -1, -1)):
+    checked = struct.pack(">hiqqqhii", codec, count - 1, 0, 0, *producer, count) + records
     return bytes(8) + sized(struct.pack(">ibI", -1, 2, calc_crc32c(checked)) + checked)
 
 
@@ -96,27 +97,48 @@ def test_metadata_and_large_frames_need_authentication(dial):
     assert_closes(dial(), struct.pack(">i", 1_000_000))
 
 
-def test_bad_batches_and_a_compression_bomb_are_refused(kafka, brokers, dial, name):
+@pytest.fixture
+def leader(kafka, name):
+    """Creates a topic with one record. With one replica, its leader cannot change."""
+    result(kafka.admin.create_topics([NewTopic(name, 1, 1)]))
+    kafka.write(name, b"first")
+    [leader] = kafka.admin.list_topics(name, TIMEOUT).topics[name].partitions[0].replicas
+    return leader
+
+
+@pytest.fixture
+def produce(brokers, dial, name, leader):
     def produce(records):
         body = struct.pack(">hhii", -1, -1, 30_000, 1) + string(name) + struct.pack(">ii", 1, 0) + sized(records)
         return struct.unpack_from(">hq", call(connection, PRODUCE, 3, body), 14 + len(name))
 
+    connection = dial(brokers.token, leader)
+    return produce
+
+
+def test_a_gap_is_reported_only_if_the_retry_does_not_fill_it(produce):
+    def send(*sequences):
+        return [produce(batch(RECORD, producer=(9, 0, sequence))) for sequence in sequences]
+
+    retry, gap = (KafkaError.NOT_ENOUGH_REPLICAS, -1), (KafkaError.OUT_OF_ORDER_SEQUENCE_NUMBER, -1)
+    assert send(1) == [(KafkaError.UNKNOWN_PRODUCER_ID, -1)]
+    assert send(0, 2, 3) == [(0, 1), retry, retry]
+    assert send(0, 1, 2, 3) == [(0, 1), (0, 2), (0, 3), (0, 4)]
+    assert send(5, 6, 5, 6) == [retry, retry, gap, gap]
+
+
+def test_bad_batches_and_a_compression_bomb_are_refused(brokers, leader, produce):
     def peak_size():
         status = Path(f"/proc/{brokers.nodes[leader - 1].pid}/status").read_text()
         return int(re.search(r"VmHWM:\s*(\d+)", status)[1]) << 10
 
-    # With one replica, the leader cannot change.
-    result(kafka.admin.create_topics([NewTopic(name, 1, 1)]))
-    kafka.write(name, b"first")
-    [leader] = kafka.admin.list_topics(name, TIMEOUT).topics[name].partitions[0].replicas
-    connection, before = dial(brokers.token, leader), peak_size()
-    record = b"\x0e\0\0\0\x01\x02a\0"
+    before = peak_size()
     assert produce(batch(gzip.compress(bytes(8 << 20)) * 64, codec=1)) == (KafkaError.MSG_SIZE_TOO_LARGE, -1)
-    for bad in batch(record)[:-2] + b"b\0", batch(record[:-1]), batch(record, count=2**31 - 1), batch(record, codec=4):
+    for bad in batch(RECORD)[:-2] + b"b\0", batch(RECORD[:-1]), batch(RECORD, count=2**31 - 1), batch(RECORD, codec=4):
         code, offset = produce(bad)
         assert code > 0 and offset == -1
     assert peak_size() - before < 64 << 20
-    assert produce(batch(record)) == (0, 1)
+    assert produce(batch(RECORD)) == (0, 1)
 
 
 def test_a_group_without_topics_needs_its_own_permission(brokers, dial, group):

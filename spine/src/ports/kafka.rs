@@ -7,6 +7,7 @@
 //!   client.rs      an authenticated client, and dispatch     share.rs     share group members
 //!   errors.rs      native errors as Kafka's codes            work.rs      their jobs
 //!   cluster.rs     brokers, leaders and coordinators         topics.rs    administration     settings.rs topic settings
+//!   gaps.rs        when a gap in sequences is reported
 //! ```
 
 mod client;
@@ -15,6 +16,7 @@ mod connection;
 mod errors;
 mod fetch;
 mod frames;
+mod gaps;
 mod groups;
 mod offsets;
 mod produce;

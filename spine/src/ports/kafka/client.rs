@@ -13,7 +13,7 @@ use arqon_kafka::{
 use arqon_proto::{Session, limits, wire};
 use prost::Message;
 
-use super::{KafkaPort, connection::Reply, frames::End, produce, work::ShareSession};
+use super::{KafkaPort, connection::Reply, frames::End, gaps::Gaps, produce, work::ShareSession};
 use crate::{
     api::{Api, Credentials},
     audit::Origin,
@@ -33,8 +33,7 @@ pub(super) struct Client {
     pub credentials: Credentials,
     pub quota: ClientQuota,
     pub share: Share,
-    /// The partitions, by Raft group, in which the first batch of a producer has failed.
-    pub failed_starts: Mutex<BTreeSet<u64>>,
+    pub gaps: Mutex<Gaps>,
     /// The group and the topics for which a commit without membership has been audited.
     pub audited_commits: Mutex<(String, BTreeSet<String>)>,
     pub share_session: Mutex<Option<ShareSession>>,
@@ -56,7 +55,7 @@ impl Client {
             router: port.clients.router.clone(),
             share: Share::new(port.clients.budget.clone()),
             credentials: Credentials::new(session),
-            failed_starts: Mutex::default(),
+            gaps: Mutex::default(),
             audited_commits: Mutex::default(),
             share_session: Mutex::default(),
             port,

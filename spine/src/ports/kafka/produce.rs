@@ -15,7 +15,7 @@ use tokio::{
 use super::{client::Client, connection::Reply, errors::of_produce, frames::End, lock, random_id};
 use crate::{
     api::authorize,
-    error::{Error, ErrorKind, bad_batch, invalid},
+    error::{Error, ErrorKind, bad_batch, error, invalid},
     metadata::Topic,
     panics::catch_panic,
     ports::client::requests::REQUEST_OVERHEAD_SIZE,
@@ -53,8 +53,8 @@ struct Usage {
 /// One batch on its way to the log.
 struct Write {
     group: u64,
-    /// Whether it is the first of its producer and epoch.
-    is_first: bool,
+    /// Of its first record, if the producer is idempotent.
+    sequence: Option<u64>,
     log_start: u64,
     /// Gives its base offset, if it has one.
     task: Result<JoinHandle<Result<Option<u64>, Error>>, Error>,
@@ -120,7 +120,8 @@ impl Client {
         let (group, log_start) = (partition.group_id().0, partition.log_start().0);
 
         if usage.converted_size >= limits::KAFKA_PRODUCE_SIZE_MAX {
-            return Err(Code::NotEnoughReplicas.because("the request decompresses to too much; send this batch again"));
+            let cause = error(ErrorKind::Overloaded, "the request decompresses to too much; send this batch again");
+            return Ok(Write { group, sequence: None, log_start, task: Err(cause) });
         }
         let size_max = IncomingBatch::converted_size_max(&sent.records);
         let memory = self.share.received(size_max + REQUEST_OVERHEAD_SIZE).await;
@@ -133,7 +134,7 @@ impl Client {
             producer.base_sequence =
                 widen_sequence(producer.base_sequence, partition.next_sequence(&producer.id, producer.epoch));
         }
-        let is_first = incoming.producer.is_some_and(|producer| producer.base_sequence == 0);
+        let sequence = incoming.producer.map(|producer| producer.base_sequence);
         let mut batch =
             incoming.convert(event_type, incoming.producer.map_or_else(|| random_id() as u64, |_| group))?;
         usage.converted_size -= size_max.saturating_sub(batch.records.len());
@@ -175,13 +176,13 @@ impl Client {
             let delay = Duration::from_millis((*retry_after_ms).into()).min(THROTTLE_REPORTED_MAX);
             usage.throttled_until = usage.throttled_until.max(Some(Instant::now() + delay));
         }
-        Ok(Write { group, is_first, log_start, task })
+        Ok(Write { group, sequence, log_start, task })
     }
 
     /// Waits for the outcome of a write. It is called in request order.
     async fn finish(&self, index: u32, write: Result<Write, Refusal>, deadline: Instant) -> ProducedPartition {
         let failed = |Refusal { code, message }| ProducedPartition { index, code, message, ..Default::default() };
-        let Write { group, is_first, log_start, task } = match write {
+        let Write { group, sequence, log_start, task } = match write {
             Ok(write) => write,
             Err(refusal) => return failed(refusal),
         };
@@ -189,7 +190,7 @@ impl Client {
             Ok(task) => timeout_at(deadline, task).await.ok().and_then(Result::ok),
             Err(cause) => Some(Err(cause)),
         };
-        let mut produced = match outcome {
+        let produced = match outcome {
             Some(Ok(offset)) => {
                 ProducedPartition { index, base_offset: offset.map_or(-1, |it| it as i64), ..Default::default() }
             }
@@ -199,15 +200,8 @@ impl Client {
             }
             None => failed(Code::RequestTimedOut.because("the batch was not committed in time; it may still be")),
         };
-        let mut failed_starts = lock(&self.failed_starts);
-        match produced.code {
-            Code::None => _ = failed_starts.remove(&group),
-            _ if is_first => _ = failed_starts.insert(group),
-            // The producer has not expired: it is about to resend an earlier batch. librdkafka would give up for good.
-            Code::UnknownProducerId if failed_starts.contains(&group) => produced.code = Code::OutOfOrderSequenceNumber,
-            _ => {}
-        }
-        ProducedPartition { log_start: log_start as i64, ..produced }
+        let code = lock(&self.gaps).response(group, sequence, produced.code);
+        ProducedPartition { code, log_start: log_start as i64, ..produced }
     }
 }
 
