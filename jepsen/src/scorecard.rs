@@ -402,9 +402,9 @@ pub struct ScorecardArgs {
     /// The ledger that `soak` writes
     #[arg(long, value_name = "FILE", default_value = ledger::DEFAULT_PATH)]
     ledger: PathBuf,
-    /// Show the commit with this prefix [default: that of the last run]
+    /// Only include commits with this prefix, and show the last of them; can be repeated [default: all]
     #[arg(long, value_name = "COMMIT")]
-    commit: Option<String>,
+    commit: Vec<String>,
 }
 
 /// Renders the results page for a ledger.
@@ -416,12 +416,12 @@ pub fn scorecard(args: &ScorecardArgs) -> Result<String, String> {
         return Err(format!("--ledger {}: no such file", args.ledger.display()));
     }
     let mut entries = ledger::read(&args.ledger)?;
-    if let Some(prefix) = &args.commit {
-        entries.retain(|entry| entry.commit.starts_with(prefix.as_str()));
-        if entries.is_empty() {
-            return Err(format!("--commit {prefix}: {} has no run for this commit", args.ledger.display()));
-        }
+    if let Some(unknown) =
+        args.commit.iter().find(|begin| !entries.iter().any(|entry| entry.commit.starts_with(begin.as_str())))
+    {
+        return Err(format!("--commit {unknown}: {} has no run for this commit", args.ledger.display()));
     }
+    entries.retain(|entry| args.commit.is_empty() || args.commit.iter().any(|begin| entry.commit.starts_with(begin)));
     Ok(results::page(&entries))
 }
 
