@@ -29,6 +29,8 @@ pub(super) const SIGKILL: i32 = 9;
 pub(crate) struct Exit {
     /// Whether the exit code was 0.
     pub success: bool,
+    /// Whether it stopped with an error message, and not by a signal or a panic.
+    pub reported_error: bool,
     /// The exit status and the last log line.
     pub description: String,
 }
@@ -181,7 +183,9 @@ impl Cluster {
         let Ok(waited) = timeout(limit, child.wait()).await else { return Ok(None) };
         let status = waited.map_err(|error| Error(format!("cannot wait for node {number}: {error}")))?;
         node.child = None;
-        Ok(Some(Exit { success: status.success(), description: format!("ended ({status}): {}", last_line(&node.log)) }))
+        let description = format!("ended ({status}): {}", last_line(&node.log));
+        let reported_error = status.code() == Some(1) && !description.contains("panicked");
+        Ok(Some(Exit { success: status.success(), reported_error, description }))
     }
 
     /// Waits for a node started with [`Cluster::begin`] to become ready.

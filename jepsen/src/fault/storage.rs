@@ -217,6 +217,9 @@ impl Nemesis<'_> {
         self.cluster.disk(node)?.inject_faults(faults).await?;
         self.cluster.begin(node)?;
         let exit = self.cluster.ends(node, BAD_READ_TIME).await?;
+        if let Some(crash) = exit.as_ref().filter(|exit| !exit.reported_error) {
+            self.not_ready(node, crash.description.clone());
+        }
         // The kernel reads ahead and retries, so the disk's counters alone do not show that the node was affected.
         let found = self.cluster.metric(node, "log_damage_found").await.unwrap_or(0.0);
         let counted = self.cluster.disk(node)?.count().await?.unwrap_or_default();
