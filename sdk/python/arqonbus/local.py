@@ -30,7 +30,8 @@ from .client import BusClient
 from .connection import close_all
 from .errors import BusError
 
-EXIT_TIMEOUT = 20
+# `arqon up` gives the Shield and the node 60 s each to stop, and then reports which of them did not.
+EXIT_TIMEOUT = 130
 
 # Stops the bus if the interpreter dies. The kernel's parent-death signal would also fire when the thread that started
 # the bus ends, and a pipe would be held open by forked children.
@@ -167,11 +168,15 @@ class LocalBus:
         self._release()
 
     def close(self) -> None:
-        """Stops the bus, if it is running, and waits for that."""
+        """Stops the bus, if it is running, and waits for that. If it hangs, kills it and raises `TimeoutExpired`."""
         if self not in _running:
             return
         self._process.terminate()
-        self._process.wait(EXIT_TIMEOUT)
+        try:
+            self._process.wait(EXIT_TIMEOUT)
+        except subprocess.TimeoutExpired:
+            self.kill()
+            raise
         if errors := self._release():
             logging.getLogger("arqonbus").warning("the local bus reported: %s", errors)
 

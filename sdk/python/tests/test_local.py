@@ -31,6 +31,18 @@ def descendants(pid: int) -> list[int]:
     return found
 
 
+def test_close_kills_a_bus_that_does_not_stop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    local = LocalBus(tmp_path)
+    for pid in local.info["pids"]:
+        os.kill(pid, signal.SIGSTOP)
+    with monkeypatch.context() as patch, pytest.raises(subprocess.TimeoutExpired):
+        patch.setattr("arqonbus.local.EXIT_TIMEOUT", 0.1)
+        local.close()
+    # A process that is left would still hold the directory's lock or a port.
+    with LocalBus(tmp_path) as restarted:
+        assert restarted.url == local.url
+
+
 def test_commands_run_against_this_bus(local_bus: LocalBus, topic: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("ARQON_TOKEN", "of-another-bus")
     monkeypatch.setenv("ARQON_CA", "of-another-bus.pem")
