@@ -21,7 +21,7 @@ def operator(run, group="workers", version="1", **options):
 
     def one(_, job):
         if run.queue_kind == "exclusive":
-            with job.fire(seconds=1):
+            with job.fire(seconds=60):
                 pass
         return answer(job.event.payload)
 

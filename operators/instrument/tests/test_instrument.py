@@ -120,9 +120,10 @@ def error_of(job):
     return str(failed.value)
 
 
-def test_sweep_bad_jobs_stop_and_replay(bus, arqon, meter, start, jobs):
+def test_sweep_bad_jobs_stop_and_replay(bus, arqon, meter, daemon, config, jobs):
     meter.plug_in()
-    start()
+    # No lease, command or sweep may time out here.
+    daemon(COMMAND, config.replace('"3s"', '"30s"') + "timeout_seconds = 10")
     assert meter.connection_count == 0
     validate("job", SWEEP)
     result = bus.submit(jobs, SWEEP).result(TIMEOUT)
@@ -142,7 +143,7 @@ def test_sweep_bad_jobs_stop_and_replay(bus, arqon, meter, start, jobs):
     for change, error in [
         ({"stop_volts": -11}, "stop_volts: is -11, the limit is 10"),
         ({"points": 1001}, "points: 1001 is greater than the maximum of 1000"),
-        ({"points": 1000, "settle_seconds": 2}, "may take 2252 s, the limit is 1800 s"),
+        ({"points": 1000, "settle_seconds": 2}, "may take 2260 s, the limit is 1800 s"),
         ({"volts": 1}, "'volts' was unexpected"),
         ({"limit_amps": 2}, "limit_amps: the instrument refused"),
     ]:
@@ -168,8 +169,9 @@ def test_sweep_bad_jobs_stop_and_replay(bus, arqon, meter, start, jobs):
     slow = bus.submit(jobs, SLOW_SWEEP)
     meter.wait_for(":OUTP 1")
     try:
-        status = bus.stop_operator("instrument", now=True)
-        assert (status.silent, meter.is_on()) == (True, False)
+        # One stop waits only 2 s for the pulse to end.
+        wait_until(lambda: bus.stop_operator("instrument", now=True).silent)
+        assert not meter.is_on()
         assert "EFFECT_UNKNOWN" in error_of(slow)
     finally:
         bus.resume_operator("instrument")

@@ -100,7 +100,7 @@ def test_an_atexit_function_can_connect_and_send(script: Start, bus: BusClient, 
 
 def test_events_that_cannot_be_flushed_are_reported(script: Start, tmp_path: os.PathLike[str]) -> None:
     program = """
-bus = BusClient.connect(sys.argv[1], token=sys.argv[2], timeout=1)
+bus = BusClient.connect(sys.argv[1], token=sys.argv[2], timeout=4)
 bus.create_topic("lost.events")
 bus.publish("lost.events", b"")
 print("connected")

@@ -50,7 +50,8 @@ def test_job_of_a_recreated_queue_gets_its_own_result(local_bus: LocalBus, bus: 
 
 def test_job_options_are_applied(bus: BusClient, jobs: str) -> None:
     soon = datetime.now(UTC) + timedelta(seconds=1.5)
-    bus.submit(jobs, b"scheduled", at=soon)
+    # With the lowest priority it comes last even if it is due before the worker starts.
+    bus.submit(jobs, b"scheduled", at=soon, priority=-9)
     bus.submit(jobs, b"low", priority=-5)
     bus.submit(jobs, b"high", priority=5)
     first = bus.submit(jobs, b"named", job_id="job-1")
@@ -65,9 +66,9 @@ def test_job_options_are_applied(bus: BusClient, jobs: str) -> None:
             done.append(job.payload)
             job.ack()
             if job.payload == b"scheduled":
+                assert datetime.now(UTC) >= soon
                 break
     assert done == [b"high", b"named", b"low", b"scheduled"]
-    assert datetime.now(UTC) >= soon
     with pytest.raises(JobFailed, match="EXPIRED"):
         late.result()
     with pytest.raises(Invalid, match="priority"):
@@ -214,11 +215,14 @@ def test_many_small_jobs_are_taken_and_acknowledged_together(bus: BusClient, job
     bus.publish_many(jobs, [str(number) for number in range(500)])
     done: list[int] = []
     with bus.worker(jobs, parallelism=200) as worker:
-        while taken := worker.next_many(200, timeout=1):
+        while len(done) < 500:
+            taken = worker.next_many(200, timeout=30)
+            assert taken
             assert Job.ack_all(taken) == []
             assert all(job.is_settled for job in taken)
             done += [int(job.payload) for job in taken]
-        assert Job.ack_all(taken) == []
+        assert worker.next_many(200, timeout=1) == []
+        assert Job.ack_all([]) == []
     assert sorted(done) == list(range(500))
 
 

@@ -31,15 +31,15 @@ def descendants(pid: int) -> list[int]:
     return found
 
 
-def test_close_kills_a_bus_that_does_not_stop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    local = LocalBus(tmp_path)
+def test_close_kills_a_bus_that_does_not_stop(cluster_data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    local = LocalBus(cluster_data)
     for pid in local.info["pids"]:
         os.kill(pid, signal.SIGSTOP)
     with monkeypatch.context() as patch, pytest.raises(subprocess.TimeoutExpired):
         patch.setattr("arqonbus.local.EXIT_TIMEOUT", 0.1)
         local.close()
     # A process that is left would still hold the directory's lock or a port.
-    with LocalBus(tmp_path) as restarted:
+    with LocalBus(cluster_data) as restarted:
         assert restarted.url == local.url
 
 

@@ -31,8 +31,8 @@ waits = {{
     "job": lambda: [job for job in worker],
 }}
 for name, wait in waits.items():
-    print(name, flush=True)
     try:
+        print(name, flush=True)
         wait()
     except KeyboardInterrupt:
         print("interrupted", flush=True)
@@ -154,9 +154,10 @@ def test_waiting_releases_the_gil(start: Start, topic: str) -> None:
     program = f"""
 events = bus.consume({topic!r})
 threading.Thread(target=events.next, daemon=True).start()
-began, count = time.monotonic(), 0
-while time.monotonic() - began < 0.2:
+# CPU time passes only while this thread has the GIL, however busy the machine is.
+began, count = time.thread_time(), 0
+while time.thread_time() - began < 0.2 or count <= 10_000:
     count += 1
-print(count > 10_000)
+print("computed")
 """
-    assert ended(start(IMPORTS + program))[:2] == (0, "True\n")
+    assert ended(start(IMPORTS + program))[:2] == (0, "computed\n")

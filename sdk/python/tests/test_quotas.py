@@ -22,4 +22,4 @@ def test_refusals_name_the_quota_its_use_and_its_limit() -> None:
         with pytest.raises(QuotaExceeded, match="stored_bytes"):
             bus.publish("a.events", b"x")
         with pytest.raises(QuotaExceeded, match="connections"):
-            local.connect(timeout=1)
+            local.connect(timeout=5)

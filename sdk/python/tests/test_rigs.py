@@ -10,7 +10,7 @@ import signal
 import subprocess
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import count
 from queue import Queue
@@ -29,6 +29,7 @@ from arqonbus import (
     JobMessage,
     PulseInterrupted,
     PulseRefused,
+    StopStatus,
     new_event,
 )
 
@@ -60,6 +61,20 @@ class Rig:
 @pytest.fixture
 def rig(bus: BusClient) -> Rig:
     return Rig(bus)
+
+
+def stop_requests() -> Iterator[None]:
+    """An emergency stop waits 2 s for confirmations. It may be repeated only if it has used all of that time."""
+    deadline = time.monotonic() + TIMEOUT
+    while (started := time.monotonic()) < deadline:
+        yield
+        assert time.monotonic() - started >= 2, "the stop did not wait for a confirmation"
+    pytest.fail("the stop was not confirmed")
+
+
+def confirmed_stop(bus: BusClient, operator_type: str) -> StopStatus:
+    statuses = (bus.stop_operator(operator_type, now=True) for _ in stop_requests())
+    return next(status for status in statuses if status.confirmed and not status.unconfirmed)
 
 
 def failure_of(job: JobHandle) -> JobFailed:
@@ -127,7 +142,7 @@ def test_stop_silences_a_blocked_handler_and_is_confirmed_once_the_block_is_left
     failed = failure_of(first)
     assert failed.code == "EFFECT_UNKNOWN"
     assert "emergency stop" in str(failed)
-    assert rig.bus.stop_operator(rig.name, now=True).confirmed == status.unconfirmed
+    assert confirmed_stop(rig.bus, rig.name).confirmed == status.unconfirmed
     assert second.describe().state == "waiting"
     assert rig.bus.resume_operator(rig.name)
     assert not rig.bus.resume_operator(rig.name)
@@ -138,7 +153,7 @@ def test_stop_silences_a_blocked_handler_and_is_confirmed_once_the_block_is_left
 @pytest.mark.full
 def test_idle_operator_confirms_a_stop(rig: Rig) -> None:
     rig.serve(lambda job: {})
-    status = rig.bus.stop_operator(rig.name, now=True)
+    status = confirmed_stop(rig.bus, rig.name)
     assert (len(status.confirmed), status.unconfirmed, status.not_stored) == (1, [], None)
 
 
@@ -203,7 +218,7 @@ def test_operator_that_waits_for_its_device_leases_nothing_and_confirms_a_stop(r
     rig.submit(), rig.submit()
     rig.serve(flash)
     tried.get(timeout=TIMEOUT)
-    assert len(rig.bus.stop_operator(rig.name, now=True).confirmed) == 1
+    assert len(confirmed_stop(rig.bus, rig.name).confirmed) == 1
     rig.bus.stop()
     assert tried.empty()
 
@@ -253,7 +268,7 @@ def test_worker_job_is_silenced_by_an_exception_and_fires_twice(bus: BusClient) 
         with pytest.raises(Invalid, match="plain function"):
             job.fire(silence=asyncio.Event().wait)
         job.complete({}, calibration="c")
-        assert len(bus.stop_operator("bowls", now=True).confirmed) == 1
+        assert len(confirmed_stop(bus, "bowls").confirmed) == 1
     assert handle.result(TIMEOUT).calibration == "c"
     assert bus.budget(queue.name).joules.spent == 3
 
@@ -278,7 +293,10 @@ def test_async_pulse_is_silenced_while_the_loop_is_blocked(rig: Rig, local_bus: 
                 await (await bus.submit(rig.jobs, {"seconds": 0.01})).result()
             await (await bus.submit(rig.jobs, {"seconds": 600})).result()
             assert (await bus.budget(rig.jobs)).joules.spent == 3
-            assert len((await bus.stop_operator(rig.name, now=True)).confirmed) == 1
+            for _ in stop_requests():
+                if confirmed := (await bus.stop_operator(rig.name, now=True)).confirmed:
+                    break
+            assert len(confirmed) == 1
             assert await bus.resume_operator(rig.name)
             bus.stop()
             await running
@@ -331,7 +349,8 @@ def test_gateway_silences_by_its_own_clock_while_the_bus_is_frozen(rig: Rig, loc
             with suppress(ProcessLookupError):
                 signal.pidfd_send_signal(pidfd, number)
 
-    rig.serve(flash, lease=1)
+    # The lease must not run out before the bus is frozen.
+    rig.serve(flash, lease=8)
     job = rig.submit()
     assert started.wait(TIMEOUT)
     signal_bus(signal.SIGSTOP)

@@ -102,7 +102,9 @@ def test_hook_runs_again_if_the_block_can_have_overtaken_it(bench: Bench, owner:
         is_off.clear()
         pulse.used(joules=48)
     job.ack()
-    assert bench.is_silent() and is_off.is_set()
+    # One stop waits only 2 s for the hook.
+    wait_until(bench.is_silent)
+    assert is_off.is_set()
     assert bench.bus.budget(bench.jobs).joules.spent == 48
     assert not pulse.holds_rig
 

@@ -11,11 +11,13 @@ from arqonbus.testing import LocalBus
 Handler = Callable[[AsyncBusClient, AsyncJobMessage], Awaitable[object]]
 
 
-async def while_serving(local_bus: LocalBus, jobs: str, handler: Handler, work: Callable[[], object]) -> None:
+async def while_serving(
+    local_bus: LocalBus, jobs: str, handler: Handler, work: Callable[[], object], job_timeout: float = 60
+) -> None:
     """Runs `work` in a thread while `handler` serves the queue."""
     async with await AsyncBusClient.connect(local_bus.url, token=local_bus.token) as bus:
         await bus.register_operator("test-1", resource_limits={"max_parallel_jobs": 20})
-        bus.subscribe(jobs, handler, job_timeout=1.0)
+        bus.subscribe(jobs, handler, job_timeout=job_timeout)
         running = asyncio.create_task(bus.run_forever())
         await asyncio.to_thread(work)
         bus.stop()
@@ -40,8 +42,6 @@ def test_async_handlers_settle_jobs_like_sync_handlers(bus: BusClient, jobs: str
                 raise ValueError("no")
             case "retry" if job.attempt == 1:
                 raise Retry(0)
-            case "sleep":
-                await asyncio.sleep(60)
         return {"attempt": job.attempt}
 
     async def complete(job: AsyncJobMessage) -> None:
@@ -55,13 +55,25 @@ def test_async_handlers_settle_jobs_like_sync_handlers(bus: BusClient, jobs: str
             "retry": {"attempt": 2},
         }.items():
             assert bus.submit(jobs, {"does": does}).result(timeout=30).json() == result
-        for does, error in {"raise": "ValueError: no", "sleep": "did not end within 1 s"}.items():
-            with pytest.raises(JobFailed, match=error):
-                bus.submit(jobs, {"does": does}).result(timeout=30)
+        with pytest.raises(JobFailed, match="ValueError: no"):
+            bus.submit(jobs, {"does": "raise"}).result(timeout=30)
         with pytest.raises(JobFailed, match="not a JSON object"):
             bus.submit(jobs, b"1").result(timeout=30)
 
     asyncio.run(while_serving(local_bus, jobs, handle, check))
+
+
+def test_operator_continues_after_an_async_handler_times_out(bus: BusClient, jobs: str, local_bus: LocalBus) -> None:
+    async def handle(_: AsyncBusClient, __: AsyncJobMessage) -> None:
+        await asyncio.Event().wait()
+
+    def check() -> None:
+        for payload, error in {b"{}": "did not end within 4 s", b"1": "not a JSON object"}.items():
+            with pytest.raises(JobFailed, match=error):
+                bus.submit(jobs, payload).result(timeout=30)
+
+    # The timeout is also how long the loop may take to cancel the handler.
+    asyncio.run(while_serving(local_bus, jobs, handle, check, job_timeout=4))
 
 
 def test_async_handlers_run_concurrently(bus: BusClient, jobs: str, local_bus: LocalBus) -> None:

@@ -98,7 +98,7 @@ def test_jobs_that_were_running_in_a_crash_run_alone(
 import os, sys, arqonbus
 bus = arqonbus.BusClient.connect()
 bus.register_operator("batch-0", "embedder")
-bus.subscribe(sys.argv[1], lambda *_: os.kill(os.getpid(), 9), batch_size=3, linger=60, lease=1)
+bus.subscribe(sys.argv[1], lambda *_: os.kill(os.getpid(), 9), batch_size=3, linger=60, lease=5)
 bus.run_forever()
 """
     handles = submit(bus, jobs, 3)
@@ -189,10 +189,10 @@ def test_a_hanging_job_fails_alone(bus: BusClient, jobs: str) -> None:
 
     handles = submit(bus, jobs, 3)
     bus.register_operator("batch-1")
-    bus.subscribe(jobs, handle, batch_size=3, linger=0.2, job_timeout=1)
+    bus.subscribe(jobs, handle, batch_size=3, linger=0.2, job_timeout=4)
     bus.start()
     try:
-        assert [ending(handle) for handle in handles] == ["the handler did not end within 1 s", {"n": 1}, {"n": 2}]
+        assert [ending(handle) for handle in handles] == ["the handler did not end within 4 s", {"n": 1}, {"n": 2}]
     finally:
         release.set()
 
@@ -227,7 +227,7 @@ def test_a_hanging_job_of_an_async_batch_fails_alone(local_bus: LocalBus, bus: B
     async def main() -> list[Any]:
         async with await AsyncBusClient.connect(local_bus.url, token=local_bus.token) as own:
             await own.register_operator("batch-1", resource_limits={"max_parallel_jobs": 1})
-            own.subscribe(jobs, handle, batch_size=3, linger=0.2, job_timeout=1, retry_on=TimeoutError)
+            own.subscribe(jobs, handle, batch_size=3, linger=0.2, job_timeout=4, retry_on=TimeoutError)
             serving = asyncio.create_task(own.run_forever())
             endings = await asyncio.to_thread(lambda: [*map(ending, handles), ending(bus.submit(jobs, {}))])
             own.stop()

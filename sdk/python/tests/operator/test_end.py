@@ -111,7 +111,8 @@ def test_handler_that_returns_late_does_not_exit_the_process(bus: BusClient, job
 
     with local_bus.connect() as own:
         own.register_operator("test-1")
-        own.subscribe(jobs, handle, job_timeout=1)
+        # The timeout is also the grace period, in which this thread must see the result and release the handler.
+        own.subscribe(jobs, handle, job_timeout=5)
         own.start()
         with pytest.raises(JobFailed):
             bus.submit(jobs, {"late": True}).result(timeout=30)
@@ -231,6 +232,8 @@ def test_background_operator_continues_after_a_stuck_handler(
         own.register_operator("test-1", resource_limits={"max_parallel_jobs": slot_count})
         own.subscribe(jobs, handle, job_timeout=0.2)
         own.start()
+        # This takes effect at the restart, so only the hanging job has the short timeout.
+        own.subscribe(jobs, handle, job_timeout=60)
         with pytest.raises(JobFailed, match="did not end"):
             bus.submit(jobs, {"hangs": True}).result(timeout=30)
         assert has_logged.wait(30)

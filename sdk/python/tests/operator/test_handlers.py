@@ -23,8 +23,8 @@ def serve(local_bus: LocalBus, jobs: str) -> Iterator[Serve]:
     """Starts an operator with the given handler on the test's queue."""
     with local_bus.connect() as bus:
 
-        def begin(handler: Handler, **options: Any) -> BusClient:
-            bus.register_operator("test-1")
+        def begin(handler: Handler, thread_count: int = 4, **options: Any) -> BusClient:
+            bus.register_operator("test-1", resource_limits={"max_parallel_jobs": thread_count})
             bus.subscribe(jobs, handler, **options)
             bus.start()
             return bus
@@ -206,7 +206,8 @@ def test_results_can_be_published_only_while_the_handler_runs(bus: BusClient, jo
         helper.start()
         helper.join()
 
-    serve(handle)
+    # The only thread ends the first job before it starts the second.
+    serve(handle, thread_count=1)
     assert bus.submit(jobs, {}).result().json() == {"from": "another thread"}
     assert bus.submit(jobs, {}).result().json() == {"from": "another thread"}
     own, job = late[0]

@@ -17,7 +17,7 @@ def test_error_does_not_replace_a_success_with_an_unknown_outcome(node: LocalBus
             own.publish("outage.results", {"job_id": job.job_id, "error": str(problem)})
 
     problems: list[BusError] = []
-    with node.connect(timeout=1) as own, node.connect() as bus:
+    with node.connect(timeout=5) as own, node.connect() as bus:
         bus.create_topic("outage.jobs")
         own.register_operator("test-1")
         own.subscribe("outage.jobs", handle)

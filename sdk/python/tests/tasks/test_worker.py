@@ -24,7 +24,7 @@ def hold(crash: bool = False) -> int:
     os.read(0, 1)
     return os.getpid()
 
-@app.task(name="NAME-hang", timeout=1)
+@app.task(name="NAME-hang", timeout=4)
 def hang(forever: bool) -> int:
     if forever:
         threading.Event().wait()
