@@ -8,14 +8,10 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 
-from arqonbus import BusClient
-
-if TYPE_CHECKING:
-    from arqonbus.testing import LocalBus
+from arqonbus import BusClient, LocalBus
 
 pytest_plugins = ["arqonbus.testing"]
 
@@ -28,6 +24,19 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 def pytest_runtest_setup(item: pytest.Item) -> None:
     if item.get_closest_marker("full") and not os.environ.get("ARQON_TEST_FULL"):
         pytest.skip("runs under ./test --full")
+
+
+@pytest.fixture(scope="module")
+def local_bus() -> Iterator[LocalBus]:
+    """A bus for each file. One for the session would collect hundreds of queues, which use CPU even when idle."""
+    with LocalBus() as local:
+        yield local
+
+
+@pytest.fixture(scope="session")
+def mypy_cache(tmp_path_factory: pytest.TempPathFactory) -> str:
+    """Shared, so that mypy analyses the SDK and its dependencies once."""
+    return str(tmp_path_factory.mktemp("mypy"))
 
 
 @pytest.fixture

@@ -3,7 +3,6 @@
 import re
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -39,16 +38,9 @@ def run(program: Path, local: LocalBus) -> tuple[str, str]:
     return ran.stdout, re.sub(r"fit\.jobs/0/2: its handler raised .*\n", "", ran.stderr)
 
 
-@pytest.fixture(scope="module")
-def own_bus() -> Iterator[LocalBus]:
-    """Other tests use some of the same names."""
-    with LocalBus() as local:
-        yield local
-
-
 @pytest.mark.parametrize("page", PAGES)
-def test_the_examples_print_what_the_page_says(own_bus: LocalBus, tmp_path: Path, page: str) -> None:
-    assert run(write_examples(page, tmp_path), own_bus) == ("".join(blocks(page, "text")), "")
+def test_the_examples_print_what_the_page_says(local_bus: LocalBus, tmp_path: Path, page: str) -> None:
+    assert run(write_examples(page, tmp_path), local_bus) == ("".join(blocks(page, "text")), "")
 
 
 def test_the_first_task_runs_on_a_worker(tmp_path: Path) -> None:
@@ -97,8 +89,8 @@ count.submit(1)  # type: ignore[arg-type]
 """
 
 
-def test_examples_type_check(tmp_path: Path) -> None:
+def test_examples_type_check(tmp_path: Path, mypy_cache: str) -> None:
     programs = [write_examples(page, tmp_path) for page in FIRST_PAGES + PAGES] + [tmp_path / "task_types.py"]
     programs[-1].write_text(TYPES)
-    output, errors, code = api.run(["--strict", "--cache-dir", str(tmp_path / "cache"), *map(str, programs)])
+    output, errors, code = api.run(["--strict", "--cache-dir", mypy_cache, *map(str, programs)])
     assert code == 0, output + errors

@@ -151,9 +151,12 @@ def test_a_point_ends_at_its_first_result_or_when_all_groups_have_settled_it(bus
 
 
 def test_thousands_of_jobs_in_flight_each_get_their_result(bus: BusClient, jobs: str) -> None:
-    with squares(bus, jobs):
-        points = bus.map(jobs, numbers(1_500), under_way=1_200)
-        assert [point.json()["square"] for point in points] == [number**2 for number in range(1_500)]
+    # An operator writes results in batches, whereas `squares` waits for two commits per job.
+    bus.register_operator("squares")
+    bus.subscribe(jobs, lambda _, job: {"square": job.payload["number"] ** 2})
+    bus.start()
+    points = bus.map(jobs, numbers(1_500), under_way=1_200)
+    assert [point.json()["square"] for point in points] == [number**2 for number in range(1_500)]
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,9 @@ ROOT = Path(__file__).parents[4]
 PROGRAM = Path(__file__).with_name("genesis_operator_shim.py")
 
 
-def test_guide_examples_run_and_type_check(start: Callable[..., "Popen[str]"], bus: BusClient, tmp_path: Path) -> None:
+def test_guide_examples_run_and_type_check(
+    start: Callable[..., "Popen[str]"], bus: BusClient, tmp_path: Path, mypy_cache: str
+) -> None:
     page = (ROOT / "docs" / "guides" / "operators.md").read_text()
     operator, program = re.findall(r"^```python\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
     (printed,) = re.findall(r"^```text\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
@@ -26,13 +28,13 @@ def test_guide_examples_run_and_type_check(start: Callable[..., "Popen[str]"], b
     for number, example in enumerate((operator, program)):
         file = tmp_path / f"example_{number}.py"
         file.write_text(example)
-        output, errors, code = api.run(["--strict", "--cache-dir", str(tmp_path / "cache"), str(file)])
+        output, errors, code = api.run(["--strict", "--cache-dir", mypy_cache, str(file)])
         assert code == 0, output + errors
 
 
-def test_pre_sdk_program_type_checks(tmp_path: Path) -> None:
+def test_pre_sdk_program_type_checks(mypy_cache: str) -> None:
     """The only strict mypy errors come from the program's own `main`, which has no return type."""
-    output, errors, _ = api.run(["--strict", "--cache-dir", str(tmp_path), "--no-error-summary", str(PROGRAM)])
+    output, errors, _ = api.run(["--strict", "--cache-dir", mypy_cache, "--no-error-summary", str(PROGRAM)])
     found = re.findall(r":(\d+): error: .*\[(.*)\]$", output, re.MULTILINE)
     lines = PROGRAM.read_text().splitlines()
     assert [(lines[int(line) - 1].strip(), code) for line, code in found] == [
