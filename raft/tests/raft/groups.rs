@@ -1,5 +1,7 @@
 //! Three nodes in one process: real logs, real sockets, real openraft.
 
+mod snapshots;
+
 use std::{net::Ipv4Addr, path::Path, sync::Arc, time::Duration};
 
 use arqon_proto::{Batch, BatchKind, NodeId, Offset, RaftIndex, ReplicaId, TlsIdentity, tls_client, tls_server};
@@ -466,53 +468,6 @@ async fn replica_with_a_lost_vote_is_quarantined_and_the_group_continues() {
     cluster.publish(2).await;
     let last = cluster.publish(3).await;
     cluster.converge(last.position.index).await;
-}
-
-/// A replica that was down while the log was trimmed must end up with the same log start and all retained entries.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_behind_the_log_start_gets_everything_that_is_retained() {
-    behind_the_log_start(1).await;
-}
-
-/// The snapshot is sent in chunks.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshot_larger_than_a_frame_is_transferred() {
-    behind_the_log_start(usize::from(crate::support::LARGE) - 32).await;
-}
-
-async fn behind_the_log_start(first: usize) {
-    let mut cluster = Cluster::start(3).await;
-    cluster.publish(first).await;
-    cluster.stop(3).await;
-    let mut middle = None;
-    for payload in 2..=60 {
-        let applied = cluster.publish(payload).await;
-        if payload == 40 {
-            middle = Some(applied.position);
-        }
-    }
-    cluster.trim(middle.unwrap()).await;
-    cluster.restart(3).await;
-    let last = cluster.publish(61).await;
-    cluster.converge(last.position.index).await;
-    cluster.assert_same(Offset(40), last.position.index);
-    for id in 1..=3 {
-        assert_eq!(payloads(&cluster.node(id).group), (41..=61).collect::<Vec<_>>(), "node {id}");
-    }
-    // Check again after a restart from disk.
-    for id in 1..=3 {
-        cluster.stop(id).await;
-    }
-    for id in 1..=3 {
-        cluster.restart(id).await;
-    }
-    let last = cluster.publish(62).await;
-    assert_eq!(last.base_offset, Offset(61));
-    cluster.converge(last.position.index).await;
-    cluster.assert_same(Offset(40), last.position.index);
-    for id in 1..=3 {
-        assert_eq!(payloads(&cluster.node(id).group), (41..=62).collect::<Vec<_>>(), "node {id}");
-    }
 }
 
 /// A node loses its disk and rejoins empty, with a new replica id, after the others have trimmed their logs. It

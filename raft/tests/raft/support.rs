@@ -40,7 +40,8 @@ impl StateMachine for Sizes {
     fn checkpoint(&self) -> Bytes {
         let mut state = self.0.lock().unwrap().clone();
         if state.contains(&LARGE) {
-            state.resize(40 << 20, 0);
+            // `resize` would take a second in a development build.
+            state.append(&mut vec![0; 40 << 20]);
         }
         state.into()
     }
