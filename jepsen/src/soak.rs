@@ -71,7 +71,7 @@ pub struct SoakArgs {
     /// Scripts to run in rotation instead of random faults, comma-separated
     #[arg(
         long, value_name = "LIST", value_delimiter = ',', value_parser = Script::named,
-        conflicts_with_all = ["faults", "workload", "time"]
+        conflicts_with_all = ["faults", "workload", "time", "rate"]
     )]
     script: Vec<Script>,
     /// Faults for every run, as for `run` [default: the least-covered fault, alternating with a mix]
@@ -80,6 +80,9 @@ pub struct SoakArgs {
     /// Workloads for every run, comma-separated [default: all in rotation]
     #[arg(long, value_name = "LIST", value_delimiter = ',', value_enum)]
     workload: Vec<Kind>,
+    /// Operations per second for each workload [default: as for `run`]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    rate: Option<u32>,
     /// Number of nodes: 3 or 5 [default: both in rotation; 3 for scripts]
     #[arg(long, value_name = "N", value_parser = crate::run::parse_nodes)]
     nodes: Option<u32>,
@@ -256,6 +259,7 @@ impl<'a> Soak<'a> {
             .as_ref()
             .filter(|_| plan.upgrades)
             .map(|file| ["--arqon-before".into(), file.into()]);
+        let rate = self.args.rate.map(|rate| ["--rate".into(), rate.to_string().into()]);
         let time = match plan.script {
             Some(_) => SCRIPT_TIMEOUT,
             None if plan.faults == "none" => self.args.twin,
@@ -271,7 +275,7 @@ impl<'a> Soak<'a> {
             time,
             dir: self.args.dir.join(&name),
             arqon: self.args.arqon.clone(),
-            more: before.into_iter().flatten().collect(),
+            more: before.into_iter().chain(rate).flatten().collect(),
             environment: Vec::new(),
         };
         let entry = Entry { commit: self.commit.clone(), ..child::run(&spec).await };
@@ -354,6 +358,7 @@ echo "{\"valid\":true,\"nodes\":3,\"workloads\":[\"$workloads\"],\"acked\":5,\"s
             histories: 1,
             faults: None,
             workload: Vec::new(),
+            rate: None,
             nodes: Some(3),
             seed: Some(100),
             dir: dir.join("runs"),
