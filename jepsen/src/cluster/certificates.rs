@@ -21,6 +21,8 @@ fn issue(dir: &Path, name: &str, hosts: &[String]) -> Result<Vec<u8>, Error> {
     let to_error = |error: rcgen::Error| Error::new(format!("cannot generate certificates: {error}"));
     let mut params = rcgen::CertificateParams::new(Vec::new()).map_err(to_error)?;
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    // OpenSSL takes a certificate with the name of its issuer for a self-signed one.
+    params.distinguished_name.push(rcgen::DnType::CommonName, "arqon-jepsen CA");
     let ca_key = rcgen::KeyPair::generate().map_err(to_error)?;
     let ca = params.self_signed(&ca_key).map_err(to_error)?.pem();
     let issuer = rcgen::Issuer::new(params, ca_key);
