@@ -57,8 +57,9 @@ class TokenCalls:
     def succeed(self, token: str) -> None: ...
     def fail(self, reason: str) -> None: ...
 
-def next_log_lines() -> list[tuple[int, str]]:
-    """Waits for log lines and returns them as (`logging` level, text)."""
+def end_log() -> None: ...
+def next_log_lines() -> tuple[list[tuple[int, str]], bool]:
+    """Waits for log lines and returns them as (`logging` level, text), and whether `end_log` was called."""
 
 def certificate_refusal(pem: bytes, now: int) -> str | None:
     """Why the certificates in `pem` are invalid at `now`, in Unix seconds, if they are."""

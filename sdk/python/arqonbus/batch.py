@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Iterable, Mapping, Sequence
 
 from . import _core, tables
 from ._effects import current_replay
@@ -126,8 +126,7 @@ class WorkerLoop:
             if self._is_blocking:
                 returned = subscription.handler(bus, given)
             else:
-                async with asyncio.timeout(subscription.job_timeout + CANCEL_DELAY):
-                    returned = await subscription.handler(bus, given)
+                returned = await _within(subscription.job_timeout, subscription.handler(bus, given))
             for sweep in executions[0].sweeps:
                 await sweep._finish()
             return results_of(returned, len(executions)) if subscription.batch_size else [returned]
@@ -138,6 +137,17 @@ class WorkerLoop:
         finally:
             current.reset(here)
             current_replay.reset(scope)
+
+
+async def _within(job_timeout: float, call: Awaitable[object]) -> object:
+    """Cancels a handler that has timed out. The exception becomes the job's error if the native timer is late."""
+    try:
+        async with asyncio.timeout(job_timeout + CANCEL_DELAY) as limit:
+            return await call
+    except TimeoutError as problem:
+        if limit.expired():
+            problem.args = (f"the handler did not end within {job_timeout:g} s",)
+        raise
 
 
 class Unstarted(Retry):

@@ -109,9 +109,17 @@ def _start_log_thread() -> None:
 
 
 def _log_lines() -> None:
-    while True:
-        for level, text in _core.next_log_lines():
+    are_last = False
+    while not are_last:
+        lines, are_last = _core.next_log_lines()
+        for level, text in lines:
             logger.log(level, "%s", text)
+
+
+def _flush_log() -> None:
+    if _log_thread is not None and _log_thread.is_alive():
+        _core.end_log()
+        _log_thread.join(EXIT_SECONDS)
 
 
 class Resource(Protocol):
@@ -191,6 +199,7 @@ exit_hooks: list[Callable[[], None]] = []
 
 # `atexit` functions run in reverse order, so these run after `close_all`, even if Ctrl-C interrupts that.
 atexit.register(_core.prepare_finalization)
+atexit.register(_flush_log)
 atexit.register(_core.silence_before_exit)
 
 

@@ -75,7 +75,7 @@ mod _core {
         job::{Job, ack_all},
         join::{JoinedOutcomes, submit_join},
         listing::{FailedJobs, failed_jobs, job_by_id, list_jobs, may_have_fired},
-        log::next_log_lines,
+        log::{end_log, next_log_lines},
         mailbox::{Mailbox, Outcome},
         pending::Pending,
         presence::Presence,

@@ -44,6 +44,8 @@ pub struct Log {
 struct Lines {
     waiting: VecDeque<(u8, String)>,
     lost_count: u64,
+    /// The reader is to end once it has all lines.
+    is_ending: bool,
 }
 
 impl Log {
@@ -56,15 +58,16 @@ impl Log {
         self.notify.notify_one();
     }
 
-    async fn next(&self) -> Vec<(u8, String)> {
+    /// The next lines, and whether they are the last.
+    async fn next(&self) -> (Vec<(u8, String)>, bool) {
         loop {
             let lines = std::mem::take(&mut *self.lines.lock().unwrap_or_else(PoisonError::into_inner));
             let mut waiting = Vec::from(lines.waiting);
             if lines.lost_count > 0 {
                 waiting.push((WARNING, format!("{} log lines were dropped", lines.lost_count)));
             }
-            if !waiting.is_empty() {
-                return waiting;
+            if !waiting.is_empty() || lines.is_ending {
+                return (waiting, lines.is_ending);
             }
             self.notify.notified().await;
         }
@@ -145,7 +148,14 @@ pub fn listen() {
 }
 
 #[pyfunction]
-pub fn next_log_lines(py: Python<'_>) -> Vec<(u8, String)> {
+pub fn next_log_lines(py: Python<'_>) -> (Vec<(u8, String)>, bool) {
     let process = Process::current();
     py.detach(|| process.runtime.block_on(process.log.next()))
+}
+
+#[pyfunction]
+pub fn end_log() {
+    let log = &Process::current().log;
+    log.lines.lock().unwrap_or_else(PoisonError::into_inner).is_ending = true;
+    log.notify.notify_one();
 }

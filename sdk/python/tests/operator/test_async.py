@@ -119,3 +119,17 @@ def test_cancelled_run_requeues_its_jobs(bus: BusClient, jobs: str, local_bus: L
         assert job is not None
         assert job.attempt == 2
         job.ack()
+
+
+def test_a_timeout_is_explained_if_the_event_loop_notices_it_first(
+    bus: BusClient, jobs: str, local_bus: LocalBus, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def handle(_: AsyncBusClient, __: AsyncJobMessage) -> None:
+        await asyncio.Event().wait()
+
+    def check() -> None:
+        with pytest.raises(JobFailed, match="did not end within 60 s"):
+            bus.submit(jobs, {}).result(timeout=30)
+
+    monkeypatch.setattr("arqonbus.batch.CANCEL_DELAY", -60)
+    asyncio.run(while_serving(local_bus, jobs, handle, check, job_timeout=60))

@@ -35,3 +35,19 @@ def test_only_an_unnamed_second_group_is_warned_about(
     _, errors = process.communicate(timeout=60)
     assert process.returncode == 0, errors
     assert errors.count(f"every job of {jobs} will run twice") == (len(arguments) == 1), errors
+
+
+def test_the_exit_waits_for_a_warning(start: Callable[..., "Popen[str]"], bus: BusClient, jobs: str) -> None:
+    slow_log = """
+import logging, threading, time
+def is_logged(record):
+    threading.main_thread().join()
+    time.sleep(0.5)
+    return True
+logging.getLogger("arqonbus").addFilter(is_logged)
+"""
+    bus.submit(jobs, {})
+    with bus.worker(jobs, group="first") as first:
+        next(iter(first)).ack()
+    _, errors = start(slow_log + PROGRAM, jobs, "worker").communicate(timeout=60)
+    assert "will run twice" in errors
