@@ -16,7 +16,7 @@ FIRST_PAGES = ["README.md", "docs/guides/python.md"]
 PAGES = [
     f"docs/guides/python-{name}.md"
     for name in ("celery", "client", "events", "hardware", "history", "jobs", "values", "workflows")
-]
+] + ["docs/guides/streams.md"]
 
 
 def blocks(page: str, kind: str) -> list[str]:
