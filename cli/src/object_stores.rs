@@ -288,7 +288,8 @@ impl ObjectStore for Store {
     }
 }
 
-/// A write to a directory goes to `NAME#NUMBER` first. A failure here only leaves a file for the next sweep.
+/// Deletes the files `NAME#NUMBER`, to which a write goes first, and empty directories, such as those of deleted topics.
+/// A failure here only leaves them for the next sweep.
 fn delete_staged(directory: &Path, time_ms: u64) {
     for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         let name = entry.file_name();
@@ -302,8 +303,33 @@ fn delete_staged(directory: &Path, time_ms: u64) {
         };
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             delete_staged(&entry.path(), time_ms);
+            // This fails unless it is empty. A write creates it again.
+            if is_old() {
+                std::fs::remove_dir(entry.path()).ok();
+            }
         } else if is_staged && is_old() {
             std::fs::remove_file(entry.path()).ok();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn sweep_removes_the_old_empty_directories() {
+        let root = tempfile::tempdir().unwrap();
+        let store = directory(root.path()).unwrap();
+        let put = async |name| store.put(name, Bytes::new(), PutMode::Create).await.unwrap();
+        let existing = || ["partitions/1", "partitions/2"].map(|name| root.path().join(name).exists());
+        put("partitions/1/a").await;
+        put("partitions/2/a").await;
+        store.delete("partitions/2/a").await.unwrap();
+        store.delete_partial_writes(0).await.unwrap();
+        assert_eq!(existing(), [true, true]);
+        store.delete_partial_writes(u64::MAX).await.unwrap();
+        assert_eq!(existing(), [true, false]);
+        put("partitions/2/b").await;
     }
 }
