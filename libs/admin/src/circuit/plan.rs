@@ -75,6 +75,12 @@ impl Change<'_> {
     }
 }
 
+/// An edge that the server has returned with other job options. An older one drops those that it does not know.
+fn with_ignored_options<'a>(sent: &'a [EdgeSpec], response: &ApplyCircuitResponse) -> Option<&'a EdgeSpec> {
+    let returned = response.circuit.as_ref().map_or(&[][..], |circuit| &circuit.edges);
+    sent.iter().find(|sent| returned.iter().any(|edge| edge.name == sent.name && edge.job != sent.job))
+}
+
 /// A change to one circuit that the server has validated.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -100,11 +106,11 @@ impl Plan {
         let dry_run_request = ApplyCircuitRequest { dry_run: true, earlier, ..request.clone() };
         let dry_run_request = control.request(dry_run_request);
         let response = control.client().apply_circuit(dry_run_request).await?.into_inner();
-        let has_job_options = |edges: &[EdgeSpec]| edges.iter().any(|edge| edge.job.is_some());
-        if has_job_options(&request.edges) && !response.circuit.iter().any(|circuit| has_job_options(&circuit.edges)) {
-            return Err(Status::failed_precondition(
-                "the server is too old for job options on edges; upgrade the cluster",
-            ));
+        if let Some(edge) = with_ignored_options(&request.edges, &response) {
+            return Err(Status::failed_precondition(format!(
+                "the server is too old for job options on edge {:?}; upgrade the cluster",
+                edge.name
+            )));
         }
         Ok(Self::from_response(request, response))
     }
@@ -205,6 +211,20 @@ mod tests {
     fn an_edge_with_new_topics_restarts() {
         let text = lines(&[edge("one", "b", "")], &[edge("one", "c", "")]);
         assert!(text.contains("- to: b") && text.contains("+ to: c") && text.contains("restarts from"), "{text}");
+    }
+
+    #[test]
+    fn job_options_that_an_older_server_drops_are_noticed() {
+        use arqon_proto::wire::EdgeJobOptions;
+        let needing = |needs: &str| EdgeSpec {
+            job: Some(EdgeJobOptions { needs: needs.into(), ..Default::default() }),
+            ..edge("one", "b", "")
+        };
+        let is_noticed = |returned| {
+            let circuit = Some(Circuit { edges: vec![returned], ..Default::default() });
+            with_ignored_options(&[needing("gpu")], &ApplyCircuitResponse { circuit, ..Default::default() }).is_some()
+        };
+        assert_eq!([needing("gpu"), needing(""), edge("one", "b", "")].map(is_noticed), [false, true, true]);
     }
 
     #[test]
