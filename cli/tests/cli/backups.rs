@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::composing::{json_of, queues};
 use crate::large_payloads::{large, printed};
-use crate::running::{Cluster, arqon, documents, eventually, fail, succeed};
+use crate::running::{Cluster, arqon, documents, eventually, fail, run, succeed};
 use crate::topics::content;
 
 /// The smallest allowed segment size.
@@ -275,6 +275,23 @@ fn a_directory_holds_the_backup_of_only_one_topic() {
     );
     publish(&cluster, "a.events", 49..60);
     rejected(backup.rejected(&cluster, "a.events", 1), &["a.events/0", "differs from the backup", "--out"]);
+    cluster.stop();
+}
+
+#[test]
+fn the_run_that_converts_a_backup_to_version_5_warns() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, &folder.path().join("bus"));
+    let backup = Backup(folder.path().join("backup"));
+    let version_and_warning = || {
+        let output = run(&mut cluster.arqon(&["topic", "backup", "a.jobs", "--out", &backup.text()]), b"");
+        assert!(output.status.success(), "{output:?}");
+        (backup.manifest()["version"].as_u64(), String::from_utf8_lossy(&output.stderr).contains("format version 5"))
+    };
+    succeed(&mut cluster.arqon(&["topic", "create", "a.jobs"]), b"");
+    assert_eq!(version_and_warning(), (Some(4), false));
+    succeed(&mut cluster.arqon(&["queue", "set", "a.jobs", "--concurrency", "2"]), b"");
+    assert_eq!([version_and_warning(), version_and_warning()], [(Some(5), true), (Some(5), false)]);
     cluster.stop();
 }
 

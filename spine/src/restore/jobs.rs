@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 
 use arqon_proto::{
-    BatchKind, FORMAT_OPEN_PULSES, Header, TopicClass, decode_stamps,
+    BatchKind, Header, TopicClass, decode_stamps,
     wire::{self, JobEnd, JobEndKind, JobScopeState, JobsCommand, Withdrawal, queue_command::Command},
 };
 use prost::Message;
@@ -94,16 +94,10 @@ pub(super) fn settle(
         JobsCommand { pauses: vec![wire::QueuePause { group: String::new(), paused: true }], ..Default::default() };
     apply(state, wire::ControlRecord { rig: vec![release], jobs: Some(jobs), ..Default::default() });
     let (partition, topic) = (&tail.backup.name, &config.name);
-    let pulse = match state.format() >= FORMAT_OPEN_PULSES {
-        true => format!(
-            ". It also has an open pulse, because the hardware may still be on; a gateway's silence hook closes that, or \
-             `arqon queue acknowledge {topic} --reason TEXT`"
-        ),
-        false => String::new(),
-    };
     Ok(Some(format!(
         "{partition}: {ended}. The exclusive queue is paused; check the hardware and what its budget has really spent, then \
-         run `arqon queue resume {topic}`{pulse}"
+         run `arqon queue resume {topic}`. It also has an open pulse, because the hardware may still be on; a gateway's \
+         silence hook closes that, or `arqon queue acknowledge {topic} --reason TEXT`"
     )))
 }
 

@@ -63,6 +63,7 @@ pub async fn backup(client: &Client, options: &BackupOptions, progress: Progress
     let welcome = client.welcome().await?;
     let _lock = existing::lock(dir)?;
     let mut manifest = existing::open(dir, &topic, &welcome)?;
+    let was_older = manifest.finished && manifest.version < VERSION_WITH_REFERENCES;
     manifest.update(&topic, &welcome);
     let settings = TopicSettings::read(client, &topic).await?;
     if settings.schedules.is_some() {
@@ -135,6 +136,11 @@ pub async fn backup(client: &Client, options: &BackupOptions, progress: Progress
     run.manifest.finished = true;
     run.manifest.store(dir)?;
     progress(Progress::PhaseFinished);
+    if was_older && run.manifest.version >= VERSION_WITH_REFERENCES {
+        let warning = "the backup now has format version 5, to hold the topic's settings, artifacts or joins; use arqon \
+                       0.4.0 or later to restore or continue it, also on an older cluster";
+        progress(Progress::Warning(warning.to_owned()));
+    }
     run.downloads.lost.retain(|name| !run.manifest.artifacts.contains(&name.sha256()));
     if let Some(name) = run.downloads.lost.iter().next() {
         let count = run.downloads.lost.len();
