@@ -44,6 +44,7 @@ impl PolicyApi {
     ) -> Result<wire::AddPolicyResponse, Error> {
         authorize(session, &request)?;
         let given = request.policy.ok_or_else(|| invalid("policy", "the policy is missing"))?;
+        self.router.metadata.require_bootstrapped().await?;
         self.router.metadata.published().state.require_format(FORMAT_POLICIES)?;
         let too_large =
             || invalid("module", format!("the module exceeds the limit of {} bytes", limits::POLICY_MODULE_SIZE_MAX));

@@ -36,6 +36,7 @@ impl TokenApi {
     /// AUTHORIZATION_DENIED, or an error from the metadata group: OVERLOADED if the revocation list is full.
     pub(crate) async fn revoke(&self, session: &Session, request: wire::RevokeTokensRequest) -> Result<Revoked, Error> {
         authorize(session, &request)?;
+        self.router.metadata.require_bootstrapped().await?;
         let (now_ms, now) = (self.health.now_ms(), self.health.now_seconds());
         let longest = now + REVOCATION_SECONDS_MAX;
         let revocation = wire::Revocation {

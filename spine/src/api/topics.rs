@@ -337,6 +337,7 @@ impl TopicApi {
     /// A slow leader election is not an error.
     async fn create_topic(&self, config: wire::TopicConfig) -> Result<Arc<Topic>, Error> {
         let (tenant, name) = (config.tenant.clone(), config.name.clone());
+        self.router.metadata.require_bootstrapped().await?;
         if config.compaction.is_some() {
             self.router.metadata.refresh().await;
             self.router.metadata.published().state.require_format(arqon_proto::FORMAT_COMPACTION)?;

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     clock,
-    error::{Error, ErrorKind, error},
+    error::{Error, ErrorKind, error, starting},
     peer::{
         Numbers, Opaque, call, call_with_timeout,
         requests::{GetCommitted, GetReport, SubmitCommand},
@@ -303,7 +303,7 @@ impl MetadataGroup {
     /// Whether a topic missing from [`MetadataGroup::published`] may still exist, because this node has not caught up
     /// since it started or the cluster is not bootstrapped.
     pub(crate) fn is_starting(&self) -> bool {
-        !*self.caught_up.borrow() || self.published.borrow().state.nodes().is_empty()
+        !*self.caught_up.borrow() || self.published.borrow().state.is_bootstrapping()
     }
 
     /// Resolves when this node has caught up after its start.
@@ -311,8 +311,19 @@ impl MetadataGroup {
         let mut status = self.caught_up.subscribe();
         // The sender is in this handle.
         let _ = status.wait_for(|caught_up| *caught_up).await;
-        let mut published = self.watch();
-        let _ = published.wait_for(|published| !published.state.nodes().is_empty()).await;
+        self.bootstrapped().await;
+    }
+
+    async fn bootstrapped(&self) {
+        let _ = self.watch().wait_for(|published| !published.state.is_bootstrapping()).await;
+    }
+
+    /// Waits until a new cluster has chosen its format. An earlier topic would keep it at the oldest one.
+    ///
+    /// # Errors
+    /// OVERLOADED if that takes more than a few seconds.
+    pub(crate) async fn require_bootstrapped(&self) -> Result<(), Error> {
+        timeout(REFRESH_TIMEOUT, self.bootstrapped()).await.map_err(|_| starting(self.node))
     }
 
     /// Watches the locally applied state.

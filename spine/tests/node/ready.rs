@@ -183,3 +183,23 @@ async fn a_node_with_certificates_from_another_ca_reports_it() {
     cluster.wait_ready().await;
     cluster.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn topics_created_during_the_bootstrap_get_the_newest_format() {
+    let cluster = Cluster::begin(3).await;
+    let create = async |index: usize| {
+        let config = wire::TopicConfig { name: format!("t{index}.jobs"), exclusive: index == 0, ..Default::default() };
+        let request = wire::CreateTopicRequest {
+            config: Some(wire::TopicConfig { partitions: 1, retention_ms: 3_600_000, ..config }),
+        };
+        until("the topic is created", async || {
+            let created =
+                cluster.control(index).await.create_topic(authorized(request.clone(), &cluster.admin())).await;
+            created.inspect_err(|error| assert_eq!(error.code(), tonic::Code::Unavailable, "{error}")).is_ok()
+        })
+        .await;
+    };
+    tokio::join!(create(0), create(1), create(2));
+    assert_eq!(cluster.status(0).await.format, arqon_proto::FORMAT_NEWEST);
+    cluster.shutdown().await;
+}

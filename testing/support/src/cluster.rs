@@ -121,7 +121,23 @@ impl Cluster {
         Self::start_as(count, None, true, &|_| {}).await
     }
 
+    /// Like `start`, but returns while the nodes are still forming the cluster.
+    pub async fn begin(count: u64) -> Self {
+        Self::begin_as(count, None, false, &|_| {}).await
+    }
+
     async fn start_as(
+        count: u64,
+        certificates: Option<&Certificates>,
+        on_faulty_disks: bool,
+        tune: &dyn Fn(&mut Config),
+    ) -> Self {
+        let cluster = Self::begin_as(count, certificates, on_faulty_disks, tune).await;
+        cluster.wait_ready().await;
+        cluster
+    }
+
+    async fn begin_as(
         count: u64,
         certificates: Option<&Certificates>,
         on_faulty_disks: bool,
@@ -209,9 +225,7 @@ impl Cluster {
         });
         let nodes = join_all(starting).await.into_iter().map(|node| Some(node.unwrap())).collect();
         let signer = TokenSigner::from_pem(TokenAlgorithm::EdDSA, None, pair.private_key_pem.as_bytes()).unwrap();
-        let cluster = Self { nodes, configs, addresses, signer: Arc::new(signer), clocks, ca, disks, folder };
-        cluster.wait_ready().await;
-        cluster
+        Self { nodes, configs, addresses, signer: Arc::new(signer), clocks, ca, disks, folder }
     }
 
     /// Starts a node with the next id. The returned task finishes once the node has been added to the cluster.

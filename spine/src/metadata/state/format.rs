@@ -40,6 +40,11 @@ impl MetadataState {
         Err(error(ErrorKind::UpgradeUnfinished, message))
     }
 
+    /// Whether a new cluster has yet to choose its format. It gets its first lease key after that.
+    pub(crate) fn is_bootstrapping(&self) -> bool {
+        self.nodes.is_empty() || (self.format() == 1 && self.lease_keys.is_empty())
+    }
+
     /// Whether any topic other than the internal ones was ever created.
     #[must_use]
     pub(crate) fn had_topics(&self) -> bool {

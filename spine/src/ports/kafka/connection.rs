@@ -6,7 +6,7 @@
 use std::{io::IoSlice, net::IpAddr, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use arqon_kafka::{Encode, Request, RequestHeader};
-use arqon_proto::{FORMAT_KAFKA, Session, limits};
+use arqon_proto::{Session, limits};
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{
@@ -133,13 +133,12 @@ pub(super) async fn run(port: Arc<KafkaPort>, accepted: Accepted) -> End {
 
 /// Clients would believe a node whose view is outdated. A closed connection sends them to another one.
 fn check_node(port: &KafkaPort) -> Result<(), End> {
-    let (router, state) = (&port.clients.router, &port.clients.router.metadata.published().state);
+    let router = &port.clients.router;
     if !router.is_isolated() {
         *lock(&port.connected_at) = Some(Instant::now());
     }
     let is_isolated = lock(&port.connected_at).is_none_or(|at| at.elapsed() > ISOLATION_GRACE);
-    let is_forming = state.format() < FORMAT_KAFKA && !state.had_topics();
-    if router.metadata.is_starting() || is_forming || is_isolated {
+    if router.metadata.is_starting() || is_isolated {
         return Err("the node is starting, or is cut off from the others");
     }
     Ok(())
