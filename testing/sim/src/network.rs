@@ -38,7 +38,7 @@ const BACKLOG_MAX: usize = 1_024;
 const PORT_MIN: u16 = 20_000;
 /// Initial retransmission delay. It doubles up to the maximum.
 const RETRY_NS_MIN: u64 = 200_000_000;
-const RETRY_NS_MAX: u64 = 1_600_000_000;
+pub(crate) const RETRY_NS_MAX: u64 = 1_600_000_000;
 
 /// A host's state, as the network sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -353,6 +353,8 @@ impl Run {
         self.queues.iter().for_each(queue_checks::Queue::end);
         self.finish_members();
         self.resend_acked();
+        // A write whose client has given up may still be retransmitted. It must not arrive after the final read.
+        self.world.run_until(now_ns() + 2 * crate::network::RETRY_NS_MAX, &mut |_, _| false);
         self.drain();
         self.finish_queues();
         workers.set();
