@@ -75,7 +75,7 @@ struct Slot {
     /// Whether it was already renumbered because the Spine did not know its sequence.
     renumbered: bool,
     sequence: Option<u64>,
-    /// Whether its waiters were told that the outcome is unknown.
+    /// Whether its waiters were told that it has failed, or that the outcome is unknown.
     is_reported: bool,
     /// The last response shows that retrying will not determine the outcome.
     is_unresolvable: bool,
@@ -156,7 +156,7 @@ pub(crate) struct InFlight {
     is_superseded: bool,
     /// Set when the producer is fenced, or a batch fails under `stops_on_failure`. All later batches fail with it.
     terminal_error: Option<Error>,
-    /// Slots already reported as unknown. They do not count against the window.
+    /// Slots already reported as failed or unknown. They do not count against the window.
     reported_count: usize,
     phase: Phase,
     waits_for_capacity: bool,
@@ -310,6 +310,8 @@ impl InFlight {
     fn fail(&mut self, index: usize, error: &Error) {
         let slot = &mut self.slots[index];
         slot.state = State::Failed;
+        // It may stay behind an unresolved batch for a whole outage, during which later batches must time out too.
+        self.reported_count += usize::from(!std::mem::replace(&mut slot.is_reported, true));
         self.stall = None;
         if let Some(waiter) = slot.waiter.take() {
             waiter.resolved(Err(error.clone()));
@@ -571,6 +573,11 @@ impl InFlight {
             if let Slot { payload: Payload::Batch(batch), buffer_pool: Some(buffer_pool), .. } = front {
                 buffer_pool.recycle(batch.records);
             }
+        }
+        if self.reported_count > 0 && self.sequencing.is_some() {
+            let count = self.slots.len();
+            self.slots.retain(|slot| slot.state != State::Failed || slot.sequence.is_some());
+            self.reported_count -= count - self.slots.len();
         }
         let may_be_stored =
             |slot: &Slot| slot.state == State::Sent || slot.state == State::Waiting && slot.maybe_written;

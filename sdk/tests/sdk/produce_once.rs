@@ -294,3 +294,19 @@ impl tracing::Subscriber for Log {
     fn enter(&self, _: &tracing::span::Id) {}
     fn exit(&self, _: &tracing::span::Id) {}
 }
+
+#[tokio::test]
+async fn events_behind_an_unknown_outcome_time_out_for_the_whole_outage() {
+    let bus = Bus::start(1).await;
+    bus.state().create_known("t", 1);
+    let client = connect(&bus, Duration::from_secs(2)).await;
+    let producer = client.producer("t", ProducerOptions { in_flight_max: 1, ..Default::default() }).await.unwrap();
+    let outage = std::iter::repeat_n(refuse(ErrorCode::Overloaded), 10_000);
+    bus.faults(Kind::Produce, std::iter::once(Some(Fault::AppliedThenLost)).chain(outage));
+    assert_eq!(producer.publish(NewEvent::new("first")).await.unwrap_err().code_name(), "UNKNOWN_OUTCOME");
+    for payload in ["second", "third", "fourth"] {
+        let error = producer.publish(NewEvent::new(payload)).await.unwrap_err();
+        assert!(matches!(error, Error::TimedOut { .. }), "{error}");
+    }
+    assert_eq!(bus.state().payloads("t", 0), ["first"]);
+}
