@@ -1,6 +1,6 @@
 //! LRU table of the per-producer deduplication state (scopes) of a partition.
 //!
-//! A partition may track 100,000 producers, most of them seen only once, so a scope takes 64 bytes and the hash table
+//! A partition may track 100,000 producers, most of them seen only once, so a scope takes 72 bytes and the hash table
 //! stores only its index:
 //!
 //! ```text
@@ -8,9 +8,9 @@
 //!                                            oldest ⇄ ... ⇄ newest, by use
 //! ```
 
-use std::{collections::hash_map::RandomState, hash::BuildHasher};
+use std::{collections::hash_map::RandomState, hash::BuildHasher, num::NonZeroU32};
 
-use arqon_proto::{limits, wire};
+use arqon_proto::{Header, limits, wire};
 use hashbrown::HashTable;
 
 pub(crate) type ProducerId = [u8; 16];
@@ -19,6 +19,35 @@ pub(crate) type ProducerId = [u8; 16];
 const OLDER_COUNT: usize = limits::PRODUCER_BATCH_COUNT - 1;
 /// No neighbour.
 const NONE: u32 = u32::MAX;
+
+/// One of a producer's last batches.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct StoredBatch {
+    pub sequence: u64,
+    pub offset: u64,
+    pub count: u32,
+    /// Identifies a retry after the records have left the log. It is not checkpointed.
+    records_crc: Option<NonZeroU32>,
+}
+
+impl From<&Header> for StoredBatch {
+    fn from(header: &Header) -> Self {
+        let records_crc = NonZeroU32::new(header.records_crc);
+        Self { sequence: header.base_sequence, offset: header.base_offset.0, count: header.record_count, records_crc }
+    }
+}
+
+impl From<wire::ProducerBatch> for StoredBatch {
+    fn from(wire::ProducerBatch { sequence, offset, count }: wire::ProducerBatch) -> Self {
+        Self { sequence, offset, count, records_crc: None }
+    }
+}
+
+impl From<StoredBatch> for wire::ProducerBatch {
+    fn from(StoredBatch { sequence, offset, count, .. }: StoredBatch) -> Self {
+        Self { sequence, offset, count }
+    }
+}
 
 /// The deduplication state of one producer. It has at least one batch.
 #[derive(Debug)]
@@ -30,6 +59,7 @@ pub(crate) struct Scope {
     pub next_sequence: u64,
     pub last_time_ms: u64,
     newest_offset: u64,
+    newest_crc: Option<NonZeroU32>,
     // Most producers need none.
     older: Option<Box<Older>>,
     previous: u32,
@@ -40,7 +70,7 @@ pub(crate) struct Scope {
 #[derive(Debug, Default)]
 struct Older {
     /// Oldest first; unused slots have a count of 0.
-    batches: [wire::ProducerBatch; OLDER_COUNT],
+    batches: [StoredBatch; OLDER_COUNT],
     previous_epoch: Option<Box<PreviousEpoch>>,
 }
 
@@ -51,14 +81,14 @@ pub(crate) struct PreviousEpoch {
     pub epoch: u32,
     pub next_sequence: u64,
     /// Oldest first, at least one.
-    pub batches: Vec<wire::ProducerBatch>,
+    pub batches: Vec<StoredBatch>,
 }
 
-const _: () = assert!(size_of::<Scope>() == 64);
+const _: () = assert!(size_of::<Scope>() == 72);
 
 impl Scope {
     /// A producer whose first known batch is `batch`.
-    pub fn new(epoch: u32, last_time_ms: u64, batch: wire::ProducerBatch) -> Self {
+    pub fn new(epoch: u32, last_time_ms: u64, batch: StoredBatch) -> Self {
         Self {
             id: ProducerId::default(),
             epoch,
@@ -66,6 +96,7 @@ impl Scope {
             next_sequence: batch.sequence + u64::from(batch.count),
             last_time_ms,
             newest_offset: batch.offset,
+            newest_crc: batch.records_crc,
             older: None,
             previous: NONE,
             next: NONE,
@@ -77,7 +108,7 @@ impl Scope {
     }
 
     /// Remembers the next batch; the oldest is forgotten where there are too many.
-    pub fn push(&mut self, batch: wire::ProducerBatch) {
+    pub fn push(&mut self, batch: StoredBatch) {
         let newest = self.newest();
         let older = &mut self.older.get_or_insert_default().batches;
         older.rotate_left(1);
@@ -85,14 +116,15 @@ impl Scope {
         self.set_newest(batch);
     }
 
-    fn set_newest(&mut self, batch: wire::ProducerBatch) {
+    fn set_newest(&mut self, batch: StoredBatch) {
         self.newest_count = batch.count;
         self.newest_offset = batch.offset;
+        self.newest_crc = batch.records_crc;
         self.next_sequence = batch.sequence + u64::from(batch.count);
     }
 
     /// Starts a new epoch with `batch` as its first batch.
-    pub fn restart(&mut self, epoch: u32, batch: wire::ProducerBatch) {
+    pub fn restart(&mut self, epoch: u32, batch: StoredBatch) {
         let batches = self.batches().collect();
         let previous_epoch = PreviousEpoch { epoch: self.epoch, next_sequence: self.next_sequence, batches };
         self.epoch = epoch;
@@ -105,18 +137,31 @@ impl Scope {
         self.older.as_ref()?.previous_epoch.as_deref()
     }
 
-    fn newest(&self) -> wire::ProducerBatch {
-        wire::ProducerBatch {
+    fn newest(&self) -> StoredBatch {
+        StoredBatch {
             sequence: self.next_sequence - u64::from(self.newest_count),
             count: self.newest_count,
             offset: self.newest_offset,
+            records_crc: self.newest_crc,
         }
     }
 
     /// The remembered batches, oldest first.
-    pub fn batches(&self) -> impl Iterator<Item = wire::ProducerBatch> {
+    pub fn batches(&self) -> impl Iterator<Item = StoredBatch> {
         let older = self.older.iter().flat_map(|older| older.batches.iter()).filter(|batch| batch.count > 0);
         older.copied().chain([self.newest()])
+    }
+
+    /// The offset of the remembered batch that has the epoch, sequences and checksum of `header`.
+    pub fn offset_of_copy(&self, header: &Header) -> Option<u64> {
+        let sent = StoredBatch::from(header);
+        let is_copy = |it: &StoredBatch| it.records_crc.is_some() && *it == StoredBatch { offset: it.offset, ..sent };
+        let copy = match self.previous_epoch() {
+            _ if header.producer_epoch == self.epoch => self.batches().find(is_copy),
+            Some(previous) if header.producer_epoch == previous.epoch => previous.batches.iter().copied().find(is_copy),
+            _ => None,
+        };
+        copy.map(|copy| copy.offset)
     }
 
     /// Offset of `sequence` where one of the remembered batches holds it.
@@ -126,7 +171,7 @@ impl Scope {
 }
 
 /// Offset of `sequence` where one of `batches` holds it.
-pub(crate) fn offset_in(mut batches: impl Iterator<Item = wire::ProducerBatch>, sequence: u64) -> Option<u64> {
+pub(crate) fn offset_in(mut batches: impl Iterator<Item = StoredBatch>, sequence: u64) -> Option<u64> {
     let held = batches.find(|batch| (batch.sequence..batch.sequence + u64::from(batch.count)).contains(&sequence));
     held.map(|batch| batch.offset + (sequence - batch.sequence))
 }
@@ -256,7 +301,7 @@ mod tests {
     }
 
     fn scope() -> Scope {
-        Scope::new(0, 0, wire::ProducerBatch { sequence: 0, count: 1, offset: 0 })
+        Scope::new(0, 0, StoredBatch { sequence: 0, count: 1, offset: 0, records_crc: None })
     }
 
     proptest! {
@@ -283,7 +328,8 @@ mod tests {
 
     #[test]
     fn a_scope_remembers_its_last_batches() {
-        let batch = |number: u64| wire::ProducerBatch { sequence: number * 3, count: 3, offset: 100 + number * 10 };
+        let batch =
+            |number: u64| StoredBatch { sequence: number * 3, count: 3, offset: 100 + number * 10, records_crc: None };
         let mut scope = Scope::new(1, 0, batch(0));
         for number in 1..8 {
             scope.push(batch(number));

@@ -7,7 +7,7 @@ use prost::encoding::message;
 use super::{
     PartitionState, Rejection,
     in_flight::InFlightProducer,
-    producer_table::{ProducerId, ProducerTable, Scope, offset_in},
+    producer_table::{ProducerId, ProducerTable, Scope, StoredBatch, offset_in},
 };
 
 impl PartitionState {
@@ -26,6 +26,11 @@ impl PartitionState {
     /// `None` if nothing was ever written under its epoch and sequences.
     pub fn search_bound(&self, header: &Header) -> Option<Offset> {
         self.producers.search_bound(header)
+    }
+
+    /// Where this batch was stored, if it is one of its producer's last ones and this replica has applied it.
+    pub fn offset_of_copy(&self, header: &Header) -> Option<u64> {
+        self.producers.scopes.get(&header.producer_id)?.offset_of_copy(header)
     }
 }
 
@@ -108,11 +113,7 @@ impl Producers {
     /// # Panics
     /// On a sequence or an epoch that the leader had to refuse.
     pub(crate) fn record(&mut self, header: &Header) {
-        let batch = wire::ProducerBatch {
-            sequence: header.base_sequence,
-            count: header.record_count,
-            offset: header.base_offset.0,
-        };
+        let batch = StoredBatch::from(header);
         let (first, epoch) = (header.base_sequence, header.producer_epoch);
         // A scope may have been forgotten between the leader's check and now: that is the only
         // way to a gap, and it starts a new scope here.
@@ -158,7 +159,7 @@ impl Producers {
                 epoch: scope.epoch,
                 next_sequence: scope.next_sequence,
                 last_time_ms: scope.last_time_ms,
-                batches: scope.batches().collect(),
+                batches: scope.batches().map(Into::into).collect(),
             };
             message::encode(tag, &state, out);
         }
@@ -177,7 +178,7 @@ impl Producers {
             if state.batches.iter().any(|batch| end_of(batch).is_none()) {
                 return Err(malformed());
             }
-            let mut batches = state.batches.iter().copied();
+            let mut batches = state.batches.iter().copied().map(StoredBatch::from);
             let mut scope = Scope::new(state.epoch, state.last_time_ms, batches.next().ok_or_else(malformed)?);
             batches.for_each(|batch| scope.push(batch));
             if scope.next_sequence != state.next_sequence {

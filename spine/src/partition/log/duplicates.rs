@@ -4,7 +4,8 @@
 //! |---|---|---|
 //! | the same events | `DUPLICATE` | `DUPLICATE` |
 //! | other events, or nothing | `UNKNOWN_PRODUCER`: start a new epoch | `PRODUCER_FENCED`: likewise |
-//! | no longer readable | `UNKNOWN_OUTCOME` | `UNKNOWN_OUTCOME` |
+//! | no longer readable, with the same remembered checksum | `DUPLICATE` | `DUPLICATE` |
+//! | otherwise no longer readable | `UNKNOWN_OUTCOME` | `UNKNOWN_OUTCOME` |
 //!
 //! `DUPLICATE` therefore guarantees that the same event is stored, even if the producer has lost track of its sequence
 //! numbers. After an error from the second row, the producer can safely write the batch again.
@@ -70,7 +71,8 @@ impl DuplicateCheck {
         };
         let policies = self.replica.services.policies(&self.replica.topic.tenant, &self.replica.topic.name);
         let has_policy = policies.is_some_and(|bound| bound.enforcing.is_some());
-        match stored_batches.and_then(|stored_batches| same_events(sent, &stored_batches, has_policy)) {
+        let known = stored_batches.and_then(|stored_batches| same_events(sent, &stored_batches, has_policy));
+        match known.or_else(|unknown| self.remembered(&sent.header).ok_or(unknown)) {
             Ok(known) if !known.is_empty() => self.replica.rejection_error(Rejection::Duplicate(known)),
             Ok(_) if matches!(rejection, Rejection::Fenced { .. }) => self.replica.rejection_error(rejection),
             Ok(_) => error(
@@ -88,6 +90,21 @@ impl DuplicateCheck {
                 unknown_outcome(reason).about("producer_epoch").retry_after(RETRY_AFTER_MS)
             }
         }
+    }
+
+    /// The records of a batch that the state recognizes by its checksum.
+    fn remembered(&self, header: &Header) -> Option<Vec<wire::Duplicate>> {
+        // For an artifact, a duplicate promises that it can still be read.
+        if !self.replica.topic.artifacts_of.is_empty() {
+            return None;
+        }
+        let first = self.replica.machine.lock().state.offset_of_copy(header)?;
+        let record = |index| wire::Duplicate {
+            sequence: header.base_sequence + index,
+            offset: Some(first + index),
+            ..Default::default()
+        };
+        Some((0..u64::from(header.record_count)).map(record).collect())
     }
 
     /// The batches before `before` that hold any of the header's sequences under its epoch, in order.

@@ -3,12 +3,12 @@
 use std::collections::HashSet;
 
 use arqon_proto::{
-    Batch, BatchBuilder, Compression, ProducerStamp, Record,
+    Batch, BatchBuilder, Compression, Offset, ProducerStamp, Record,
     wire::{self, ErrorCode},
 };
 
 use super::cluster::*;
-use crate::partition::Partition;
+use crate::partition::{Partition, PartitionSpec, TrimBefore};
 
 const ID: [u8; 16] = [7; 16];
 
@@ -115,4 +115,21 @@ async fn each_producer_session_gets_a_higher_epoch() {
     }
     write(&events, batch(u32::MAX, 0, &["last"])).await;
     assert_eq!(code(events.open_producer(&ask())), ErrorCode::ValidationError);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retry_is_recognized_after_its_records_were_trimmed() {
+    let cluster = Cluster::start(1).await;
+    let events = cluster.leader(EVENTS).await;
+    events.configure(&PartitionSpec { strict_retention: true, ..facts(topic(EVENTS)) });
+    for stored in [batch(0, 0, &["a"]), batch(1, 0, &["b", "c"]), batch(1, 2, &["d"])] {
+        write(&events, stored).await;
+    }
+    assert_eq!(events.trim(TrimBefore::Offset(Offset(4)), false).await.unwrap(), Offset(4));
+    assert_eq!(answer(&events, batch(0, 0, &["a"])).await, (ErrorCode::Duplicate, vec![Some(0)]));
+    assert_eq!(answer(&events, batch(1, 0, &["b", "c"])).await, (ErrorCode::Duplicate, vec![Some(1), Some(2)]));
+    assert_eq!(answer(&events, batch(1, 2, &["d"])).await, (ErrorCode::Duplicate, vec![Some(3)]));
+    for other in [batch(1, 2, &["e"]), batch(1, 0, &["a"]), batch(0, 0, &["d"])] {
+        assert_eq!(answer(&events, other).await, (ErrorCode::UnknownOutcome, vec![]));
+    }
 }
