@@ -77,6 +77,9 @@ struct RunOptions {
     /// Always archive to a faulty object store, with a short local retention.
     #[arg(long)]
     archive: bool,
+    /// Share of the object store's requests and responses that are lost [default: 0 to 5, chosen by the seed].
+    #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u64).range(..=100))]
+    store_faults: Option<u64>,
     /// As --archive, but first destroy all nodes under load and restore the cluster.
     #[arg(long)]
     restore: bool,
@@ -224,6 +227,7 @@ fn run_one(one: &OneArgs) -> ExitCode {
         rigs: one.options.rigs,
         compaction: one.options.compaction,
         archive: one.options.archive,
+        store_fault_percent: one.options.store_faults,
         restore: one.options.restore,
     };
     let report = run(&settings);
@@ -239,6 +243,7 @@ fn run_one(one: &OneArgs) -> ExitCode {
 fn option_arguments(options: &RunOptions) -> Vec<String> {
     let mut out = vec![format!("--length={}", humantime::format_duration(options.length).to_string().replace(' ', ""))];
     out.extend(options.nodes.map(|count| format!("--nodes={count}")));
+    out.extend(options.store_faults.map(|percent| format!("--store-faults={percent}")));
     let flags = [
         ("--lying-disks", options.lying_disks),
         ("--basic", options.basic),

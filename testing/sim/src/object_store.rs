@@ -45,14 +45,16 @@ struct Faults {
 pub struct ObjectStores {
     memory: MemoryStore,
     faults: Arc<Mutex<Faults>>,
+    /// Replaces the probability that [`Self::plan`] draws.
+    fault_percent: Option<u64>,
 }
 
 impl ObjectStores {
     /// An empty store. Create it at the start of the run, because its modification times count from now.
     #[must_use]
-    pub fn new(random: Random) -> Self {
+    pub fn new(random: Random, fault_percent: Option<u64>) -> Self {
         let faults = Faults { random, percent: 0, outages: Vec::new(), failed_count: 0 };
-        Self { memory: MemoryStore::new(""), faults: Arc::new(Mutex::new(faults)) }
+        Self { memory: MemoryStore::new(""), faults: Arc::new(Mutex::new(faults)), fault_percent }
     }
 
     fn lock(&self) -> MutexGuard<'_, Faults> {
@@ -62,7 +64,7 @@ impl ObjectStores {
     /// Injects faults from now on, and schedules outages that begin before `end_ns`.
     pub fn plan(&self, hosts: &[HostId], end_ns: u64) {
         let Faults { random, percent, outages, .. } = &mut *self.lock();
-        *percent = *random.pick(&[0, 1, 2, 5]);
+        *percent = self.fault_percent.unwrap_or(*random.pick(&[0, 1, 2, 5]));
         trace::event(&format!("object store faults: {percent}% of requests"));
         let mut begin_ns = now_ns() + random.range(UPTIME_NS);
         while begin_ns < end_ns {

@@ -96,6 +96,8 @@ pub struct Settings {
     pub compaction: bool,
     /// Gives the cluster an archive in a faulty object store, and a short local retention.
     pub archive: bool,
+    /// Probability of each of the object store's faults; drawn from the seed if absent, and then possibly zero.
+    pub store_fault_percent: Option<u64>,
     /// As `archive`. The cluster is first destroyed under load and restored.
     pub restore: bool,
 }
@@ -263,7 +265,7 @@ pub fn run(settings: &Settings) -> Report {
     }
     run.has_circuit |= features.restore;
     if features.archive {
-        run.enable_archive();
+        run.enable_archive(settings.store_fault_percent);
     }
     trace::event(&format!("features: {}", run.feature_names().join(", ")));
     if run.set_up() && (!features.restore || run.destroy_and_restore(settings)) {

@@ -114,7 +114,7 @@ fn an_emergency_stop_silences_the_rig_within_a_second_while_nodes_crash() {
 
 #[test]
 fn archived_events_survive_faults_of_nodes_and_store() {
-    let arguments = ["--archive", "--faults", "Kill,Partition", "--length=12s"];
+    let arguments = ["--archive", "--store-faults=5", "--faults", "Kill,Partition", "--length=12s"];
     let report = run(17, &arguments);
     assert!(report.remote_count > 0 && report.store_fault_count > 0, "{report:?}");
     assert!(report.violation.is_empty(), "{:?}", report.violation);

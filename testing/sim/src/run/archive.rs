@@ -28,8 +28,8 @@ const RESTORED_CLIENT: u64 = 100;
 
 impl Run {
     /// Gives the stopped cluster an archive.
-    pub(super) fn enable_archive(&mut self) {
-        let backups = Backups::new(ObjectStores::new(self.random.fork()), URL);
+    pub(super) fn enable_archive(&mut self, fault_percent: Option<u64>) {
+        let backups = Backups::new(ObjectStores::new(self.random.fork(), fault_percent), URL);
         self.cluster.set_archive(&backups.stores, URL, &mut self.random);
         self.backups = Some(backups);
     }
