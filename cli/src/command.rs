@@ -218,10 +218,13 @@ fn run(cli: Cli) -> Result<(), Failure> {
         die_with_parent(parent)?;
     }
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    if let Command::Node(args) = &cli.command
-        && let Some(threads) = node::threads(args)?
-    {
-        runtime.worker_threads(threads);
+    if let Command::Node(args) = &cli.command {
+        let threads = node::threads(args)?;
+        if let Some(threads) = threads {
+            runtime.worker_threads(threads);
+        }
+        #[cfg(target_env = "gnu")]
+        crate::allocator::limit_arenas(threads.unwrap_or(std::thread::available_parallelism().map_or(1, usize::from)));
     }
     let runtime = runtime.enable_all().build();
     let runtime = runtime.map_err(|error| Failure::failed(format!("cannot start the async runtime: {error}")))?;

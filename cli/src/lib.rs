@@ -17,6 +17,8 @@
 //! Standard output carries only results: with `--json`, one JSON document, or one per line. Errors are one line on
 //! standard error.
 
+#[cfg(target_env = "gnu")]
+mod allocator;
 mod change;
 mod command;
 mod confirm;

@@ -1,4 +1,4 @@
-//! A node under a low open-file limit.
+//! A node's limits on open files and allocator arenas.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -88,4 +88,24 @@ fn a_node_rejects_replicas_over_its_file_limit_and_keeps_serving() {
     succeed(&mut own(&["publish", "mine"]), b"and again\n");
     assert!(run(&mut greedy(&["topic", "delete", "many", "--yes"]), b"").status.success());
     eventually("the node is ready", TIMEOUT, || get(&node, "/readyz").ends_with("\r\nready\n"));
+}
+
+#[test]
+#[cfg(target_env = "gnu")]
+fn blocking_threads_get_no_allocator_arenas_of_their_own() {
+    // Except for the main thread's, an arena is an aligned region of this size whose unused end is inaccessible.
+    const ARENA_BYTES: u64 = 64 << 20;
+    let folder = tempfile::tempdir().unwrap();
+    let setup = Setup::new(folder.path());
+    let (role, node) = Role::start(setup.node(1024).env_remove("MALLOC_ARENA_MAX").env_remove("GLIBC_TUNABLES"));
+    succeed(&mut client(&node, &setup.token, &["topic", "create", "events", "--partitions", "8"]), b"");
+
+    let maps = std::fs::read_to_string(format!("/proc/{}/maps", role.pid())).unwrap();
+    let address = |line: &str, index| u64::from_str_radix(line.split(['-', ' ']).nth(index).unwrap(), 16).unwrap();
+    let is_arena = |(used, unused): &(&str, &str)| {
+        let start = address(used, 0);
+        start.is_multiple_of(ARENA_BYTES) && unused.contains("---p") && address(unused, 1) >= start + ARENA_BYTES
+    };
+    let arena_count = maps.lines().zip(maps.lines().skip(1)).filter(is_arena).count();
+    assert!((1..=std::thread::available_parallelism().unwrap().get()).contains(&arena_count), "{maps}");
 }
