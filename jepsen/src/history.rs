@@ -27,7 +27,8 @@
 //!
 //! Consumer groups: the process "workload" records what a member did with a partition in one `epoch`. The value is the
 //! member's number. `group-begins` means that it starts at `offset`, `group-reads` that it has read everything before
-//! `offset`, and `group-commits` that its commit of `offset` was confirmed.
+//! `offset`, and `group-commits` that its commit of `offset` was confirmed. With `group-restarts`, it starts again
+//! in the same epoch.
 //!
 //! Queue guarantees: the process "workload" records in `promise` what a client of a jobs topic did or observed. The
 //! facts are defined in `testing/queue-checks/src/fact.rs`.

@@ -3,7 +3,7 @@
 //! | anomaly | meaning |
 //! |---|---|
 //! | `two-owners` | two members owned a partition in the same epoch |
-//! | `commit-undone` | a member starts before an offset whose commit was confirmed in an earlier epoch |
+//! | `commit-undone` | a member starts before an offset whose commit was already confirmed |
 //! | `left-out` | a member starts past everything that earlier members read |
 //!
 //! Epochs are ordered, so no timestamps are needed: a commit is valid only in its own epoch, and the next epoch starts
@@ -44,6 +44,10 @@ pub(super) fn inconclusive_reasons(history: &History) -> impl Iterator<Item = St
 
 pub(super) fn check(key: &Key<'_>) -> Vec<Anomaly> {
     let mut epochs: BTreeMap<u64, Epoch> = BTreeMap::new();
+    let mut found = Vec::new();
+    let mut report = |kind, offset: Option<u64>, detail| {
+        found.push(Anomaly { offset, ..Anomaly::new(kind, key.name, detail) });
+    };
     for GroupEvent { epoch, member, action, offset } in &key.whole.group_events {
         let known = epochs.entry(*epoch).or_default();
         if !known.members.contains(member) {
@@ -51,15 +55,20 @@ pub(super) fn check(key: &Key<'_>) -> Vec<Anomaly> {
         }
         match action {
             GroupAction::Begins => known.begins = Some(known.begins.map_or(*offset, |begins| begins.min(*offset))),
+            GroupAction::Restarts if (known.commits..=known.reads).contains(offset) => {}
+            GroupAction::Restarts => {
+                let (name, Epoch { commits, reads, .. }) = (key.name, &*known);
+                let detail = format!(
+                    "in epoch {epoch} of {name} a member restarts at offset {offset}, after reading up to {reads} and \
+                     committing {commits}"
+                );
+                report(if offset < commits { "commit-undone" } else { "left-out" }, Some(*offset), detail);
+            }
             GroupAction::Reads => known.reads = known.reads.max(*offset),
             GroupAction::Commits => known.commits = known.commits.max(*offset),
         }
     }
     let (mut read, mut committed) = (0, 0);
-    let mut found = Vec::new();
-    let mut report = |kind, offset: Option<u64>, detail| {
-        found.push(Anomaly { offset, ..Anomaly::new(kind, key.name, detail) });
-    };
     for (number, epoch) in &epochs {
         if let [one, other, ..] = epoch.members.as_slice() {
             let detail = format!("epoch {number} of {} belonged to members {one} and {other}", key.name);
@@ -113,5 +122,12 @@ mod tests {
         assert_eq!(kinds(&[(3, 9, GroupAction::Begins, 9)]), ["commit-undone"]);
         assert_eq!(kinds(&[(3, 9, GroupAction::Begins, 21)]), ["left-out"]);
         assert_eq!(kinds(&[(2, 9, GroupAction::Commits, 12)]), ["two-owners"]);
+    }
+
+    #[test]
+    fn a_member_that_rejoins_in_its_epoch_restarts_between_its_commit_and_its_position() {
+        assert_eq!(kinds(&[(1, 7, GroupAction::Restarts, 10)]), [""; 0]);
+        assert_eq!(kinds(&[(1, 7, GroupAction::Restarts, 9)]), ["commit-undone"]);
+        assert_eq!(kinds(&[(1, 7, GroupAction::Restarts, 21)]), ["left-out"]);
     }
 }

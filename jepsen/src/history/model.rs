@@ -149,6 +149,8 @@ pub struct Nack {
 pub enum GroupAction {
     /// It was assigned the partition, starting at this offset.
     Begins,
+    /// It was assigned the partition again in the same epoch, starting at this offset.
+    Restarts,
     /// It has read everything before this offset.
     Reads,
     /// Its commit of this offset was confirmed.

@@ -135,11 +135,12 @@ impl Parser {
             ("replicas", _) => of_key.replicas = Some(line.nodes),
             ("retention", Some(Value::One(ms))) => of_key.retention_ms = Some(ms),
             ("retention", _) => return Err("retention value is not a number".into()),
-            ("group-begins" | "group-reads" | "group-commits", Some(Value::One(member))) => {
+            ("group-begins" | "group-restarts" | "group-reads" | "group-commits", Some(Value::One(member))) => {
                 let (epoch, offset) =
                     line.epoch.zip(line.offset).ok_or("consumer group line has no epoch or offset")?;
                 let action = match line.f.as_str() {
                     "group-begins" => GroupAction::Begins,
+                    "group-restarts" => GroupAction::Restarts,
                     "group-reads" => GroupAction::Reads,
                     _ => GroupAction::Commits,
                 };

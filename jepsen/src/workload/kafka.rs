@@ -34,6 +34,7 @@ type Owner = (u64, u64, u32);
 #[serde(rename_all = "lowercase")]
 enum Report {
     Delivered { value: u64, outcome: Result<u64, String> },
+    Assigned { member: u64 },
     Read { owner: Owner, offset: u64, payload: Vec<u8> },
     Committed { owner: Owner, offset: u64 },
 }
@@ -123,8 +124,8 @@ struct Driver {
     output: Lines<BufReader<ChildStdout>>,
     /// By value.
     in_flight: HashMap<u64, InFlight>,
-    /// Each assignment is one process, which may neither skip nor repeat a record.
-    readers: HashMap<Owner, u64>,
+    /// Each assignment is one process, which may neither skip nor repeat a record. `None` once it has ended.
+    readers: HashMap<Owner, Option<u64>>,
     /// Per partition: the highest offset that was committed.
     committed: Vec<u64>,
 }
@@ -191,9 +192,14 @@ impl Driver {
                     Err(error) => history.record(Line { kind: Kind::Info, error: Some(error), ..line }),
                 }
             }
+            // A member that rejoins an unchanged group keeps its generation, and restarts at the committed offset.
+            Report::Assigned { member } => {
+                self.readers.iter_mut().filter(|(owner, _)| owner.0 == member).for_each(|(_, process)| *process = None);
+            }
             Report::Read { owner, offset, payload } => {
-                let process = *self.readers.entry(owner).or_insert_with(|| {
-                    group("group-begins", owner, offset);
+                let start = if self.readers.contains_key(&owner) { "group-restarts" } else { "group-begins" };
+                let process = *self.readers.entry(owner).or_default().get_or_insert_with(|| {
+                    group(start, owner, offset);
                     history.new_process()
                 });
                 let key = shared.key(owner.2);

@@ -65,6 +65,7 @@ def run_member(config: dict[str, Any], topic: str, member: int, seconds: float) 
         # librdkafka exposes the generation only in this serialized form.
         magic, generation = struct.unpack_from("=7si", consumer.consumer_group_metadata())
         assert magic == b"CGMDv2:", f"unknown format of librdkafka's group metadata: {magic}"
+        report("assigned", member=member)
 
     consumer.subscribe([topic], on_assign=assigned)
     started = committed = time.monotonic()
