@@ -165,6 +165,13 @@ impl Replicas {
         self.local.read().unwrap_or_else(PoisonError::into_inner).values().any(|local| local.running().is_none())
     }
 
+    /// Whether a disk failure has stopped some replica here.
+    pub(crate) fn has_stopped(&self) -> bool {
+        let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
+        let mut groups = local.values().filter_map(LocalReplicaState::running).map(Partition::group);
+        groups.any(|group| group.stopped().is_some())
+    }
+
     /// Whether the limits of the process keep some replica closed.
     pub(crate) fn is_over_limit(&self) -> bool {
         let local = self.local.read().unwrap_or_else(PoisonError::into_inner);

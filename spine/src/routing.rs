@@ -14,7 +14,10 @@ pub(crate) mod statuses;
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -54,8 +57,10 @@ pub(crate) struct Router {
     pub metadata: MetadataGroup,
     pub replicas: Arc<Replicas>,
     pub halted: HaltedReplicas,
-    /// Leaders of groups with no local replica, as reported by other nodes.
+    /// Leaders as the nodes report them, for groups with no working local replica.
     remote_leaders: Mutex<HashMap<GroupId, NodeId>>,
+    /// Set while this node's disk is slow or has failed. Its replicas then learn of new leaders late, or never.
+    pub prefers_remote_leaders: AtomicBool,
     /// Wakes the task that polls for `remote_leaders`.
     pub remote_leaders_stale: Notify,
     /// When each node last announced that it is shutting down.
@@ -71,6 +76,7 @@ impl Router {
             replicas,
             halted: HaltedReplicas::default(),
             remote_leaders: Mutex::default(),
+            prefers_remote_leaders: AtomicBool::new(false),
             remote_leaders_stale: Notify::new(),
             shutdowns: Mutex::default(),
         }
@@ -152,6 +158,11 @@ impl Router {
             return None;
         }
         if let Some(partition) = self.replicas.get(group) {
+            if self.prefers_remote_leaders.load(Ordering::Relaxed)
+                && let Some(leader) = self.remote_leader(group).filter(|leader| *leader != self.node)
+            {
+                return Some(leader);
+            }
             return partition.group().leader();
         }
         if let [only] = placement.replicas.as_slice()
@@ -159,6 +170,10 @@ impl Router {
         {
             return Some(NodeId(only.node));
         }
+        self.remote_leader(group)
+    }
+
+    fn remote_leader(&self, group: GroupId) -> Option<NodeId> {
         let leader = self.remote_leaders.lock().unwrap_or_else(PoisonError::into_inner).get(&group).copied();
         if !leader.is_some_and(|leader| self.host.peer_reachable(leader)) {
             self.remote_leaders_stale.notify_one();

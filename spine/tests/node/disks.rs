@@ -1,7 +1,7 @@
-//! Nodes with nearly full or slow disks.
+//! Nodes with nearly full, slow or failed disks.
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, io, time::Duration};
 
 use arqon_proto::wire;
 use arqon_storage::{DiskSpace, Operation};
@@ -135,5 +135,31 @@ async fn a_leader_with_a_slow_disk_steps_down() {
         assert_eq!(error.code(), ErrorCode::NotLeader, "{error:?}");
         cluster.disks[slow].delay(Operation::Sync, 0);
     }
+    cluster.shutdown().await;
+}
+
+/// A Kafka client keeps asking the node that it is connected to, so it would wait for that node's restart.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_with_a_failed_disk_reports_the_new_leader() {
+    let cluster = Cluster::start_on_faulty_disks(3).await;
+    cluster.disks.iter().for_each(|disk| disk.set_space(Some(ENOUGH)));
+    cluster.create(0, "events", 1).await.unwrap();
+    until("writes succeed", async || write(&cluster).await.is_ok()).await;
+    let failed = cluster.leader_of(0, "events", 0).await;
+    let healthy = (failed + 1) % 3;
+    let mut client = cluster.connect(failed, &cluster.admin()).await;
+
+    cluster.disks[failed].fail(Operation::Sync, 0, io::ErrorKind::Other);
+    until("the replica has stopped", async || {
+        let _ = timeout(PROMPT_TIMEOUT, write_via(&cluster, healthy)).await;
+        let status = status(&cluster, healthy).await;
+        status.nodes[failed].problems.iter().any(|line| line.contains("events/0 has stopped"))
+    })
+    .await;
+    until("the failed node names its successor", async || {
+        let leader = cluster.leader_of(healthy, "events", 0).await;
+        leader != failed && client.describe("events").await.unwrap().partitions[0].leader_node == leader as u64 + 1
+    })
+    .await;
     cluster.shutdown().await;
 }

@@ -141,6 +141,9 @@ fn check_node(port: &KafkaPort) -> Result<(), End> {
     if router.metadata.is_starting() || is_isolated {
         return Err("the node is starting, or is cut off from the others");
     }
+    if router.metadata.group().stopped().is_some() {
+        return Err("the node's metadata replica has stopped");
+    }
     Ok(())
 }
 
