@@ -17,3 +17,4 @@ mod queue;
 mod random_options;
 mod replays;
 mod retention;
+mod rigs;

@@ -22,7 +22,7 @@ use super::{
     describe::{describe, unfired},
     notices::Recipient,
     requests::{Cancel, DeleteGroup, Pause, Request, Settle, SettleKind, WorkReply, WorkRequest},
-    rig::{Clearance, RigRequest},
+    rig::{Clearance, RigRequest, await_lost_pulse},
 };
 use crate::{
     error::{Error, invalid},
@@ -249,6 +249,7 @@ impl QueueHandle {
         }
         self.require_exclusive()?;
         self.replica.confirm_leader().await?;
+        await_lost_pulse(&self.replica).await?;
         Ok(self.replica.machine.lock().state.rig().status().clone())
     }
 

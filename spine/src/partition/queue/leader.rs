@@ -35,7 +35,7 @@ use super::{
     replays::ReplayDelivery,
     requests::{Request, leased},
     resent::ResentRequests,
-    rig::RigKeeper,
+    rig::{RigKeeper, is_lost_pulse_due},
     runs::RunTracker,
     settle::Settlements,
     timers::{GroupTimers, Timers},
@@ -202,6 +202,7 @@ impl<'a> QueueLeader<'a> {
             let wake = self.next_wake(now);
             let is_idle = self.in_flight.is_empty();
             let wants_jobs = (is_idle && self.workers.count() > 0) || self.may_grant_behind_acks();
+            let awaits_format = is_idle && self.rig.is_some() && is_lost_pulse_due(self.replica);
             tokio::select! {
                 Some(outcome) = self.outcomes.next() => {
                     if let Some(exit) = self.on_outcome(outcome) {
@@ -228,7 +229,7 @@ impl<'a> QueueLeader<'a> {
                     }
                     status.borrow_and_update();
                 }
-                _ = readable.changed(), if wants_jobs => {}
+                _ = readable.changed(), if wants_jobs || awaits_format => {}
                 () = self.replica.jobs_appended.notified(), if wants_jobs => {}
                 _ = replays.changed(), if is_idle => {}
                 _ = settings.changed(), if is_idle => {}

@@ -298,10 +298,15 @@ pub struct Cluster {
     pub hosts: Vec<Host>,
     pub metrics: Arc<PartitionMetrics>,
     dirs: Vec<tempfile::TempDir>,
+    facts: fn(wire::TopicConfig) -> PartitionSpec,
 }
 
 impl Cluster {
     pub async fn start(node_count: u64) -> Self {
+        Self::start_with(node_count, facts).await
+    }
+
+    pub async fn start_with(node_count: u64, facts: fn(wire::TopicConfig) -> PartitionSpec) -> Self {
         let shared = Arc::new(Shared {
             partitions: Mutex::default(),
             now_ms: AtomicU64::new(1_000_000),
@@ -315,7 +320,7 @@ impl Cluster {
             replay_parts: Mutex::default(),
         });
         let dirs = (0..node_count).map(|_| tempfile::tempdir().unwrap()).collect();
-        let mut cluster = Self { shared, hosts: Vec::new(), metrics: Arc::default(), dirs };
+        let mut cluster = Self { shared, hosts: Vec::new(), metrics: Arc::default(), dirs, facts };
         cluster.open().await;
         cluster
     }
@@ -358,7 +363,7 @@ impl Cluster {
                     followers_act: false,
                     owner: "test".to_owned(),
                 };
-                let facts = facts(topic(name));
+                let facts = (self.facts)(topic(name));
                 let services = self.shared.clone();
                 let metrics = self.metrics.clone();
                 let partition = Partition::open(host, spec, facts, PartitionId(0), services, metrics).await.unwrap();

@@ -13,20 +13,47 @@ use arqon_proto::{
     planted::{self, Bug},
     wire::{self, OpenPulse, RigHolder, SilenceStep, rig_command::Command},
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::{RigKeeper, is_reporter, is_vacant};
 use crate::{
     error::{Error, invalid},
+    partition::{Replica, error::overloaded},
     state::{PartitionState, REASON_SIZE_MAX, truncated},
 };
 
 /// For this long after a gateway with a hook was heard of, an open pulse holds back jobs, so that it can claim the rig.
 const HOOK_WAIT: Duration = Duration::from_secs(2);
+/// How long a read of the rig waits for the pulse that a recovery or restore opens.
+const LOST_PULSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether the partition's format has open pulses.
 pub(super) fn are_kept(state: &PartitionState) -> bool {
     state.format() >= FORMAT_OPEN_PULSES
+}
+
+/// Whether a recovery or restore has yet to open its pulse. It may have to wait for the log's format to be raised.
+pub(crate) fn is_lost_pulse_due(replica: &Replica) -> bool {
+    let settings = replica.settings();
+    settings.format >= FORMAT_OPEN_PULSES
+        && settings.recoveries > replica.machine.lock().state.rig().status().recoveries
+}
+
+/// Waits until no such pulse is due. Until then, the rig's state would wrongly show that the hardware is off.
+///
+/// # Errors
+/// OVERLOADED if the pulse is not opened in time.
+pub(crate) async fn await_lost_pulse(replica: &Replica) -> Result<(), Error> {
+    let (deadline, mut readable) = (Instant::now() + LOST_PULSE_TIMEOUT, replica.group.readable());
+    while is_lost_pulse_due(replica) {
+        if !matches!(timeout_at(deadline, readable.changed()).await, Ok(Ok(()))) {
+            return Err(overloaded(format_args!(
+                "{} has not recorded its restore or recovery yet; retry shortly",
+                replica.name()
+            )));
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn close_through(last: u64) -> Command {
