@@ -66,7 +66,7 @@ impl Tally {
     }
 }
 
-/// Evaluates each event of `batch`. Also returns the time spent on evaluations that ran out of fuel or time. Blocks the
+/// Evaluates each event of `batch`. Also returns the time spent on evaluations that exceeded a limit. Blocks the
 /// thread for at most [`BATCH_TIME_MAX`] plus one evaluation.
 pub(crate) fn evaluate_batch(
     policy: &Policy,

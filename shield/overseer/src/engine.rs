@@ -123,10 +123,16 @@ pub(crate) fn charge(caller: &mut wasmtime::Caller<'_, impl Sized + 'static>, fu
 #[derive(Debug)]
 pub(crate) struct MemoryLimiter(pub(crate) usize);
 
+impl MemoryLimiter {
+    /// Why an event is blocked when the guest exceeds the limit.
+    pub(crate) fn reason(&self) -> String {
+        format!("the policy exceeded the limit of {} MiB of memory", self.0 >> 20)
+    }
+}
+
 impl ResourceLimiter for MemoryLimiter {
     fn memory_growing(&mut self, _current: usize, requested: usize, _maximum: Option<usize>) -> wasmtime::Result<bool> {
-        let over_limit = || wasmtime::format_err!("the policy exceeded the limit of {} MiB of memory", self.0 >> 20);
-        if requested <= self.0 { Ok(true) } else { Err(over_limit()) }
+        if requested <= self.0 { Ok(true) } else { Err(wasmtime::format_err!("{}", self.reason())) }
     }
 
     /// Otherwise the guest would see `memory.grow` fail and abort, which looks like its own fault.

@@ -21,7 +21,7 @@ use crate::{Input, Policy, Settings, batches::evaluate_batch};
 
 /// Maximum number of cached policies. Above it, those not used recently are evicted.
 const CACHED_COUNT_MAX: usize = 200;
-/// A policy that runs out of fuel or time is paused for this multiple of the time it took, to free the CPU for others.
+/// A policy that exceeds a limit is paused for this multiple of the time it took, to free the CPU for others.
 const PAUSE_FACTOR: u32 = 9;
 /// How long a batch waits for a permit. After 10 s without a response the producer would drop the connection, along
 /// with all other requests on it.
@@ -164,7 +164,7 @@ impl Evaluator {
                 Some(_) => BatchVerdict::unevaluated(
                     &state,
                     count,
-                    "the policy is suspended, because it exceeded its step or time limit",
+                    "the policy is suspended, because it exceeded its step, time or memory limit",
                 ),
                 None => BatchVerdict::deferred(),
             };

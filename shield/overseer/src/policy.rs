@@ -11,7 +11,7 @@ use ring::digest::{SHA256, digest};
 use serde_json::value::RawValue;
 use wasmtime::Module;
 
-use crate::engine::{Limits, classify, engine};
+use crate::engine::{Limits, MemoryLimiter, classify, engine};
 use crate::{Evaluation, Event, Verdict, bundle::Bundle, decision, opa, transform};
 
 /// Compilation takes a few seconds per megabyte.
@@ -103,11 +103,13 @@ impl Policy {
         &self.0.hash
     }
 
-    /// Whether the evaluation of `event`, which lasted `elapsed`, ran out of fuel or time.
+    /// Whether the evaluation of `event`, which lasted `elapsed`, ran out of fuel, time or memory.
     pub(crate) fn hit_limit(&self, event: &Event<'_>, evaluation: &Evaluation, elapsed: Duration) -> bool {
-        let Limits { fuel, time_ms, .. } = self.0.limits.with_payload(event.payload.len());
+        let Limits { fuel, time_ms, memory_size } = self.0.limits.with_payload(event.payload.len());
         evaluation.verdict == Verdict::Block
-            && (evaluation.fuel >= fuel || elapsed >= Duration::from_millis(time_ms.into()))
+            && (evaluation.fuel >= fuel
+                || elapsed >= Duration::from_millis(time_ms.into())
+                || evaluation.reasons.contains(&MemoryLimiter(memory_size).reason()))
     }
 
     /// Evaluates an event of `tenant`. Blocks the thread for a bounded time, typically a few microseconds.
@@ -250,4 +252,26 @@ fn wrong_file_hint(bytes: &[u8]) -> Option<&'static str> {
     } else {
         "this is not a WebAssembly module"
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn running_out_of_memory_counts_as_a_limit_but_a_trap_does_not() {
+        let pointers = "(i32.const 0)".repeat(10);
+        for (body, is_limit) in [("(drop (memory.grow (i32.const 2000)))", true), ("unreachable", false)] {
+            let module = format!(
+                r#"(module
+                (import "redpanda_transform" "read_batch_header"
+                    (func $header (param i32 i32 i32 i32 i32 i32 i32 i32 i32 i32) (result i32)))
+                (memory (export "memory") 1)
+                (func (export "_start") (drop (call $header {pointers})) {body}))"#
+            );
+            let policy = Policy::new(&wat::parse_str(module).unwrap(), &Settings::default()).unwrap();
+            let evaluation = policy.evaluate("lab", &Event::default());
+            assert_eq!(policy.hit_limit(&Event::default(), &evaluation, Duration::ZERO), is_limit, "{evaluation:?}");
+        }
+    }
 }
