@@ -59,11 +59,7 @@ async fn write(
         let sequence = count.load(Ordering::Relaxed);
         let Some(open) = &mut client else {
             addresses.rotate_left(1);
-            let connecting = tokio::net::TcpStream::connect(addresses[0]).await;
-            client = match connecting {
-                Ok(_) => Client::connect(addresses[0], &token).await.ok(),
-                Err(_) => None,
-            };
+            client = Client::try_connect(addresses[0], &token).await;
             continue;
         };
         let producer = ProducerStamp { id: [9; 16], epoch: 0, base_sequence: sequence };

@@ -458,10 +458,24 @@ impl Client {
         Ok(client)
     }
 
+    /// Connects to a node that may be down, or may stop during the handshake.
+    pub async fn try_connect(address: SocketAddr, token: &str) -> Option<Self> {
+        let mut client = Self::open(address).await.ok()?;
+        client.send(Body::Hello(wire::Hello { version: 1, token: token.into(), ..Default::default() }), &[]).await;
+        match client.receive().await?.1.ok()? {
+            (Body::Welcome(welcome), _) => Some(Self { welcome, ..client }),
+            (other, _) => panic!("{other:?}"),
+        }
+    }
+
     pub async fn raw(address: SocketAddr) -> Self {
-        let stream = TcpStream::connect(address).await.unwrap();
-        stream.set_nodelay(true).unwrap();
-        Self { stream, buffer: BytesMut::new(), next_id: 0, answered: 0, welcome: wire::Welcome::default() }
+        Self::open(address).await.unwrap()
+    }
+
+    async fn open(address: SocketAddr) -> std::io::Result<Self> {
+        let stream = TcpStream::connect(address).await?;
+        stream.set_nodelay(true)?;
+        Ok(Self { stream, buffer: BytesMut::new(), next_id: 0, answered: 0, welcome: wire::Welcome::default() })
     }
 
     pub async fn send(&mut self, body: Body, batches: &[Batch]) -> u64 {
