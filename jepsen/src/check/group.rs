@@ -55,7 +55,10 @@ pub(super) fn check(key: &Key<'_>) -> Vec<Anomaly> {
         }
         match action {
             GroupAction::Begins => known.begins = Some(known.begins.map_or(*offset, |begins| begins.min(*offset))),
-            GroupAction::Restarts if (known.commits..=known.reads).contains(offset) => {}
+            // The offset must also respect the commits of earlier epochs, which is checked below.
+            GroupAction::Restarts if (known.commits..=known.reads).contains(offset) => {
+                known.begins = known.begins.min(Some(*offset));
+            }
             GroupAction::Restarts => {
                 let (name, Epoch { commits, reads, .. }) = (key.name, &*known);
                 let detail = format!(
@@ -128,6 +131,7 @@ mod tests {
     fn a_member_that_rejoins_in_its_epoch_restarts_between_its_commit_and_its_position() {
         assert_eq!(kinds(&[(1, 7, GroupAction::Restarts, 10)]), [""; 0]);
         assert_eq!(kinds(&[(1, 7, GroupAction::Restarts, 9)]), ["commit-undone"]);
+        assert_eq!(kinds(&[(2, 8, GroupAction::Restarts, 9)]), ["commit-undone"], "committed in epoch 1");
         assert_eq!(kinds(&[(1, 7, GroupAction::Restarts, 21)]), ["left-out"]);
     }
 }
