@@ -94,6 +94,15 @@ impl Reports {
         reports
     }
 
+    /// Fetches the report of `node` for a peer that cannot reach it.
+    ///
+    /// # Errors
+    /// This node cannot reach it either.
+    pub(crate) async fn relay(&self, node: NodeId) -> Result<Report, String> {
+        let mut reports = call_all::<GetReport>(REPORT_TIMEOUT, &self.router.host, [node], &()).await;
+        reports.pop().map(|(_, report)| report).ok_or_else(|| format!("node {node} does not respond"))
+    }
+
     /// The groups led here with a replica that lags, does not respond, or replaces a lost one and is not a voter yet.
     fn lagging(&self) -> Vec<Lagging> {
         let published = self.router.metadata.published();

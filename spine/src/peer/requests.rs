@@ -60,6 +60,8 @@ requests! {
     UploadAgain = "upload-again": LostExtent => bool;
     /// Asks for a node's status report.
     GetReport = "report": () => Report;
+    /// Asks for the status report of a third node, which the sender cannot reach.
+    RelayReport = "relay-report": Numbers<1> => Report;
     /// Asks for the status of a node's replicas.
     GetReplicaStatus = "standing": () => ReplicaStatus;
     /// Returns the status of those requested partitions that the node leads.

@@ -7,7 +7,7 @@
 //!   client.rs      an authenticated client, and dispatch     share.rs     share group members
 //!   errors.rs      native errors as Kafka's codes            work.rs      their jobs
 //!   cluster.rs     brokers, leaders and coordinators         topics.rs    administration     settings.rs topic settings
-//!   gaps.rs        when a gap in sequences is reported
+//!   gaps.rs        when a gap in sequences is reported       topology.rs  which brokers and leaders are live
 //! ```
 
 mod client;
@@ -25,6 +25,7 @@ mod sasl;
 mod settings;
 mod share;
 mod topics;
+mod topology;
 mod work;
 
 use std::{

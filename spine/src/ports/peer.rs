@@ -21,7 +21,7 @@ use crate::{
         requests::{
             AnnounceShutdown, AnnounceStop, AnnounceTransfers, Derive, GetCommitted, GetHealth, GetReplicaStatus,
             GetReport, GetStatus, GetUsage, HasSeenToken, LookUpNode, LookUpNodeOnLeader, RefetchKeys, RefreshMetadata,
-            Rejoin, ReviewCanary, RoutedProduce, SubmitCommand, TransferLeader,
+            Rejoin, RelayReport, ReviewCanary, RoutedProduce, SubmitCommand, TransferLeader,
         },
     },
     quotas::Quotas,
@@ -96,6 +96,7 @@ impl PeerPort {
                 AnnounceShutdown::reply(Ok::<_, String>(()))
             }
             GetReport::KIND => GetReport::reply(Ok::<_, String>(self.reports.own())),
+            RelayReport::KIND => RelayReport::reply(self.reports.relay(RelayReport::read(request)?.0[0].into()).await),
             GetReplicaStatus::KIND => GetReplicaStatus::reply(Ok::<_, String>(self.balancer.replica_status())),
             HasSeenToken::KIND => {
                 HasSeenToken::reply(Ok::<_, String>(self.identity.has_seen(&HasSeenToken::read(request)?)))

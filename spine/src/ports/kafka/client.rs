@@ -124,9 +124,9 @@ impl Client {
         Ok(match request {
             Request::ApiVersions(_) => reply(&header.api_versions()),
             Request::Metadata(request) => reply(&self.metadata(version, request).await),
-            Request::DescribeCluster(_) => reply(&self.describe_cluster()),
+            Request::DescribeCluster(_) => reply(&self.describe_cluster().await),
             Request::DescribeLogDirs(request) => reply(&self.describe_log_dirs(&request)),
-            Request::FindCoordinator(request) => reply(&self.find_coordinator(request)),
+            Request::FindCoordinator(request) => reply(&self.find_coordinator(request).await),
             Request::InitProducerId(request) => reply(&produce::init_producer_id(&request)),
             Request::ListOffsets(request) => reply(&self.list_offsets(request).await),
             Request::OffsetForLeaderEpoch(request) => reply(&self.epoch_ends(request).await),

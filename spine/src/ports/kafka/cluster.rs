@@ -3,12 +3,13 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use arqon_kafka::{Code, Refusal, messages::*};
-use arqon_proto::{Need, NodeId, TopicClass, Verb, check_topic, wire};
+use arqon_proto::{Need, TopicClass, Verb, check_topic, wire};
 
 use super::{
     client::{Client, uuid_of},
     deduplicate,
     produce::no_transactions,
+    topology::Topology,
 };
 use crate::{
     api::{GroupApi, check_group_name},
@@ -21,27 +22,9 @@ const GROUP_KEY: i8 = 0;
 const TRANSACTION_KEY: i8 = 1;
 
 impl Client {
-    /// A node that is reachable and has a Kafka listener.
-    fn broker(&self, node: NodeId) -> Option<Broker> {
-        let published = self.router.metadata.published();
-        let settings = published.state.node_settings(node.0).filter(|_| self.router.host.peer_reachable(node))?;
-        let (host, port) = settings.kafka_address.rsplit_once(':')?;
-        let rack = Some(settings.zone.clone()).filter(|zone| !zone.is_empty());
-        Some(Broker {
-            id: node.0 as i32,
-            host: host.trim_matches(['[', ']']).to_owned(),
-            port: port.parse().ok()?,
-            rack,
-        })
-    }
-
-    fn brokers(&self) -> Vec<Broker> {
-        self.router.nodes().iter().filter_map(|info| self.broker(NodeId(info.node))).collect()
-    }
-
-    pub(super) fn describe_cluster(&self) -> DescribeClusterResponse {
-        let brokers =
-            self.brokers().into_iter().map(|Broker { id, host, port, rack }| ClusterBroker { id, host, port, rack });
+    pub(super) async fn describe_cluster(&self) -> DescribeClusterResponse {
+        let brokers = Topology::of(&self.router).await.brokers();
+        let brokers = brokers.into_iter().map(|Broker { id, host, port, rack }| ClusterBroker { id, host, port, rack });
         let (brokers, cluster_id) = (brokers.collect::<Vec<_>>(), self.port.clients.cluster.clone());
         // Any node takes administration requests.
         let controller = brokers.first().map_or(-1, |first| first.id);
@@ -49,7 +32,8 @@ impl Client {
     }
 
     pub(super) async fn metadata(&self, version: i16, request: MetadataRequest) -> MetadataResponse {
-        let (brokers, session, mut topics) = (self.brokers(), self.session(), Vec::new());
+        let topology = Topology::of(&self.router).await;
+        let (brokers, session, mut topics) = (topology.brokers(), self.session(), Vec::new());
         if let Some(mut wanted) = request.topics.filter(|wanted| version > 0 || !wanted.is_empty()) {
             wanted.iter_mut().for_each(|topic| drop(topic.name.take_if(|_| topic.id != Uuid::default())));
             deduplicate(&mut wanted, |topic| (topic.id, topic.name.clone()));
@@ -59,14 +43,14 @@ impl Client {
                     None => self.topic_with_id(id).ok_or(Code::UnknownTopicId),
                 };
                 topics.push(match found {
-                    Ok(topic) => self.topic_metadata(&topic, &brokers),
+                    Ok(topic) => Self::topic_metadata(&topic, &topology, &brokers),
                     Err(code) => TopicMetadata { code, id, name: name.unwrap_or_default(), ..Default::default() },
                 });
             }
         } else {
             let visible =
                 self.tenant_topics().into_iter().filter(|it| Need::AnyOfTopic(&it.config.name).is_met_by(&session));
-            topics.extend(visible.map(|topic| self.topic_metadata(&topic, &brokers)));
+            topics.extend(visible.map(|topic| Self::topic_metadata(&topic, &topology, &brokers)));
         }
         let (cluster_id, controller) =
             (self.port.clients.cluster.clone(), brokers.first().map_or(-1, |first| first.id));
@@ -90,10 +74,10 @@ impl Client {
         }
     }
 
-    fn topic_metadata(&self, topic: &Topic, brokers: &[Broker]) -> TopicMetadata {
+    fn topic_metadata(topic: &Topic, topology: &Topology<'_>, brokers: &[Broker]) -> TopicMetadata {
         let is_up = |id: &i32| brokers.iter().any(|broker| broker.id == *id);
         let describe = |(index, placement): (u32, &wire::PartitionPlacement)| {
-            let leader = self.router.leader(placement).map(|leader| leader.0 as i32).filter(is_up);
+            let leader = topology.leader(placement).map(|leader| leader.0 as i32).filter(is_up);
             let replicas: Vec<_> = placement.replicas.iter().map(|replica| replica.node as i32).collect();
             let (in_sync, offline) = replicas.iter().copied().partition(is_up);
             let code = if leader.is_some() { Code::None } else { Code::LeaderNotAvailable };
@@ -139,11 +123,12 @@ impl Client {
         local.filter(|partition| partition.require_leader().is_ok()).ok_or(Code::NotCoordinator)
     }
 
-    pub(super) fn find_coordinator(&self, request: FindCoordinatorRequest) -> FindCoordinatorResponse {
+    pub(super) async fn find_coordinator(&self, request: FindCoordinatorRequest) -> FindCoordinatorResponse {
+        let topology = Topology::of(&self.router).await;
         let find = |key: &str| match request.key_type {
             GROUP_KEY => {
-                let leader = self.router.leader(&self.coordinator_placement(key)?);
-                Ok(leader.and_then(|leader| self.broker(leader)).ok_or(Code::CoordinatorNotAvailable)?)
+                let leader = topology.leader(&self.coordinator_placement(key)?);
+                Ok(leader.and_then(|leader| topology.broker(leader)).ok_or(Code::CoordinatorNotAvailable)?)
             }
             TRANSACTION_KEY => Err(no_transactions()),
             _ => Err(Code::InvalidRequest.because("the key type is not supported")),

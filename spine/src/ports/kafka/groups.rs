@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::{
     client::{Client, printable},
     deduplicate, random_id,
+    topology::Topology,
 };
 use crate::{
     api::{authorize, check_group_name},
@@ -207,10 +208,9 @@ impl Client {
     /// Clients merge the lists of all brokers. `None` if that would leave out the groups of a partition without a leader.
     async fn coordinated_groups(&self) -> Option<Vec<ListedGroup>> {
         let (session, mut groups) = (self.session(), self.list_share_groups());
+        let topology = Topology::of(&self.router).await;
         for placement in &self.api.groups.consumer_topic().ok()?.partitions {
-            if self.router.leader(placement).filter(|leader| self.router.host.peer_reachable(*leader))?
-                != self.router.node
-            {
+            if topology.leader(placement)? != self.router.node {
                 continue;
             }
             let views = self
