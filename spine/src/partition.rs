@@ -284,7 +284,8 @@ impl Partition {
     /// Positions and queues of this replica, whether it leads or not.
     #[must_use]
     pub fn status(&self) -> wire::PartitionStatus {
-        self.replica().status()
+        let status = self.replica().status();
+        wire::PartitionStatus { rig: status.rig.map(|rig| queue::with_lost_pulse(self.replica(), rig)), ..status }
     }
 
     /// Like [`Self::status`], plus retention holds, queue backlogs and whether new records are rejected.

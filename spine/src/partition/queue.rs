@@ -98,6 +98,7 @@ pub(super) use self::{
     expiry::expire_jobs,
     handle::QueueHandle,
     joins::{Joins, release_joins},
+    rig::with_lost_pulse,
     scheduler::Scheduler,
     schedules::{ScheduleRunner, overdue_ms},
 };

@@ -19,6 +19,7 @@ use std::{
 use arqon_proto::wire::{self, RigHolder, queue_command::Command as QueueCommand, rig_command::Command};
 use tokio::{sync::oneshot, time::Instant};
 
+pub(crate) use self::open_pulses::with_lost_pulse;
 pub(super) use self::open_pulses::{await_lost_pulse, is_lost_pulse_due};
 use super::{
     budget,

@@ -19,5 +19,7 @@ async fn an_idle_queue_from_an_older_backup_has_an_open_pulse_at_the_first_read(
     assert_eq!(jobs.change_budget(None).await.unwrap().open, []);
 
     jobs.configure(&PartitionSpec { format: FORMAT_OPEN_PULSES, recoveries: 1, ..older(topic(JOBS)) });
+    assert_eq!(jobs.status().rig.unwrap().open.len(), 1);
     assert_eq!(jobs.change_budget(None).await.unwrap().open.len(), 1);
+    assert_eq!(jobs.status().rig.unwrap().open.len(), 1);
 }

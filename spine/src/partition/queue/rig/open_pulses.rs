@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{RigKeeper, is_reporter, is_vacant};
 use crate::{
     error::{Error, invalid},
-    partition::{Replica, error::overloaded},
+    partition::{Replica, error::overloaded, settings::Settings},
     state::{PartitionState, REASON_SIZE_MAX, truncated},
 };
 
@@ -35,8 +35,25 @@ pub(super) fn are_kept(state: &PartitionState) -> bool {
 /// Whether a recovery or restore has yet to open its pulse. It may have to wait for the log's format to be raised.
 pub(crate) fn is_lost_pulse_due(replica: &Replica) -> bool {
     let settings = replica.settings();
-    settings.format >= FORMAT_OPEN_PULSES
-        && settings.recoveries > replica.machine.lock().state.rig().status().recoveries
+    is_due(&settings, replica.machine.lock().state.rig().status())
+}
+
+fn is_due(settings: &Settings, rig: &wire::RigState) -> bool {
+    settings.format >= FORMAT_OPEN_PULSES && settings.recoveries > rig.recoveries
+}
+
+fn lost_pulse(replica: &Replica, recoveries: u32) -> OpenPulse {
+    let reason = "the queue was restored or recovered, so its log may lack pulses".to_owned();
+    OpenPulse { recoveries, reason, time_ms: replica.services.now_ms(), ..Default::default() }
+}
+
+/// Adds the pulse that is due to a status that cannot wait for it. It has no id yet.
+pub(crate) fn with_lost_pulse(replica: &Replica, mut rig: wire::RigState) -> wire::RigState {
+    let settings = replica.settings();
+    if is_due(&settings, &rig) {
+        rig.open.push(lost_pulse(replica, settings.recoveries));
+    }
+    rig
 }
 
 /// Waits until no such pulse is due. Until then, the rig's state would wrongly show that the hardware is off.
@@ -102,9 +119,8 @@ impl RigKeeper<'_> {
     /// Opens one pulse after each recovery or restore.
     pub(super) fn open_lost_pulses(&self, state: &PartitionState) -> Option<Command> {
         let recoveries = self.replica.settings().recoveries;
-        let reason = "the queue was restored or recovered, so its log may lack pulses";
         (recoveries > state.rig().status().recoveries && are_kept(state))
-            .then(|| Command::Open(OpenPulse { recoveries, ..self.open_pulse(None, reason) }))
+            .then(|| Command::Open(lost_pulse(self.replica, recoveries)))
     }
 
     /// See [`wire::LeftOpen`]. A gateway that was frozen may have started the hardware after a successor silenced it, so
