@@ -77,7 +77,7 @@ struct RunOptions {
     /// Always archive to a faulty object store, with a short local retention.
     #[arg(long)]
     archive: bool,
-    /// Share of the object store's requests and responses that are lost [default: 0 to 5, chosen by the seed].
+    /// As --archive, and lose this share of the store's requests and responses [default: 0 to 5, chosen by the seed].
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u64).range(..=100))]
     store_faults: Option<u64>,
     /// As --archive, but first destroy all nodes under load and restore the cluster.
@@ -226,7 +226,7 @@ fn run_one(one: &OneArgs) -> ExitCode {
         queues: one.options.queues,
         rigs: one.options.rigs,
         compaction: one.options.compaction,
-        archive: one.options.archive,
+        archive: one.options.archive || one.options.store_faults.is_some(),
         store_fault_percent: one.options.store_faults,
         restore: one.options.restore,
     };
