@@ -160,7 +160,8 @@ pub const CRASH_POINTS: &[&str] = &[
     "retire-renamed",
     "retire-removed",
     "retire-pooled",
-    // Installing a snapshot.
+    // Sending and installing a snapshot.
+    "snapshot-part-sent",
     "snapshot-received",
     "install-checkpoint",
     "install-in-manifest",
@@ -202,6 +203,14 @@ pub const fn has(_bug: Bug) -> bool {
 #[inline(always)]
 pub const fn crash_point(_name: &'static str) {}
 
+/// Whether this is the selected crash point.
+#[cfg(not(feature = "planted"))]
+#[must_use]
+#[inline(always)]
+pub const fn crashes_at(_name: &'static str) -> bool {
+    false
+}
+
 /// The segment size override in bytes, if set.
 #[cfg(not(feature = "planted"))]
 #[must_use]
@@ -211,7 +220,7 @@ pub const fn segment_size() -> Option<u64> {
 }
 
 #[cfg(feature = "planted")]
-pub use chosen::{crash_point, has, segment_size};
+pub use chosen::{crash_point, crashes_at, has, segment_size};
 
 #[cfg(feature = "planted")]
 mod chosen {
@@ -254,6 +263,12 @@ mod chosen {
     pub fn segment_size() -> Option<u64> {
         let text = std::env::var(SEGMENT_VARIABLE).ok()?;
         Some(text.parse().unwrap_or_else(|_| panic!("{SEGMENT_VARIABLE}: {text:?} is not a number")))
+    }
+
+    /// Whether this is the selected crash point.
+    #[must_use]
+    pub fn crashes_at(name: &'static str) -> bool {
+        CRASH.as_ref().is_some_and(|crash| crash.name == name)
     }
 
     /// Kills the process if this is the selected crash point, without flushing, closing or notifying anything.

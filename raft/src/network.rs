@@ -8,7 +8,7 @@ use std::{
 };
 
 use arqon_proto::{
-    GroupId, NodeId, limits,
+    GroupId, NodeId, limits, planted,
     wire::{self, PeerFrame, append_reply, peer_frame::Body as Message},
 };
 use bytes::Bytes;
@@ -142,17 +142,23 @@ impl Client {
         mut state: Bytes,
         rpc_timeout: Duration,
     ) -> Result<(Message, Bytes), Failure> {
-        if state.len() > limits::SNAPSHOT_PART_SIZE {
+        let mut part_size_max = limits::SNAPSHOT_PART_SIZE;
+        // The fault tests' snapshots would fit into one frame.
+        if planted::crashes_at("snapshot-part-sent") {
+            part_size_max = part_size_max.min(state.len().div_ceil(2));
+        }
+        if state.len() > part_size_max {
             request.size = state.len() as u64;
         }
         loop {
-            let part = state.split_to(state.len().min(limits::SNAPSHOT_PART_SIZE));
+            let part = state.split_to(state.len().min(part_size_max));
             let part_size = part.len() as u64;
             let frame = self.frame(Message::Snapshot(request.clone()), 0);
             let answer = self.peer.bulk.call(frame, Body::Bytes(part), rpc_timeout).await?;
             if state.is_empty() || !matches!(&answer.0, Message::SnapshotReply(_)) {
                 return Ok(answer);
             }
+            planted::crash_point("snapshot-part-sent");
             request.offset += part_size;
         }
     }

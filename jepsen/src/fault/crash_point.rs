@@ -77,6 +77,7 @@ const POINTS: &[Point] = &[
     point("retire-renamed", 0, Trigger::Retention),
     point("retire-removed", 0, Trigger::Retention),
     point("retire-pooled", 1, Trigger::Retention),
+    point("snapshot-part-sent", 0, Trigger::LaggingFollower),
     point("snapshot-received", 0, Trigger::Snapshot),
     point("install-checkpoint", 0, Trigger::Snapshot),
     point("install-in-manifest", 0, Trigger::Snapshot),

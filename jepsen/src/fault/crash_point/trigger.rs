@@ -56,6 +56,8 @@ pub(super) enum Trigger {
     Retention,
     /// Writing to a topic with minimal retention while the node is down, so that it needs a snapshot.
     Snapshot,
+    /// The same while another node is isolated, so that the node has to send it a snapshot.
+    LaggingFollower,
     /// Writing to the node while it is an isolated leader, so that it must truncate those entries.
     Truncation,
     /// Corrupting a record that the node needs while it is down.
@@ -70,7 +72,7 @@ impl Trigger {
     /// The scratch topic's retention in bytes (0 is unlimited), if the trigger needs the topic before the node stops.
     fn keeps(self) -> Option<u64> {
         match self {
-            Self::Retention | Self::Snapshot => Some(1),
+            Self::Retention | Self::Snapshot | Self::LaggingFollower => Some(1),
             Self::Truncation | Self::Damage => Some(0),
             Self::Load
             | Self::Start
@@ -91,9 +93,9 @@ impl Trigger {
         }
     }
 
-    /// Whether the trigger isolates the node.
+    /// Whether the trigger isolates a node.
     pub(super) fn partitions(self) -> bool {
-        self == Self::Truncation
+        matches!(self, Self::Truncation | Self::LaggingFollower)
     }
 }
 
@@ -131,7 +133,7 @@ impl Nemesis<'_> {
     /// Performs the part of the setup that needs `node` to be down.
     pub(super) async fn prepare_down(&self, trigger: Trigger, node: u64, scratch: &Scratch) -> Result<(), Error> {
         match trigger {
-            Trigger::Snapshot => self.advance_log_start(node, scratch).await,
+            Trigger::Snapshot => self.advance_log_start(&self.nodes_except(node), scratch).await,
             Trigger::Damage => {
                 let Some((path, at)) = find_probe(&self.cluster.data(node)?, &scratch.probe) else {
                     return Err(Error::new(format!("{} has no record on node {node}", scratch.name)));
@@ -156,6 +158,7 @@ impl Nemesis<'_> {
                 self.lead(node, scratch).await?;
                 self.fill(&scratch.name, records(ROUND_COUNT)).await
             }
+            Trigger::LaggingFollower => self.leave_follower_behind(node, scratch).await,
             Trigger::Truncation => self.write_while_isolated(node, scratch).await,
             Trigger::Circuit | Trigger::Compaction => match trigger.topic() {
                 Some(topic) if !self.leads(node, topic, 0).await => self.cluster.transfer_leader(topic, 0, node).await,
@@ -216,13 +219,12 @@ impl Nemesis<'_> {
         Ok(())
     }
 
-    /// Writes to a topic until a running node has deleted its first record, and makes that node the leader.
-    async fn advance_log_start(&self, node: u64, scratch: &Scratch) -> Result<(), Error> {
+    /// Writes to a topic until one of `others` has deleted its first record, and makes that node the leader.
+    async fn advance_log_start(&self, others: &[u64], scratch: &Scratch) -> Result<(), Error> {
         self.fill(&scratch.name, records(SEGMENT_COUNT)).await?;
-        let others: Vec<u64> = self.cluster.nodes().into_iter().filter(|other| *other != node).collect();
         let end = Instant::now() + TRIM_TIMEOUT;
         while Instant::now() < end {
-            for other in &others {
+            for other in others {
                 // The leader retains entries for a follower that it is trying to reach, but other followers do not.
                 if find_probe(&self.cluster.data(*other)?, &scratch.probe).is_none() {
                     let led = timeout(TRIM_TIMEOUT, self.lead(*other, scratch)).await;
@@ -234,19 +236,41 @@ impl Nemesis<'_> {
         Err(Error::new(format!("retention did not delete the first record of {}", scratch.name)))
     }
 
+    fn nodes_except(&self, node: u64) -> Vec<u64> {
+        self.cluster.nodes().into_iter().filter(|other| *other != node).collect()
+    }
+
+    async fn cut_off(&self, node: u64) -> Result<(), Error> {
+        let cut = |other| [(node, other), (other, node)].map(|(at, from)| PacketDrop { at, from, percent: 100 });
+        let drops: Vec<PacketDrop> = self.nodes_except(node).into_iter().flat_map(cut).collect();
+        let Some(network) = self.cluster.network() else {
+            return Err(Error::new("cannot isolate a node without network namespaces"));
+        };
+        network.drop_packets(&drops).await
+    }
+
+    /// Makes `node` the leader of a follower that lacks entries which it has deleted.
+    async fn leave_follower_behind(&self, node: u64, scratch: &Scratch) -> Result<(), Error> {
+        let partitions = self.cluster.partitions(&scratch.name, 0).await?;
+        let replicas = partitions.into_iter().flat_map(|partition| partition.replica_nodes);
+        let mut others: Vec<u64> = replicas.filter(|other| *other != node).collect();
+        // The harness asks the nodes in order, so the last one is missed least.
+        others.sort_unstable();
+        let [leader, .., follower] = others[..] else { return Err(Error::new("the trigger needs three replicas")) };
+        self.lead(leader, scratch).await?;
+        self.cut_off(follower).await?;
+        self.advance_log_start(&[node], scratch).await?;
+        self.heal_network().await;
+        sleep(RECONNECT_TIME).await;
+        Ok(())
+    }
+
     /// Isolates `node` and writes to it until the others have elected a new leader, then reconnects it.
     async fn write_while_isolated(&self, node: u64, scratch: &Scratch) -> Result<(), Error> {
         self.lead(node, scratch).await?;
         let producer = self.client()?.producer(&scratch.name, options()).await.map_err(to_error)?;
         producer.publish(NewEvent::new("last record before the isolation")).await.map_err(to_error)?;
-        let nodes = self.cluster.nodes();
-        let others = nodes.iter().copied().filter(|other| *other != node);
-        let cut = |other| [(node, other), (other, node)].map(|(at, from)| PacketDrop { at, from, percent: 100 });
-        let drops: Vec<PacketDrop> = others.flat_map(cut).collect();
-        let Some(network) = self.cluster.network() else {
-            return Err(Error::new("cannot isolate a node without network namespaces"));
-        };
-        network.drop_packets(&drops).await?;
+        self.cut_off(node).await?;
         // These writes are not acknowledged, and the producer retries them elsewhere until it is dropped.
         let mut lost: Vec<Delivery> = Vec::new();
         for event in records(ROUND_COUNT) {
