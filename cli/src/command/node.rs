@@ -97,6 +97,8 @@ pub async fn node(args: NodeArgs, log: LogArgs) -> Result<(), Failure> {
     if let Some(warning) = version::DEVELOPMENT_WARNING {
         tracing::warn!("{warning}");
     }
+    #[cfg(target_env = "gnu")]
+    tokio::spawn(crate::allocator::release_free_memory());
     let mut signals = StopSignals::listen()?;
     let number = config.node;
     let backoff = Backoff::of_this_process();

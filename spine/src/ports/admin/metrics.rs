@@ -152,6 +152,7 @@ impl MetricWriter<'_> {
             "Segments created by reusing the file of a purged segment",
             &metrics.recycled_count,
         )?;
+        self.gauge("log_cache_bytes", "Memory used by recent entries", load(&metrics.recent_size))?;
         self.gauge("log_pool_bytes", "Size of purged segment files kept for reuse", load(&metrics.pool_size))?;
         self.counter("log_damaged_reads", "Reads that hit damaged entries", &metrics.damaged_read_count)?;
         self.gauge("log_damage", "Ranges of damaged entries that are not repaired yet", load(&metrics.damage_count))?;
