@@ -42,6 +42,7 @@ class Brokers(Cluster):
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("ARQON")}
         _, info = self.arqon("up", "--prepare", "--nodes", str(node_count), "--data", directory)
         self.url, self.token, self.files = info["server"], info["token"], sorted(directory.glob("node-*.toml"))
+        self.shield_url = info["shield"]
         self.environment |= {"ARQON_SERVER": self.url, "ARQON_TOKEN": self.token}
         self.configure(**sections)
         self.configs = [tomllib.loads(file.read_text()) for file in self.files]
@@ -72,11 +73,14 @@ class Brokers(Cluster):
         flags = [f"--{name}={value}" for name, value in options.items()]
         return self.run("token", *flags, *(f"--permission={it}" for it in permissions)).strip()
 
-    def gauge(self, name, label):
-        """The sum over all nodes."""
-        lines = []
+    def metrics(self):
+        """The metrics page of each node."""
         for config in self.configs:
             with closing(HTTPConnection(config["listen"]["admin"], timeout=TIMEOUT)) as node:
                 node.request("GET", "/metrics")
-                lines += node.getresponse().read().decode().splitlines()
+                yield node.getresponse().read().decode()
+
+    def gauge(self, name, label):
+        """The sum over all nodes."""
+        lines = "".join(self.metrics()).splitlines()
         return sum(float(line.split()[-1]) for line in lines if line.startswith(name + "{") and f'"{label}"' in line)
