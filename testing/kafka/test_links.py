@@ -15,7 +15,7 @@ def set_secrets(brokers, node, own, also_accepted):
 
 
 def cut_link(brokers):
-    """Gives two nodes secrets with which only the third, the metadata leader, accepts both. Returns the two."""
+    """Gives two nodes mismatched secrets, so that each connects only to the metadata leader. Returns the two."""
     for name in ["a", "b", "c"]:
         (brokers.directory / name).write_text(secrets.token_hex(32))
     for node in [1, 2, 3]:
