@@ -142,7 +142,7 @@ impl Quotas {
 
     fn configure(&self, tenant: &Tenant, state: &MetadataState) {
         if tenant.set_quota(state.quota(&tenant.name)) {
-            tenant.writes.set_own_stored(self.stored_bytes(state, &tenant.name));
+            tenant.writes.measure_stored(|| self.stored_bytes(state, &tenant.name));
             self.round_request.notify_one();
         }
     }
@@ -187,7 +187,7 @@ impl Quotas {
         for tenant in self.known_tenants() {
             tenant.writes.advance_window();
             if tenant.has_quota() {
-                tenant.writes.set_own_stored(self.stored_bytes(&published.state, &tenant.name));
+                tenant.writes.measure_stored(|| self.stored_bytes(&published.state, &tenant.name));
                 tenant.jobs.advance_window();
             }
         }

@@ -147,7 +147,7 @@ impl RecordApi {
         }
         let only_deletes = || partition.topic().compaction.is_some() && has_only_tombstones(&batch);
         // No quota may keep a worker from finishing its job, or an operator from sending heartbeats.
-        let charge = match is_result || request.topic == OPERATOR_TOPIC {
+        let mut charge = match is_result || request.topic == OPERATOR_TOPIC {
             true => None,
             false => match quota.admit(&batch.header, || may_be_job_output(session, partition.topic()), only_deletes) {
                 // The producer must learn that its batch is stored, before retention frees the quota and the proof.
@@ -161,7 +161,7 @@ impl RecordApi {
         };
         let submitted = partition
             .submit(Some(session), request, batch)
-            .inspect_err(|_| charge.into_iter().for_each(|it| quota.refund(it)));
+            .inspect_err(|_| charge.take().into_iter().for_each(|it| quota.refund(it)));
         Ok((submitted?, charge))
     }
 

@@ -8,8 +8,11 @@
 
 use std::{
     sync::{
-        Mutex,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        Arc, Mutex,
+        atomic::{
+            AtomicBool, AtomicU64,
+            Ordering::{Relaxed, SeqCst},
+        },
     },
     time::Duration,
 };
@@ -70,9 +73,11 @@ impl Bucket {
 /// A tenant's writes.
 #[derive(Default)]
 pub(super) struct Writes {
-    /// Without a limit, a write only adds to `published`.
+    /// Without a limit, a write only adds to the counters.
     is_limited: AtomicBool,
     published: [AtomicU64; 2],
+    /// The published bytes whose write has not finished.
+    in_flight: Arc<AtomicU64>,
     state: Mutex<State>,
 }
 
@@ -80,7 +85,7 @@ pub(super) struct Writes {
 struct State {
     buckets: [Option<Bucket>; 2],
     stored_limit: Option<u64>,
-    /// The last measurement on this node, and the published bytes at that time.
+    /// The use on this node at the last measurement, and the published bytes at that time.
     own_stored: (u64, u64),
     peer_stored: u64,
     peer_rates: [u64; 2],
@@ -88,11 +93,25 @@ struct State {
     window: Option<[([u64; 2], Instant); 2]>,
 }
 
-/// What a batch was charged.
-#[derive(Clone, Copy, Default)]
+impl State {
+    /// The use on this node, given its count of published bytes, which a refund lowers.
+    fn own_stored_at(&self, published: u64) -> u64 {
+        let (size, published_before) = self.own_stored;
+        (size + published).saturating_sub(published_before)
+    }
+}
+
+/// What a batch was charged. The batch is in flight until this is dropped.
 pub(crate) struct Charge {
     amounts: [u64; 2],
     acknowledge_at: Option<Instant>,
+    in_flight: Arc<AtomicU64>,
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.in_flight.fetch_sub(self.amounts[1], SeqCst);
+    }
 }
 
 impl Charge {
@@ -115,11 +134,27 @@ impl Writes {
     }
 
     pub(super) fn published(&self) -> [u64; 2] {
-        self.published.each_ref().map(|count| count.load(Relaxed))
+        self.published.each_ref().map(|count| count.load(SeqCst))
     }
 
-    pub(super) fn set_own_stored(&self, size: u64) {
-        lock(&self.state).own_stored = (size, self.published()[1]);
+    fn begin(&self, amounts: [u64; 2], acknowledge_at: Option<Instant>) -> Charge {
+        // In this order, so that a measurement finds the batch in one counter or the other.
+        self.in_flight.fetch_add(amounts[1], SeqCst);
+        for (count, amount) in self.published.iter().zip(amounts) {
+            count.fetch_add(amount, SeqCst);
+        }
+        Charge { amounts, acknowledge_at, in_flight: self.in_flight.clone() }
+    }
+
+    /// Corrects the running count of stored bytes by the size of the logs. That size may or may not include the batches
+    /// in flight, so it only bounds the count.
+    pub(super) fn measure_stored(&self, log_size: impl FnOnce() -> u64) {
+        let (before, in_flight) = (self.published()[1], self.in_flight.load(SeqCst));
+        let size = log_size();
+        let mut state = lock(&self.state);
+        let published = self.published()[1];
+        let uncertain = in_flight + published.saturating_sub(before);
+        state.own_stored = (state.own_stored_at(published).clamp(size, size + uncertain), published);
     }
 
     pub(super) fn own_stored(&self) -> u64 {
@@ -127,8 +162,7 @@ impl Writes {
     }
 
     fn own_stored_in(&self, state: &State) -> u64 {
-        let (size, published) = state.own_stored;
-        size + self.published()[1].saturating_sub(published)
+        state.own_stored_at(self.published()[1])
     }
 
     pub(super) fn advance_window(&self) {
@@ -219,10 +253,7 @@ impl Tenant {
         let amounts = [header.record_count.into(), header.batch_size() as u64];
         let acknowledge_at =
             if self.writes.is_limited() { self.throttle(amounts, is_retry, Instant::now())? } else { None };
-        for (count, amount) in self.writes.published.iter().zip(amounts) {
-            count.fetch_add(amount, Relaxed);
-        }
-        Ok(Charge { amounts, acknowledge_at })
+        Ok(self.writes.begin(amounts, acknowledge_at))
     }
 
     fn throttle(&self, amounts: [u64; 2], is_retry: bool, now: Instant) -> Result<Option<Instant>, Error> {
@@ -254,7 +285,7 @@ impl Tenant {
         let mut state = lock(&self.writes.state);
         for ((bucket, count), amount) in state.buckets.iter_mut().zip(&self.writes.published).zip(charge.amounts) {
             bucket.iter_mut().for_each(|bucket| bucket.refund(amount));
-            count.fetch_sub(amount, Relaxed);
+            count.fetch_sub(amount, SeqCst);
         }
     }
 
@@ -262,7 +293,10 @@ impl Tenant {
     pub(super) async fn settle(&self, charge: Charge, is_written: bool) {
         match charge.acknowledge_at {
             _ if !is_written => self.refund(charge),
-            Some(at) => Box::pin(sleep_until(at)).await,
+            Some(at) => {
+                drop(charge);
+                Box::pin(sleep_until(at)).await;
+            }
             None => {}
         }
     }
@@ -311,8 +345,35 @@ mod tests {
         let refusal = delay_ms(&tenant, 1, false, now).unwrap_err();
         assert_eq!((refusal.field.as_str(), refusal.retry_after_ms), ("publish_events_per_second", 500));
         assert_eq!(delay_ms(&tenant, 1_000, true, now), Ok(DELAY_MAX.as_millis()));
-        tenant.refund(Charge { amounts: [1_000, 0], acknowledge_at: None });
+        tenant.refund(tenant.writes.begin([1_000, 0], None));
         assert_eq!(delay_ms(&tenant, 50, false, now + Duration::from_secs(2)), Ok(1_000));
+    }
+
+    #[test]
+    fn a_batch_counts_once_wherever_it_is_during_a_measurement() {
+        let tenant = limited();
+        let writes = &tenant.writes;
+        let measured = |size| {
+            writes.measure_stored(|| size);
+            writes.own_stored()
+        };
+        assert_eq!(measured(100), 100);
+        let charge = writes.begin([1, 500], None);
+        assert_eq!(measured(100), 600, "not yet in the log");
+        assert_eq!(measured(600), 600, "in the log, but not acknowledged");
+        drop(charge);
+        assert_eq!(measured(50), 50, "trimmed");
+
+        writes.measure_stored(|| {
+            drop(writes.begin([1, 500], None));
+            50
+        });
+        assert_eq!(writes.own_stored(), 550, "written after its log was measured");
+
+        let charge = writes.begin([1, 70], None);
+        assert_eq!(measured(550), 620);
+        tenant.refund(charge);
+        assert_eq!(writes.own_stored(), 550);
     }
 
     #[test]
@@ -324,7 +385,7 @@ mod tests {
         }
         assert_eq!(delay_ms(&tenant, 50, false, now), Ok(1_500));
         tenant.check_stored().unwrap();
-        tenant.writes.set_own_stored(128);
+        tenant.writes.measure_stored(|| 128);
         assert!(tenant.check_stored().unwrap_err().message.contains("it uses 928 B, the limit is 900 B"));
         tenant.learn(NodeId(1), Vec::new(), now + REPORT_LIFETIME);
         tenant.check_stored().unwrap();

@@ -160,7 +160,8 @@ impl Client {
                 }));
             }
             let (submitted, charge) = self.api.records.produce_batch(&session, &self.quota, request, batch)?;
-            usage.throttled_until = usage.throttled_until.max(charge.and_then(|charge| charge.acknowledge_at()));
+            usage.throttled_until =
+                usage.throttled_until.max(charge.as_ref().and_then(|charge| charge.acknowledge_at()));
             Ok(tokio::spawn(async move {
                 let mut outcome = catch_panic(submitted.outcome()).await;
                 drop(memory);
