@@ -190,7 +190,8 @@ impl Node {
             admin_state.open(components.reports.clone(), components.metric_sources());
             let tasks = components.start_tasks(read_ahead);
             let clients = Arc::new(components.client_port());
-            let kafka = kafka.map(|listener| listener.serve(clients.clone(), certificates.clone()));
+            let kafka =
+                kafka.map(|listener| listener.serve(clients.clone(), components.reports.clone(), certificates.clone()));
             let client = client::serve(clients, client, certificates.clone());
             let (api, identity) = (components.api.clone(), components.identity.clone());
             let control = control::serve(api, identity, control_port, certificates, stopping.subscribe());

@@ -44,18 +44,21 @@ def test_a_node_names_a_leader_that_only_its_peer_reaches(own_brokers, connect):
         command = [brokers.program, "cluster", "transfer-leader", "events", f"--to={node}", f"--control={control}"]
         return subprocess.run(command, env=brokers.environment, timeout=TIMEOUT, check=False).returncode == 0
 
-    def view_of_near():
-        with Clients(brokers.addresses[near - 1], brokers.token) as kafka:
+    def view_of(node):
+        with Clients(brokers.addresses[node - 1], brokers.token) as kafka:
             metadata = kafka.admin.list_topics(timeout=TIMEOUT)
-        if brokers.addresses[near - 1] in metadata.orig_broker_name:
-            return set(metadata.brokers), metadata.topics["events"].partitions[0].leader
+        if brokers.addresses[node - 1] in metadata.orig_broker_name:
+            partition = metadata.topics["events"].partitions[0]
+            return set(metadata.brokers), partition.leader, set(partition.isrs)
 
     # The near node last hears from the bridge, and never of its successor.
     wait_until(lambda: transfer(bridge), "the bridge to lead")
-    wait_until(lambda: view_of_near() == ({1, 2, 3}, bridge), "all brokers to be listed")
+    wait_until(lambda: view_of(near) == ({1, 2, 3}, bridge, {1, 2, 3}), "all brokers to be listed")
     wait_until(lambda: transfer(far), "the far node to lead")
-    wait_until(lambda: view_of_near() == ({1, 2, 3}, far), "the far node to be named as the leader")
+    wait_until(lambda: view_of(near) == ({1, 2, 3}, far, {far, bridge}), "the far node to be named as the leader")
+    wait_until(lambda: view_of(bridge) == ({1, 2, 3}, far, {far, bridge}), "the near replica to be out of sync")
 
     brokers.nodes[far - 1].kill()
     survivors = {near, bridge}
-    wait_until(lambda: view_of_near() in [(survivors, near), (survivors, bridge)], "the dead node to be left out")
+    views = [(survivors, leader, survivors) for leader in survivors]
+    wait_until(lambda: view_of(near) in views, "the dead node to be left out")

@@ -8,6 +8,7 @@
 //!   errors.rs      native errors as Kafka's codes            work.rs      their jobs
 //!   cluster.rs     brokers, leaders and coordinators         topics.rs    administration     settings.rs topic settings
 //!   gaps.rs        when a gap in sequences is reported       topology.rs  which brokers and leaders are live
+//!   in_sync.rs     which replicas lag
 //! ```
 
 mod client;
@@ -18,6 +19,7 @@ mod fetch;
 mod frames;
 mod gaps;
 mod groups;
+mod in_sync;
 mod offsets;
 mod produce;
 mod results;
@@ -36,13 +38,17 @@ use std::{
 use tokio::{net::TcpListener, time::Instant};
 
 use super::client::{ClientPort, admission::accept};
-use crate::config::{ConfigError, Kafka, certificates::Certificates};
+use crate::{
+    cluster::Reports,
+    config::{ConfigError, Kafka, certificates::Certificates},
+};
 
 /// What all Kafka connections share.
 struct KafkaPort {
     clients: Arc<ClientPort>,
     config: Kafka,
     anonymous_token: Option<String>,
+    lag: in_sync::LagCache,
     share_members: Mutex<share::Members>,
     /// When a connection last saw this node reach a majority.
     connected_at: Mutex<Option<Instant>>,
@@ -71,12 +77,18 @@ impl Listener {
     }
 
     /// Accepts clients until the node stops.
-    pub(crate) async fn serve(self, clients: Arc<ClientPort>, certificates: Option<Arc<Certificates>>) {
+    pub(crate) async fn serve(
+        self,
+        clients: Arc<ClientPort>,
+        reports: Arc<Reports>,
+        certificates: Option<Arc<Certificates>>,
+    ) {
         let Self { socket, config, anonymous_token, .. } = self;
         let port = Arc::new(KafkaPort {
             clients: clients.clone(),
             config,
             anonymous_token,
+            lag: in_sync::LagCache::new(reports),
             share_members: Mutex::default(),
             connected_at: Mutex::default(),
         });

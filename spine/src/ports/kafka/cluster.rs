@@ -8,6 +8,7 @@ use arqon_proto::{Need, TopicClass, Verb, check_topic, wire};
 use super::{
     client::{Client, uuid_of},
     deduplicate,
+    in_sync::LaggingReplica,
     produce::no_transactions,
     topology::Topology,
 };
@@ -33,6 +34,7 @@ impl Client {
 
     pub(super) async fn metadata(&self, version: i16, request: MetadataRequest) -> MetadataResponse {
         let topology = Topology::of(&self.router).await;
+        let lagging = topology.lagging(&self.port.lag).await;
         let (brokers, session, mut topics) = (topology.brokers(), self.session(), Vec::new());
         if let Some(mut wanted) = request.topics.filter(|wanted| version > 0 || !wanted.is_empty()) {
             wanted.iter_mut().for_each(|topic| drop(topic.name.take_if(|_| topic.id != Uuid::default())));
@@ -43,14 +45,14 @@ impl Client {
                     None => self.topic_with_id(id).ok_or(Code::UnknownTopicId),
                 };
                 topics.push(match found {
-                    Ok(topic) => Self::topic_metadata(&topic, &topology, &brokers),
+                    Ok(topic) => Self::topic_metadata(&topic, &topology, &brokers, &lagging),
                     Err(code) => TopicMetadata { code, id, name: name.unwrap_or_default(), ..Default::default() },
                 });
             }
         } else {
             let visible =
                 self.tenant_topics().into_iter().filter(|it| Need::AnyOfTopic(&it.config.name).is_met_by(&session));
-            topics.extend(visible.map(|topic| Self::topic_metadata(&topic, &topology, &brokers)));
+            topics.extend(visible.map(|topic| Self::topic_metadata(&topic, &topology, &brokers, &lagging)));
         }
         let (cluster_id, controller) =
             (self.port.clients.cluster.clone(), brokers.first().map_or(-1, |first| first.id));
@@ -74,12 +76,21 @@ impl Client {
         }
     }
 
-    fn topic_metadata(topic: &Topic, topology: &Topology<'_>, brokers: &[Broker]) -> TopicMetadata {
+    fn topic_metadata(
+        topic: &Topic,
+        topology: &Topology<'_>,
+        brokers: &[Broker],
+        lagging: &BTreeSet<LaggingReplica>,
+    ) -> TopicMetadata {
         let is_up = |id: &i32| brokers.iter().any(|broker| broker.id == *id);
         let describe = |(index, placement): (u32, &wire::PartitionPlacement)| {
             let leader = topology.leader(placement).map(|leader| leader.0 as i32).filter(is_up);
             let replicas: Vec<_> = placement.replicas.iter().map(|replica| replica.node as i32).collect();
-            let (in_sync, offline) = replicas.iter().copied().partition(is_up);
+            let (mut in_sync, offline): (Vec<_>, _) = replicas.iter().copied().partition(is_up);
+            let lags = |leader: i32, node: i32| {
+                lagging.contains(&LaggingReplica { leader: leader as u64, group: placement.group, node: node as u64 })
+            };
+            in_sync.retain(|node| leader.is_some_and(|leader| !lags(leader, *node)));
             let code = if leader.is_some() { Code::None } else { Code::LeaderNotAvailable };
             // librdkafka validates its offset only if a new epoch comes with a leader.
             let (leader, leader_epoch) = leader.map_or((-1, -1), |leader| (leader, placement.recoveries as i32));

@@ -3,12 +3,13 @@
 //! A client believes the one broker that it asks, and may well reach a node that this one cannot. Such a node is
 //! therefore asked for its status through the others.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use arqon_kafka::messages::Broker;
 use arqon_proto::{NodeId, wire};
 use futures_util::future::join_all;
 
+use super::in_sync::{self, LagCache, LaggingReplica};
 use crate::{
     peer::{Numbers, call_all, requests::RelayReport, status::Report},
     routing::{Router, has_quorum},
@@ -41,6 +42,13 @@ impl<'a> Topology<'a> {
         live.extend(relayed.iter().map(|(node, _)| node));
         live.sort_unstable();
         Self { router, live, relayed }
+    }
+
+    /// The replicas that lag, also behind a leader that responds only through another node.
+    pub(super) async fn lagging(&self, cache: &LagCache) -> BTreeSet<LaggingReplica> {
+        let mut lagging = cache.current().await;
+        self.relayed.iter().for_each(|(leader, report)| in_sync::update(&mut lagging, leader.0, report));
+        lagging
     }
 
     /// The live nodes that have a Kafka listener.
