@@ -10,6 +10,9 @@
 //! If neither of two conflicting clocks has previously agreed with a third, the true time is assumed to lie between
 //! them, and actions that must not happen early use the earlier one. Drift against the monotonic clock is measured
 //! from the last time another clock confirmed the local one.
+//!
+//! When most clocks jump together, as with a bad time server, the new time is the cluster's time. Deleting cannot be
+//! undone, so retention ignores such a jump until it has lasted ten minutes.
 
 use std::{
     sync::{
@@ -60,6 +63,8 @@ pub(crate) struct ClockAssessment {
     is_confirmed: bool,
     /// Offset of a conflicting clock from the local one, in ms, when it is unknown which of the two is right.
     pub other_ms: i64,
+    /// How far the local clock is ahead of the time that the cluster had before most clocks last jumped, in ms.
+    pub unsettled_ms: i64,
 }
 
 /// Pure function. `drift_ms` is the wall clock's drift against the monotonic clock; `others_ms` holds each other
@@ -83,6 +88,7 @@ fn assess(drift_ms: i64, mut others_ms: Vec<i64>) -> ClockAssessment {
                 correction_ms: if is_skewed { other } else { 0 },
                 is_confirmed: !is_large(other),
                 other_ms,
+                unsettled_ms: 0,
             }
         }
         all => {
@@ -90,7 +96,12 @@ fn assess(drift_ms: i64, mut others_ms: Vec<i64>) -> ClockAssessment {
             if all.len() % 2 == 1 {
                 let median = all[middle];
                 let is_skewed = is_large(median);
-                return ClockAssessment { is_skewed, correction_ms: median, is_confirmed: !is_skewed, other_ms: 0 };
+                return ClockAssessment {
+                    is_skewed,
+                    correction_ms: median,
+                    is_confirmed: !is_skewed,
+                    ..ClockAssessment::default()
+                };
             }
             // If the clocks split into two equal halves, either could be wrong. Treat neither as wrong, or all
             // nodes would step down.
@@ -104,6 +115,7 @@ fn assess(drift_ms: i64, mut others_ms: Vec<i64>) -> ClockAssessment {
                     (false, true) => high,
                     _ => 0,
                 },
+                unsettled_ms: 0,
             }
         }
     }
@@ -118,11 +130,13 @@ pub(crate) struct ClockWatch {
     was_confirmed: bool,
     /// The drift at the last observed jump, and the time of that jump.
     jumped: Option<(i64, Duration)>,
+    /// The sum of the recent jumps that other clocks made too, and the time of the last one.
+    shared_jump: Option<(i64, Duration)>,
 }
 
 impl ClockWatch {
     pub(crate) fn new(wall_ms: u64, monotonic: Duration) -> Self {
-        Self { base: (wall_ms, monotonic), was_confirmed: false, jumped: None }
+        Self { base: (wall_ms, monotonic), was_confirmed: false, jumped: None, shared_jump: None }
     }
 
     /// Evaluates the wall clock; `others_ms` holds each other clock minus the local one.
@@ -135,8 +149,12 @@ impl ClockWatch {
             // The local clock has not jumped since it was confirmed, so the conflicting clock is the wrong one.
             assessment.other_ms = 0;
         }
+        self.shared_jump.take_if(|(_, at)| monotonic.saturating_sub(*at) >= STABLE_PERIOD);
+        let jump_ms = if self.was_confirmed && drift_ms.saturating_abs() > ERROR_MS_MAX { drift_ms } else { 0 };
+        assessment.unsettled_ms = self.shared_jump.map_or(0, |(sum_ms, _)| sum_ms).saturating_add(jump_ms);
         if assessment.is_confirmed {
-            *self = Self { was_confirmed: true, ..Self::new(wall_ms, monotonic) };
+            let shared_jump = if jump_ms == 0 { self.shared_jump } else { Some((assessment.unsettled_ms, monotonic)) };
+            *self = Self { was_confirmed: true, shared_jump, ..Self::new(wall_ms, monotonic) };
         } else if !assessment.is_skewed {
             self.jumped = None;
         } else {
@@ -227,6 +245,21 @@ mod tests {
         assert!(watch.observe(2_262_000, seconds(1_212), vec![]).is_skewed);
         assert!(!watch.observe(2_562_000, seconds(1_512), vec![]).is_skewed);
         assert!(!watch.observe(2_563_000, seconds(1_513), vec![]).is_skewed);
+    }
+
+    #[test]
+    fn a_shared_jump_settles_when_it_is_undone_or_has_lasted() {
+        let mut watch = ClockWatch::new(0, Duration::ZERO);
+        let mut unsettled_ms = |second: u64, ahead_ms: u64| {
+            watch.observe(second * 1_000 + ahead_ms, Duration::from_secs(second), vec![0, 0]).unsettled_ms
+        };
+        assert_eq!(unsettled_ms(1, 10_000), 0, "the clock was corrected before its first confirmation");
+        assert_eq!(unsettled_ms(2, 70_000), 60_000);
+        assert_eq!(unsettled_ms(3, 10_000), 0);
+        assert_eq!(unsettled_ms(4, 70_000), 60_000);
+        assert_eq!(unsettled_ms(300, 90_000), 80_000);
+        assert_eq!(unsettled_ms(899, 90_000), 80_000);
+        assert_eq!(unsettled_ms(900, 90_000), 0);
     }
 
     #[test]

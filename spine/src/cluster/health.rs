@@ -61,6 +61,8 @@ pub(crate) struct Health {
     other_ms: AtomicI64,
     /// The trusted time at the last clock check, minus the time then elapsed since `started`, in ms since 1970.
     base_ms: AtomicU64,
+    /// As `base_ms`, but from the local clock without its recent jumps.
+    settled_base_ms: AtomicU64,
     started: Instant,
     /// Whether any other node's disk is nearly full. Usually false, which saves checking each node.
     is_any_disk_low: AtomicBool,
@@ -79,6 +81,7 @@ impl Health {
             store,
             watch: ClockWatch::new(wall_ms, Duration::ZERO).into(),
             base_ms: wall_ms.into(),
+            settled_base_ms: wall_ms.into(),
             started,
             others: Mutex::default(),
             is_skewed: AtomicBool::new(false),
@@ -97,6 +100,13 @@ impl Health {
         let (wall_ms, monotonic_ms) =
             (self.clock.now_ms(), self.base_ms.load(Relaxed).saturating_add(self.elapsed_ms()));
         if wall_ms.abs_diff(monotonic_ms) > ERROR_MS_MAX.unsigned_abs() { monotonic_ms } else { wall_ms }
+    }
+
+    /// As [`Self::now_ms`], but without a forward jump that most clocks have made recently.
+    pub(crate) fn retention_time_ms(&self) -> u64 {
+        let (now_ms, settled_ms) =
+            (self.now_ms(), self.settled_base_ms.load(Relaxed).saturating_add(self.elapsed_ms()));
+        if now_ms.saturating_sub(settled_ms) > ERROR_MS_MAX.unsigned_abs() { settled_ms } else { now_ms }
     }
 
     /// Lower and upper bounds on the current time, in the unit of [`Self::now_ms`]. They differ if another clock
@@ -218,7 +228,13 @@ impl Health {
         };
         let correction_ms = if assessment.is_skewed { assessment.correction_ms } else { 0 };
         let trusted_ms = wall_ms.saturating_add_signed(correction_ms);
-        self.base_ms.store(trusted_ms.saturating_sub(elapsed_ms), Relaxed);
+        let base_ms = trusted_ms.saturating_sub(elapsed_ms);
+        let settled_ms = wall_ms.saturating_sub_signed(assessment.unsettled_ms);
+        self.settled_base_ms.store(settled_ms.saturating_sub(elapsed_ms), Relaxed);
+        let jump_ms = base_ms.wrapping_sub(self.base_ms.swap(base_ms, Relaxed)).cast_signed();
+        if !assessment.is_skewed && jump_ms.min(assessment.unsettled_ms) > ERROR_MS_MAX {
+            tracing::error!(jump_ms, "most clocks have jumped ahead; retention follows them in ten minutes");
+        }
         self.correction_ms.store(assessment.correction_ms, Relaxed);
         self.other_ms.store(assessment.other_ms, Relaxed);
         let was_skewed = self.is_skewed.swap(assessment.is_skewed, Relaxed);
@@ -279,6 +295,18 @@ mod tests {
         assert!(health.storage_rejection(&nodes).unwrap().contains("nodes 2, 3 are nearly full"));
         health.record(vec![(NodeId(2), peer(false, 0))]);
         assert_eq!(health.storage_rejection(&nodes), None);
+    }
+
+    #[tokio::test]
+    async fn retention_ignores_a_jump_of_most_clocks() {
+        for own_ms in [3_600_000, 0] {
+            let health = health();
+            health.record(correct_peers());
+            health.clock.set_ahead_ms(own_ms);
+            health.record([2, 3].map(|node| (NodeId(node), peer(false, 3_600_000))).into());
+            assert!(error_seconds(&health) > 3_590);
+            assert!(health.retention_time_ms().abs_diff(Clock::default().now_ms()) < 4_000, "{own_ms}");
+        }
     }
 
     #[tokio::test]

@@ -319,6 +319,10 @@ impl Services for NodeServices {
         self.tracer.is_enabled().then_some(&*self.tracer)
     }
 
+    fn retention_time_ms(&self) -> u64 {
+        self.health.retention_time_ms()
+    }
+
     fn is_clock_trusted(&self) -> bool {
         !self.health.is_clock_skewed()
     }

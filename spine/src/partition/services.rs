@@ -169,6 +169,11 @@ pub trait Services: Send + Sync + 'static {
         None
     }
 
+    /// The time by which the age of records is computed before they are deleted. Never later than [`Self::now_ms`].
+    fn retention_time_ms(&self) -> u64 {
+        self.now_ms()
+    }
+
     /// Whether the wall clock can be trusted to compute the age of records.
     fn is_clock_trusted(&self) -> bool;
 }

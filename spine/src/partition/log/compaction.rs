@@ -191,7 +191,8 @@ impl Compactor {
         if !is_requested && (view.trimmed_for < base.index || idle_ms < grace_ms(replica)) {
             return Ok(None);
         }
-        let expiry_ms = replica.may_expire().then(|| now_ms.saturating_sub(settings.tombstone_ms));
+        let expiry_ms =
+            replica.may_expire().then(|| replica.services.retention_time_ms().saturating_sub(settings.tombstone_ms));
         let tombstones_start = tombstones::first_kept(base, expiry_ms.unwrap_or(0));
         let has_expired_records = view.start > base.start || tombstones_start > base.tombstones_start;
         // After a restore, a pass brings the records back to the disks.

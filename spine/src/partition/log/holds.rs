@@ -247,7 +247,7 @@ impl Holds {
 
     /// The replays that hold the results in this partition against age retention.
     fn result_holds(&self) -> Vec<Arc<wire::ReplayState>> {
-        let now_ms = self.replica.services.now_ms();
+        let now_ms = self.replica.services.retention_time_ms();
         let mut replays = self.replica.replays.borrow().compared.clone();
         replays.retain(|replay| !has_ended(replay) || now_ms < replay.ended_ms.saturating_add(COMPARISON_PERIOD_MS));
         replays

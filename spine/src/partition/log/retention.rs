@@ -216,7 +216,7 @@ impl Retention {
 
     /// Whether all records before the trim position `point` are older than `age_ms`.
     fn has_expired(&self, (position, end): (LogPosition, Offset), age_ms: u64) -> bool {
-        let cutoff_ms = self.replica.services.now_ms().saturating_sub(age_ms);
+        let cutoff_ms = self.replica.services.retention_time_ms().saturating_sub(age_ms);
         self.replica.group.log().offset_at_time(cutoff_ms, position.index).is_ok_and(|newer| newer >= end)
     }
 
@@ -277,8 +277,9 @@ impl Retention {
         let floor = self.holds.lowest_blocking_trim().map_or(Offset(u64::MAX), |hold| hold.floor);
         let point =
             self.end_of_log().filter(|end| end.1 <= floor && age_ms.is_some_and(|age| self.has_expired(*end, age)));
-        let point = point
-            .or_else(|| self.replica.group.log().retention_point(self.replica.services.now_ms(), age_ms, size, floor));
+        let point = point.or_else(|| {
+            self.replica.group.log().retention_point(self.replica.services.retention_time_ms(), age_ms, size, floor)
+        });
         let Some((position, offset)) = point.and_then(|point| self.limit_to_replay_holds(point)) else { return };
         let start = wire::LogStart { term: position.term.0, index: position.index.0, offset: offset.0 };
         let applied_start = *self.replica.machine.log_start().borrow();

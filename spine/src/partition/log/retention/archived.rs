@@ -45,7 +45,7 @@ impl Retention {
             // Reading open jobs from the archive is better than rejecting new ones.
             self.segment_boundary_at_or_before(Offset(u64::MAX))
         } else {
-            let old = log.retention_point(replica.services.now_ms(), age_ms, size, self.holds.local_floor());
+            let old = log.retention_point(replica.services.retention_time_ms(), age_ms, size, self.holds.local_floor());
             old.max(self.segment_boundary_at_or_before(replica.log_start()).filter(|_| replica.log_start().0 > 0))
         };
         let uploaded = RaftIndex(index.next_index.checked_sub(1)?);
@@ -90,7 +90,7 @@ impl Retention {
     /// Applies the topic's retention to the archive.
     pub(crate) async fn expire_archived(&self, submissions: &SubmitQueue, term: Term) -> Result<(), Error> {
         let (replica, settings) = (&self.replica, self.replica.settings());
-        let (reader, now_ms) = (replica.archive_reader()?, replica.services.now_ms());
+        let (reader, now_ms) = (replica.archive_reader()?, replica.services.retention_time_ms());
         let (age_ms, size_max) = self.limits(&settings);
         let first_index = extents::first_index(*replica.machine.log_start().borrow());
         let floor = self.holds.lowest_blocking_trim().map_or(u64::MAX, |hold| hold.floor.0);
