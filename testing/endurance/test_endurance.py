@@ -1,4 +1,4 @@
-"""Runs a mixed load for ARQON_ENDURANCE_MINUTES, and prints what the nodes and the Shield use in each minute."""
+"""Runs a mixed load for ARQON_ENDURANCE_MINUTES, and checks that the nodes and the Shield do not leak."""
 
 import os
 import re
@@ -15,6 +15,8 @@ from clients import stored
 from load import RETENTION, Load
 
 MINUTES = int(os.environ.get("ARQON_ENDURANCE_MINUTES", "1"))
+# Retention needs a quarter of this time to reach its steady state.
+LEAK_CHECK_MINUTES_MIN = 60
 
 
 def repeat(step, interval, stopped):
@@ -37,6 +39,12 @@ def cache_mib(metrics):
     return sum(map(int, re.findall(r"^arqon_(?:log|archive)_cache_bytes (\d+)", metrics, re.MULTILINE))) >> 20
 
 
+def growth(minutes, summary):
+    """The largest ratio of any process between the last and the second quarter of the run."""
+    quarter = len(minutes) // 4
+    return max(summary(it[-quarter:]) / summary(it[quarter : 2 * quarter]) for it in zip(*minutes, strict=True))
+
+
 @pytest.fixture
 def brokers():
     with Brokers() as brokers:
@@ -51,9 +59,10 @@ def test_every_job_has_one_result_under_a_long_mixed_load(brokers, tmp_path):
     shield = brokers.spawn([brokers.program, "shield", "--config", config], config.with_suffix(".log"))
     load = Load(brokers, brokers.shield_url)
     processes = [*brokers.nodes, shield]
-    directories = [*(brokers.directory / config["data"] for config in brokers.configs), store]
+    directories = [brokers.directory / config["data"] for config in brokers.configs]
 
     steps, stopped = load.steps(), Event()
+    memory, files, disk = [], [], []
     with ThreadPoolExecutor(len(steps)) as pool:
         runs = [pool.submit(repeat, step, interval, stopped) for step, interval in steps.items()]
         try:
@@ -61,11 +70,13 @@ def test_every_job_has_one_result_under_a_long_mixed_load(brokers, tmp_path):
                 if wait(runs, 60, FIRST_EXCEPTION).done:
                     break
                 latencies, load.latencies = load.latencies, []
+                caches = [*map(cache_mib, brokers.metrics()), 0]
+                memory.append([memory_mib(it) - cache for it, cache in zip(processes, caches, strict=True)])
+                files.append([len(os.listdir(f"/proc/{it.pid}/fd")) for it in processes])
+                disk.append([disk_mib(it) for it in directories])
                 print(
-                    f"minute {minute}: memory MiB {[memory_mib(it) for it in processes]},",
-                    f"of which caches {[cache_mib(it) for it in brokers.metrics()]},",
-                    f"files {[len(os.listdir(f'/proc/{it.pid}/fd')) for it in processes]},",
-                    f"disk MiB {[disk_mib(it) for it in directories]},",
+                    f"minute {minute}: memory MiB {memory[-1]} and caches {caches}, files {files[-1]},",
+                    f"disk MiB {disk[-1]} and archive {disk_mib(store)},",
                     f"publish ms {1000 * median(latencies):.1f} (max {1000 * max(latencies):.0f})",
                     flush=True,
                 )
@@ -76,3 +87,8 @@ def test_every_job_has_one_result_under_a_long_mixed_load(brokers, tmp_path):
     assert [process.poll() for process in processes] == [None] * len(processes)
     assert sorted(result.json()["id"] for result in stored(load.bus, "work.results")) == sorted(load.job_ids)
     print(f"{len(load.job_ids)} jobs have one result each")
+    if MINUTES >= LEAK_CHECK_MINUTES_MIN:
+        # Disk use is a sawtooth, because retention deletes whole segments.
+        ratios = {"memory": growth(memory, median), "files": growth(files, median), "disk": growth(disk, max)}
+        print(f"growth: {ratios}")
+        assert max(ratios.values()) <= 1.2, ratios
