@@ -23,7 +23,7 @@ use client::FuseClient;
 use ext4::Ext4;
 use write_cache::WriteCache;
 
-pub use fuse::{Counters, DiskFaults, serve};
+pub use fuse::{Counters, DiskFaults, Sector, serve};
 
 /// A file written before each power cut and never synced. Its missing bytes prove that the cut lost data.
 const CANARY: &str = "canary";

@@ -19,6 +19,7 @@
 //! Each fault writes three history lines: when it begins, whether it is proven to have taken effect, and when it ends.
 
 mod active;
+mod bad_sector;
 mod clock;
 mod crash_point;
 mod damage;
@@ -122,6 +123,7 @@ faults! {
     Join, "join", 0, [], "a member is killed or isolated while another node joins";
     ClockMajority, "clock-majority", 0, [Clock], "the clocks of all nodes but one jump an hour ahead together, then an hour behind";
     Reorder, "reorder", 0, [Network, Reorder], "a tenth of the packets between nodes are duplicated, and a tenth are held back";
+    BadSector, "bad-sector", 0, [FuseDisk], "one sector of each segment on a running minority node becomes unreadable for good";
 }
 
 impl fmt::Display for Fault {
@@ -218,9 +220,10 @@ impl Fault {
     /// Whether the fault can be part of a mix. A record corrupted on every replica cannot. A node that must reapply it
     /// after a crash waits for it, which can leave the partition without a leader, as documented. Nodes crash
     /// constantly in a mix, so the checker could not tell such a partition from one that should have recovered, nor
-    /// that record's expected `DAMAGED` error from other corruption.
+    /// that record's expected `DAMAGED` error from other corruption. Bad sectors wait a minute for the scrubber, and
+    /// would fail the reads of the faults that corrupt files.
     fn mixes(self) -> bool {
-        self != Self::BadRecordAll
+        !matches!(self, Self::BadRecordAll | Self::BadSector)
     }
 
     /// Relative frequency. Slow faults are chosen less often.
@@ -270,6 +273,7 @@ impl Fault {
                 | Self::FsyncPowerCut
                 | Self::EioRead
                 | Self::CorruptRead
+                | Self::BadSector
         )
     }
 
@@ -277,13 +281,18 @@ impl Fault {
     ///
     /// # Errors
     /// The workloads that it needs.
-    pub fn suits(self, workloads: &[Kind]) -> Result<(), String> {
-        // Most clocks define the cluster's time, so tokens, jobs and records rightly expire when they jump.
-        let ignores_time = |kind: &Kind| matches!(kind, Kind::Append | Kind::Producers | Kind::Archive | Kind::Shield);
+    pub fn suits(self, workloads: &[Kind], is_only_fault: bool) -> Result<(), String> {
+        // Most clocks define the cluster's time, which the checks of these workloads take to be the true time. For
+        // Kafka, another fault would change what the recorded seeds do.
+        let excluded = [Kind::Jobs, Kind::Composed, Kind::Replay, Kind::Rig, Kind::Compaction, Kind::Kafka];
         match self {
             Self::KillShield if !workloads.contains(&Kind::Shield) => Err("needs the shield workload".to_owned()),
-            Self::ClockMajority if !workloads.iter().all(ignores_time) => {
-                Err("works only with the append, producers, archive and shield workloads".to_owned())
+            Self::ClockMajority if workloads.iter().any(|kind| excluded.contains(kind)) => {
+                Err("does not work with the jobs, composed, replay, rig, compaction and kafka workloads".to_owned())
+            }
+            // A node that restarts does not know that the clocks have jumped.
+            Self::ClockMajority if workloads.contains(&Kind::Expiry) && !is_only_fault => {
+                Err("works with the expiry workload only if it is the only fault".to_owned())
             }
             _ => Ok(()),
         }
@@ -311,7 +320,10 @@ mod tests {
         assert_eq!(names("mix").map(|faults| faults.len()), Ok(27), "recorded seeds depend on this set");
         let mix = FaultSet::parse("mix-all").unwrap();
         let left_out: Vec<&Fault> = Fault::ALL.iter().filter(|fault| !mix.faults.contains(fault)).collect();
-        assert_eq!((left_out, mix.width, mix.requires_each), (vec![&Fault::BadRecordAll], MIX_WIDTH, false));
+        assert_eq!(
+            (left_out, mix.width, mix.requires_each),
+            (vec![&Fault::BadRecordAll, &Fault::BadSector], MIX_WIDTH, false)
+        );
         let ci = FaultSet::parse("ci").unwrap();
         assert_eq!((ci.faults.len(), ci.width, ci.requires_each), (CI.len(), 1, true));
         assert!(names("kill,flood").unwrap_err().contains("flood"));

@@ -317,11 +317,13 @@ fn possible(args: &RunArgs, machine: &Machine) -> Result<(FaultSet, Vec<String>)
     let mut choice = FaultSet::parse(&args.faults).map_err(|reason| format!("--faults: {reason}"))?;
     let wanted = choice.faults.len();
     let mut missing = Vec::new();
-    choice.faults.retain(|fault| match fault.possible(machine).and_then(|()| fault.suits(&args.workload)) {
-        Ok(()) => true,
-        Err(reason) => {
-            missing.push(format!("row {} not run, {fault}: {reason}", fault.row()));
-            false
+    choice.faults.retain(|fault| {
+        match fault.possible(machine).and_then(|()| fault.suits(&args.workload, wanted == 1)) {
+            Ok(()) => true,
+            Err(reason) => {
+                missing.push(format!("row {} not run, {fault}: {reason}", fault.row()));
+                false
+            }
         }
     });
     for line in &missing {

@@ -509,6 +509,7 @@ mod tests {
             &Fault::Join,
             &Fault::ClockMajority,
             &Fault::Reorder,
+            &Fault::BadSector,
         ];
         assert_eq!(without, alone, "these count only for row 20");
     }

@@ -310,7 +310,7 @@ fn suits(fault: Fault, workloads: &[Kind], nodes: u32) -> bool {
         Fault::Upgrade => !workloads.iter().any(|kind| NOT_UPGRADED.contains(kind)),
         // The record must be on every node and in no archive, and no consumer may have to process it.
         Fault::BadRecordAll => nodes == 3 && workloads.iter().all(skips_damage),
-        _ => fault.suits(workloads).is_ok(),
+        _ => fault.suits(workloads, true).is_ok(),
     }
 }
 

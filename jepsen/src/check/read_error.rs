@@ -18,7 +18,7 @@ const FORBIDDEN: [&str; 3] = ["OFFSET_GAP", "BAD_DATA", "OFFSET_OUT_OF_RANGE"];
 /// The fault that corrupts the same record on every replica of its `keys`.
 pub(super) const BAD_RECORD_ALL: &str = "bad-record-all";
 /// Faults that corrupt stored data.
-const DAMAGING: [&str; 5] = ["bit-flip", "file-damage", "eio-read", "corrupt-read", BAD_RECORD_ALL];
+const DAMAGING: [&str; 6] = ["bad-sector", "bit-flip", "file-damage", "eio-read", "corrupt-read", BAD_RECORD_ALL];
 
 /// Parses the offset range from the message of a `DAMAGED` error.
 pub(crate) fn damaged_offsets(error: &str) -> Option<(u64, u64)> {

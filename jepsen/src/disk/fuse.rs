@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::host::unmount_everywhere;
 
-pub use filesystem::{Counters, DiskFaults};
+pub use filesystem::{Counters, DiskFaults, Sector};
 use filesystem::{FuseDisk, Shared};
 pub use volume::Lost;
 use volume::Volume;

@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const CORRUPTION_LOG_FRAGMENTS: [&str; 8] =
     ["damage", "quarantine", "torn", "does not open", "cannot be read", "an older one", "is lost", "cut at"];
 /// Offset of the first batch in a segment file, after the header and the two marks.
-const FIRST_BATCH_OFFSET: u64 = 12_288;
+pub(super) const FIRST_BATCH_OFFSET: u64 = 12_288;
 /// Attempts to find a file to which the chosen corruption applies.
 const TRY_COUNT_MAX: usize = 5;
 /// Maximum characters quoted from a log line.
@@ -61,7 +61,7 @@ pub(super) fn corruption_error(path: &Path) -> impl Fn(io::Error) -> Error {
 }
 
 /// The non-empty files of a data directory, sorted by name.
-fn files(data: &Path) -> Vec<PathBuf> {
+pub(super) fn files(data: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut folders = vec![data.to_owned()];
     while let Some(folder) = folders.pop() {
@@ -80,7 +80,7 @@ fn files(data: &Path) -> Vec<PathBuf> {
     found
 }
 
-fn is_segment(path: &Path) -> bool {
+pub(super) fn is_segment(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "seg")
 }
 
@@ -120,7 +120,7 @@ fn choose(files: &[PathBuf], random: &mut StdRng) -> Option<PathBuf> {
 }
 
 /// The length without trailing zeroes.
-fn content_end(bytes: &[u8]) -> usize {
+pub(super) fn content_end(bytes: &[u8]) -> usize {
     bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1)
 }
 

@@ -229,6 +229,7 @@ impl<'a> Nemesis<'a> {
             Fault::FailPoint => self.fail_point().await,
             Fault::FsyncPowerCut => self.fsync_power_cut().await,
             Fault::EioRead | Fault::CorruptRead => self.bad_reads(fault).await,
+            Fault::BadSector => self.bad_sectors().await,
             Fault::Join => self.join().await,
             Fault::Reorder => self.reorder().await,
         };

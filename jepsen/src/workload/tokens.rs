@@ -86,10 +86,12 @@ impl TokenFactory {
         }
     }
 
-    fn bad(&self, bad: Bad) -> Result<String, super::Error> {
+    fn bad(&self, bad: Bad, verb: &str) -> Result<String, super::Error> {
         let good = self.claims();
         let signed = |claims: &Claims| self.signer.mint(claims).map_err(failed);
         match bad {
+            // Not valid an hour ago either: under `clock-majority`, it would store a record that is in no history.
+            Bad::Expired if verb == "publish" => signed(&Claims { exp: good.iat - 60, iat: good.iat - 120, ..good }),
             Bad::Expired => signed(&Claims { exp: good.iat - 60, iat: good.iat - 3_600, ..good }),
             Bad::Forged => self.forger.mint(&good).map_err(failed),
             Bad::Unsigned => {
@@ -126,7 +128,7 @@ async fn try_bad(shared: Arc<Shared>, mint: Arc<TokenFactory>, seed: u64) {
         let verb = VERBS[random.random_range(0..VERBS.len())];
         let node = random.random_range(0..shared.setup.nodes.len());
         // Skip a token that cannot be created. `TokenFactory::new` has already loaded both keys.
-        if let Ok(token) = mint.bad(bad)
+        if let Ok(token) = mint.bad(bad, verb)
             && let Ok(client) = shared.setup.client_with("token", &token)
         {
             try_token(&shared, &client, &token, (name, verb, node)).await;

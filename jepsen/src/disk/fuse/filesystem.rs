@@ -30,6 +30,20 @@ const KEEP_SIZE: i32 = 1;
 const PUNCH_HOLE: i32 = 2;
 const ZERO_RANGE: i32 = 16;
 
+/// A sector of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sector {
+    /// The file. The disk never reuses a number.
+    pub inode: u64,
+    /// The position in it, in sectors.
+    pub index: u64,
+}
+
+impl Sector {
+    /// Bytes per sector.
+    pub const SIZE: u64 = 4_096;
+}
+
 /// The faults to inject. The default is none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskFaults {
@@ -50,6 +64,9 @@ pub struct DiskFaults {
     /// Reads that start before this offset of a file neither fail nor have a bit flipped.
     #[serde(default)]
     pub bad_read_offset_min: u64,
+    /// Reads of this sector fail with EIO once its file is opened again. This fault is never lifted.
+    #[serde(default)]
+    pub bad_sector: Option<Sector>,
     /// Minimum extra latency of reads, writes and fsyncs, in milliseconds.
     pub delay_ms_min: u32,
     /// Maximum extra latency.
@@ -87,6 +104,7 @@ pub struct State {
     pub is_off: bool,
     /// Makes the first eligible request fail, so that a fault takes effect at least once.
     is_due: bool,
+    bad_sectors: Vec<Sector>,
     random: StdRng,
 }
 
@@ -94,7 +112,8 @@ impl Shared {
     pub fn new(volume: Volume) -> Arc<Self> {
         let (faults, counters) = (DiskFaults::default(), Counters::default());
         let random = StdRng::seed_from_u64(0);
-        Arc::new(Self { state: Mutex::new(State { volume, faults, counters, is_off: false, is_due: false, random }) })
+        let state = State { volume, faults, counters, is_off: false, is_due: false, bad_sectors: Vec::new(), random };
+        Arc::new(Self { state: Mutex::new(state) })
     }
 
     pub fn lock(&self) -> MutexGuard<'_, State> {
@@ -105,6 +124,7 @@ impl Shared {
 impl State {
     pub fn set_faults(&mut self, faults: DiskFaults) {
         (self.faults, self.counters, self.is_due) = (faults, Counters::default(), true);
+        self.bad_sectors.extend(faults.bad_sector);
         self.random = StdRng::seed_from_u64(faults.seed);
     }
 
@@ -145,7 +165,9 @@ impl State {
         if bytes.is_empty() || offset < self.faults.bad_read_offset_min {
             return Ok(bytes);
         }
-        if self.should_fail(self.faults.read_errors_percent) {
+        let sectors = offset / Sector::SIZE..(offset + bytes.len() as u64).div_ceil(Sector::SIZE);
+        let has_bad_sector = self.bad_sectors.iter().any(|bad| bad.inode == number && sectors.contains(&bad.index));
+        if has_bad_sector || self.should_fail(self.faults.read_errors_percent) {
             self.counters.read_errors += 1;
             return Err(rustix::io::Errno::IO.into());
         }
@@ -358,7 +380,10 @@ impl Filesystem for FuseDisk {
     }
 
     fn open(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+        let has_new_bad_sector = self.0.lock().faults.bad_sector.take_if(|bad| bad.inode == ino.0).is_some();
         match self.with(|state| state.volume.open(ino.0)) {
+            // Evicts the file from the kernel's cache, which would hide the sector.
+            Ok(()) if has_new_bad_sector => reply.opened(FileHandle(ino.0), FopenFlags::empty()),
             // The kernel's cached pages stay valid.
             Ok(()) => reply.opened(FileHandle(ino.0), FopenFlags::FOPEN_KEEP_CACHE),
             Err(error) => reply.error(error.into()),
