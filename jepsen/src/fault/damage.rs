@@ -303,15 +303,16 @@ impl Nemesis<'_> {
             sleep(POLL_INTERVAL).await;
             record = datas.first().and_then(|data| self.some_record(data));
         }
-        let Record { key, bytes } = record.unwrap_or_default();
-        let keys = Vec::from_iter(key);
-        self.history.record(Line { keys, nodes: nodes.clone(), ..Line::fault(fault.name(), 0) });
+        let Some(Record { key, bytes }) = record else {
+            return Err(Error::new(format!("{fault} needs a segment of {FULL_SIZE} bytes; raise --rate")));
+        };
+        self.history.record(Line { keys: vec![key], nodes: nodes.clone(), ..Line::fault(fault.name(), 0) });
         // Stop all nodes first: a running node could repair the others from memory.
         for node in &nodes {
             self.cluster.stop(*node).await?;
         }
         let places: Vec<(PathBuf, u64)> = datas.iter().filter_map(|data| find_probe(data, &bytes)).collect();
-        let is_everywhere = !bytes.is_empty() && places.len() == nodes.len();
+        let is_everywhere = places.len() == nodes.len();
         if is_everywhere {
             for (path, at) in &places {
                 flip(path, at + bytes.len() as u64 / 2).map_err(corruption_error(path))?;
@@ -350,15 +351,14 @@ impl Nemesis<'_> {
             let mut records = self.plan.keys.iter().map(|key| (key, payload::encode(key, value)));
             let (key, bytes) = records.find(|(_, record)| bytes[at..].starts_with(record))?;
             // A very short payload might match in two places.
-            (bytes.len() > 64).then(|| Record { key: Some(key.clone()), bytes })
+            (bytes.len() > 64).then(|| Record { key: key.clone(), bytes })
         })
     }
 }
 
-/// A workload record; empty if none was found.
-#[derive(Default)]
+/// A workload record.
 struct Record {
-    key: Option<String>,
+    key: String,
     bytes: Vec<u8>,
 }
 
