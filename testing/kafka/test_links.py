@@ -54,7 +54,8 @@ def test_a_node_names_a_leader_that_only_its_peer_reaches(own_brokers, connect):
     # The near node last hears from the bridge, and never of its successor.
     wait_until(lambda: transfer(bridge), "the bridge to lead")
     wait_until(lambda: view_of(near) == ({1, 2, 3}, bridge, {1, 2, 3}), "all brokers to be listed")
-    wait_until(lambda: transfer(far), "the far node to lead")
+    # The bridge steps down if its followers restart slowly. The near node may succeed it, and cannot reach the far one.
+    wait_until(lambda: transfer(bridge) and transfer(far), "the far node to lead")
     wait_until(lambda: view_of(near) == ({1, 2, 3}, far, {far, bridge}), "the far node to be named as the leader")
     wait_until(lambda: view_of(bridge) == ({1, 2, 3}, far, {far, bridge}), "the near replica to be out of sync")
 
