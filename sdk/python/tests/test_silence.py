@@ -32,9 +32,12 @@ class Bench:
         self.jobs = bus.create_topic(f"{self.name}.jobs", exclusive=True).name
         bus.submit(self.jobs, {})
 
-    def take(self, **options: Any) -> Job:
+    def start(self, **options: Any) -> None:
         self.bus.register_operator(self.name, self.name)
         self.worker = self.bus.worker(self.jobs, operator_id=self.name, **options)
+
+    def take(self, **options: Any) -> Job:
+        self.start(**options)
         job = self.worker.next(TIMEOUT)
         assert job is not None
         return job
@@ -320,8 +323,12 @@ except PulseInterrupted:
 def test_hook_of_a_pulse_does_not_run_while_a_successor_has_the_rig(bench: Bench, script: Script) -> None:
     frozen = script(FREEZES, bench.name)
     wait_until(bench.open_reasons)
+    bench.start(silence=lambda: None)
+    # A job that is leased before the successor's hook has run may not fire, and is returned.
+    wait_until(lambda: not bench.open_reasons())
     bench.bus.submit(bench.jobs, {})
-    job = bench.take(silence=lambda: None)
+    job = bench.worker.next(TIMEOUT)
+    assert job is not None
     with job.fire():
         frozen.send_signal(signal.SIGCONT)
         assert frozen.communicate(timeout=TIMEOUT)[0] == "False\n"
