@@ -14,6 +14,7 @@
 //!   balance.rs         chooses the preferred leaders, so that nodes lead evenly
 //!   leadership.rs      returns leadership to the preferred leaders
 //!   remote_leaders.rs  tracks the leaders of partitions that have no local replica
+//!   lost_quorums.rs    sends clients away from leaders without a quorum
 //!   recover.rs         unsafe recovery after permanent loss of a quorum
 //! ```
 
@@ -22,6 +23,7 @@ mod health;
 mod join;
 mod join_handler;
 mod leadership;
+mod lost_quorums;
 mod members;
 mod monitor;
 mod ready;
@@ -37,6 +39,7 @@ pub(crate) use health::Health;
 pub(crate) use join::open_metadata;
 pub(crate) use join_handler::JoinHandler;
 pub(crate) use leadership::{hand_over, keep_handing_over, restore_preferred_leaders, transfer_leadership};
+pub(crate) use lost_quorums::track_lost_quorums;
 pub(crate) use members::{Membership, run_upkeep};
 pub(crate) use monitor::HealthMonitor;
 pub(crate) use ready::Readiness;

@@ -373,7 +373,16 @@ impl Partition {
 
     /// The term in which this replica leads and takes writes.
     pub(crate) fn require_leader(&self) -> Result<arqon_proto::Term, Error> {
-        self.replica().require_leader()
+        self.replica().require_leader_with_quorum()
+    }
+
+    /// See [`Replica::lacks_quorum`].
+    pub(crate) fn lacks_quorum(&self) -> bool {
+        *self.replica().lacks_quorum.borrow()
+    }
+
+    pub(crate) fn set_lacks_quorum(&self, lacks_quorum: bool) {
+        self.replica().lacks_quorum.send_if_modified(|old| std::mem::replace(old, lacks_quorum) != lacks_quorum);
     }
 
     /// Assigns an epoch to a starting or restarting producer. The caller must have checked write permission.

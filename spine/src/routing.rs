@@ -163,7 +163,7 @@ impl Router {
             {
                 return Some(leader);
             }
-            return partition.group().leader();
+            return partition.group().leader().filter(|leader| *leader != self.node || !partition.lacks_quorum());
         }
         if let [only] = placement.replicas.as_slice()
             && placement.target.is_empty()

@@ -61,7 +61,7 @@ impl Reports {
     pub(crate) fn own(&self) -> Report {
         let published = self.router.metadata.published();
         let open = self.router.replicas.open();
-        let led = open.iter().map(Partition::group).filter(|group| group.is_ready());
+        let led = open.iter().filter(|it| it.group().is_ready() && !it.lacks_quorum()).map(Partition::group);
         let applied = |group: &Group| group.readable().borrow().index.map_or(0, |index| index.0);
         let metadata_applied = applied(self.router.metadata.group());
         let (led, applied) = led.map(|group| (group.id().0, applied(group))).unzip();

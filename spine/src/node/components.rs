@@ -15,7 +15,7 @@ use crate::{
     clock::Clock,
     cluster::{
         Balancer, Health, HealthMonitor, JoinHandler, Membership, Readiness, Reports, TokenKeys,
-        restore_preferred_leaders, run_upkeep, track_remote_leaders, watch_disk,
+        restore_preferred_leaders, run_upkeep, track_lost_quorums, track_remote_leaders, watch_disk,
     },
     config::{Config, certificates::Certificates, keys::Origin},
     extensions::{Extensions, Providers},
@@ -232,6 +232,7 @@ impl Components {
             ),
             supervisor.spawn("replicas", router.replicas.clone().run(metadata.clone(), services, stopping.clone())),
             supervisor.spawn("leader watch", track_remote_leaders(reports.clone(), stopping.clone())),
+            supervisor.spawn("quorum watch", track_lost_quorums(router.clone())),
             supervisor
                 .spawn("leader balancing", restore_preferred_leaders(router.clone(), health.clone(), stopping.clone())),
             supervisor.spawn("node settings", metadata.clone().record_settings(resources.settings.clone())),

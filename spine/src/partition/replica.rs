@@ -1,7 +1,7 @@
 //! The core that all parts of a partition share: the Raft group, the state machine, the settings and the node's
 //! services.
 
-use std::{collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc};
+use std::{collections::BTreeMap, panic::AssertUnwindSafe, pin::Pin, sync::Arc};
 
 use arqon_proto::{Offset, PartitionId, Term, TopicClass, wire};
 use arqon_raft::{Group, ProposeError, Status};
@@ -29,6 +29,8 @@ use crate::{
 pub(crate) struct Replica {
     pub group: Group,
     pub status: watch::Receiver<Status>,
+    /// Whether this replica leads but cannot reach a quorum, so that clients must look for another leader.
+    pub lacks_quorum: watch::Sender<bool>,
     pub machine: PartitionMachine,
     /// Topic configuration when the replica was opened. Name and class never change; for the rest use `settings`.
     pub topic: Arc<wire::TopicConfig>,
@@ -70,6 +72,7 @@ impl Replica {
         Self {
             group,
             status,
+            lacks_quorum: watch::Sender::new(false),
             machine,
             topic,
             topic_id,
@@ -116,6 +119,28 @@ impl Replica {
     /// The term in which this replica leads, or an error that redirects the client to the leader.
     pub(super) fn require_leader(&self) -> Result<Term, Error> {
         self.leading_term().ok_or_else(|| self.not_leader())
+    }
+
+    /// As [`Self::require_leader`], for a request that another leader may be able to serve.
+    pub(super) fn require_leader_with_quorum(&self) -> Result<Term, Error> {
+        if *self.lacks_quorum.borrow() { Err(self.not_leader()) } else { self.require_leader() }
+    }
+
+    /// Waits until [`Self::lacks_quorum`] is set.
+    pub(super) async fn quorum_lost(&self) {
+        self.lacks_quorum.subscribe().wait_for(|lacks_quorum| *lacks_quorum).await.expect("self holds the sender");
+    }
+
+    /// Waits for the outcome of a write, which is unknown if the quorum is lost first.
+    pub(super) async fn while_quorum_lasts<T>(
+        &self,
+        outcome: Pin<&mut impl Future<Output = Result<T, Error>>>,
+    ) -> Result<T, Error> {
+        tokio::select! {
+            biased;
+            outcome = outcome => outcome,
+            () = self.quorum_lost() => Err(unknown_outcome(format_args!("the leader of {} has lost its quorum", self.name()))),
+        }
     }
 
     /// Confirms leadership with a quorum, then waits until all writes acknowledged by then are applied locally.
@@ -278,9 +303,11 @@ impl Replica {
 impl Replica {
     pub(super) fn not_leader(&self) -> Error {
         let status = self.status.borrow();
-        let address = status.leader.and_then(|node| self.services.node_client_address(node));
+        let lacks_quorum = status.is_leader && *self.lacks_quorum.borrow();
+        let address = status.leader.filter(|_| !lacks_quorum).and_then(|node| self.services.node_client_address(node));
         let message = match (&status.stopped, status.is_leader, &address) {
             (Some(reason), ..) => format!("the replica of {} on this node has stopped: {reason}", self.name()),
+            (None, true, _) if lacks_quorum => format!("the leader of {} has lost its quorum", self.name()),
             (None, true, _) => format!("the leader of {} is not ready yet", self.name()),
             (None, false, Some(address)) => format!("the leader of {} is at {address}", self.name()),
             (None, false, None) => format!("{} has no known leader", self.name()),

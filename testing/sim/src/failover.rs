@@ -53,6 +53,8 @@ pub enum Scenario {
     Restart,
     /// Packets between nodes take 100 ms each way, and each node in turn stalls for 800 ms.
     Slow,
+    /// A node is cut off from the followers of its partitions, but not from the other nodes. Needs five nodes.
+    Cut,
 }
 
 /// The result of `arqon-sim failover`.
@@ -103,13 +105,14 @@ pub fn run(scenario: Scenario, node_count: u8, seed: u64) -> FailoverReport {
     // Never dropped: machines that are still up need a running world to shut down.
     let run = Box::leak(Box::new(Run { world: World::default(), cluster }));
     let victim = (seed % u64::from(node_count)) as usize;
-    let survivor = (victim + 1) % usize::from(node_count);
+    // A partition's replicas are on consecutive nodes, starting with its preferred leader.
+    let survivor = (victim + if matches!(scenario, Scenario::Cut) { 3 } else { 1 }) % usize::from(node_count);
     run.cluster.boot_all(&mut run.world);
     run.world.boot(run.cluster.clients(), pending());
     let (access, probes) = (run.cluster.access.clone(), Probes::default());
     run.complete(set_up(access.clone(), node_count.into()));
     run.advance(1_000);
-    run.world.spawn(run.cluster.clients(), probe_all(access.clone(), probes.clone()));
+    run.world.spawn(run.cluster.clients(), probe_all(scenario, access.clone(), probes.clone()));
     run.advance(random.range(300..550));
     let terms_before = run.complete(term_sum(access.clone(), survivor));
     probes.with(|probes| probes.values_mut().for_each(|probe| probe.longest = Duration::ZERO));
@@ -167,9 +170,18 @@ impl Run {
                     self.world.pause(host, now_ns() + 800 * MS);
                 }
             }
+            Scenario::Cut => {
+                let hosts = self.cluster.hosts();
+                for follower in [1, 2].map(|step| hosts[(victim + step) % hosts.len()]) {
+                    for (from, to) in [(hosts[victim], follower), (follower, hosts[victim])] {
+                        system::with_network(|network| network.links.change(from, to, |link| link.is_cut = true));
+                    }
+                }
+            }
         }
         self.advance(match scenario {
             Scenario::Freeze | Scenario::Power | Scenario::Slow => 3_000,
+            Scenario::Cut => 4_000,
             Scenario::Kill => 1_200,
             Scenario::Stop | Scenario::Restart => 500,
         });
@@ -205,13 +217,20 @@ async fn term_sum(access: Access, index: usize) -> u64 {
 }
 
 /// After an error all probes stop, and so report a long operation.
-async fn probe_all(access: Access, probes: Probes) {
-    let ended = tokio::try_join!(
-        probe_circuit(access.client(), &probes),
-        probe_jobs(access.client(), &probes),
-        work(access.client())
-    );
-    eprintln!("a probe has failed: {ended:?}");
+async fn probe_all(scenario: Scenario, access: Access, probes: Probes) {
+    let error = match scenario {
+        // Circuits and results need connections between the leaders of two partitions.
+        Scenario::Cut => {
+            tokio::try_join!(probe_events(access.client(), &probes), probe_leases(access.client(), &probes)).err()
+        }
+        _ => tokio::try_join!(
+            probe_circuit(access.client(), &probes),
+            probe_jobs(access.client(), &probes),
+            work(access.client())
+        )
+        .err(),
+    };
+    eprintln!("a probe has failed: {error:?}");
 }
 
 /// One producer for each partition.
@@ -222,6 +241,31 @@ async fn producers(client: &Client, topic: &str) -> Result<Vec<Producer>, Error>
         producers.push(client.producer(topic, options).await?);
     }
     Ok(producers)
+}
+
+/// Publishes to every partition, and reads the events.
+async fn probe_events(client: Client, probes: &Probes) -> Result<(), Error> {
+    let producers = producers(&client, LOG_TOPIC).await?;
+    let mut consumer =
+        client.consumer(LOG_TOPIC, ConsumerOptions { from: From::Earliest, ..Default::default() }).await?;
+    loop {
+        probes.lap("event").await;
+        for _ in try_join_all(producers.iter().map(|producer| producer.publish(NewEvent::new("event")))).await? {
+            consumer.next().await?;
+        }
+    }
+}
+
+/// Publishes a job to every partition, and leases and acknowledges them.
+async fn probe_leases(client: Client, probes: &Probes) -> Result<(), Error> {
+    let producers = producers(&client, JOBS).await?;
+    let mut worker = client.worker(JOBS, WorkerOptions::default()).await?;
+    loop {
+        probes.lap("lease").await;
+        for _ in try_join_all(producers.iter().map(|producer| producer.publish(NewEvent::new("job")))).await? {
+            worker.next().await?.ok_or(Error::Closed)?.ack().await?;
+        }
+    }
 }
 
 /// Publishes to every partition, and reads what the circuit derives from that.

@@ -77,6 +77,11 @@ fn clients_continue_soon_after_a_node_freezes_dies_or_stops() {
 }
 
 #[test]
+fn clients_leave_a_leader_that_reaches_most_nodes_but_not_its_followers() {
+    assert_failover_within(2_500, "cut", 5, 1);
+}
+
+#[test]
 #[ignore = "slow, or tests the harness; ./test --full runs it"]
 fn failover_is_as_fast_through_nodes_without_a_replica() {
     for (scenario, limit_ms) in [("power", 2_500), ("kill", 1_000), ("restart", 100)] {

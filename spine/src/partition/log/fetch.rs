@@ -89,6 +89,7 @@ impl Reader {
             tokio::select! {
                 changed = readable.changed() => if changed.is_err() { return Err(replica.not_leader()) },
                 changed = status.changed() => if changed.is_err() { return Err(replica.not_leader()) },
+                () = replica.quorum_lost(), if term.is_some() => return Err(replica.not_leader()),
                 () = tokio::time::sleep_until(deadline) => {
                     let next = if request.jobs.is_empty() { 0 } else { request.offset };
                     return Ok((wire::Fetched { next, ..self.fetched(now) }, Vec::new()));

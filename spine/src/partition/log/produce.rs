@@ -42,7 +42,7 @@ impl Writer {
         mut batch: Batch,
     ) -> Result<Submitted, Error> {
         let replica = &self.context.replica;
-        let term = replica.require_leader()?;
+        let term = replica.require_leader_with_quorum()?;
         let durability =
             Durability::try_from(request.durability).map_err(|_| invalid("durability", "unknown durability level"))?;
         if !batch.stamps.is_empty() {
@@ -88,7 +88,7 @@ impl Writer {
     /// NOT_LEADER; VALIDATION_ERROR for an invalid producer id, or a topic that producers cannot write to.
     pub(crate) fn open_producer(&self, request: &wire::Produce) -> Result<wire::Produced, Error> {
         let replica = &self.context.replica;
-        let term = replica.require_leader()?;
+        let term = replica.require_leader_with_quorum()?;
         let id = <[u8; 16]>::try_from(&request.producer_id[..]).ok().filter(|id| *id != [0; 16]);
         let Some(id) = id else {
             return Err(invalid("producer_id", "a producer id must be a non-zero UUID of 16 bytes"));

@@ -1,6 +1,6 @@
 //! Waits for the outcome of a submitted batch and turns it into the producer's response.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use arqon_proto::{
     AUDIT_TOPIC, Batch, Offset, Term, TopicClass,
@@ -54,7 +54,7 @@ impl Submitted {
     /// fit what is in the log.
     pub async fn outcome(self) -> Result<wire::Produced, Error> {
         let replica = self.context.replica.clone();
-        let result = self.wait().await;
+        let result = replica.while_quorum_lasts(pin!(self.wait())).await;
         if let Err(cause) = &result {
             match cause.kind {
                 ErrorKind::Duplicate(_) => add(&replica.metrics.duplicate_count, 1),

@@ -7,7 +7,7 @@ use arqon_proto::{
     wire::{JobWait, WaitReason},
 };
 use roaring::RoaringTreemap;
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use arqon_proto::{
     FORMAT_JOBS, FORMAT_OPEN_PULSES, FORMAT_QUOTAS, FORMAT_RIGS, TopicClass, WorkRequestId, check_tenant, limits,
@@ -128,7 +128,11 @@ impl QueueHandle {
             reply,
         };
         self.send(Request::Work { group: request.group, waiting })?;
-        response.await.unwrap_or_else(|_| Err(self.replica.not_leader()))
+        tokio::select! {
+            biased;
+            leased = response => leased.unwrap_or_else(|_| Err(self.replica.not_leader())),
+            () = self.replica.quorum_lost() => Err(self.replica.not_leader()),
+        }
     }
 
     /// The workers and running jobs of the version that `promotion` promotes, and of the others.
@@ -257,7 +261,7 @@ impl QueueHandle {
         self.require_exclusive()?;
         let (reply, response) = oneshot::channel();
         self.send(Request::Rig(Box::new(request), reply))?;
-        response.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down")))
+        self.outcome(response).await
     }
 
     fn require_exclusive(&self) -> Result<(), Error> {
@@ -369,7 +373,7 @@ impl QueueHandle {
         };
         let (reply, response) = oneshot::channel();
         self.send(Request::Report(request, first, reply))?;
-        response.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down")))
+        self.outcome(response).await
     }
 
     /// Reads the reports of a job. See [`wire::ReadJobLog`].
@@ -438,7 +442,7 @@ impl QueueHandle {
         self.replica.require_format(FORMAT_JOBS)?;
         let (reply, response) = oneshot::channel();
         self.send(Request::Cancel(Cancel { first, end, reply }))?;
-        response.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down")))
+        self.outcome(response).await
     }
 
     /// Deletes a group's settled, leased and pending state, and returns whether the group existed. Without `force`, it
@@ -452,7 +456,7 @@ impl QueueHandle {
         let (reply, response) = oneshot::channel();
         let delete = DeleteGroup { group: group.to_owned(), force, only_check, reply };
         self.send(Request::DeleteGroup(delete))?;
-        response.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down")))
+        self.outcome(response).await
     }
 
     /// Pauses or resumes job delivery to a group.
@@ -464,7 +468,7 @@ impl QueueHandle {
         self.replica.require_format(FORMAT_JOBS)?;
         let (reply, response) = oneshot::channel();
         self.send(Request::Pause(Pause { pause: pause.clone(), reply }))?;
-        response.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down")))
+        self.outcome(response).await
     }
 
     /// Revokes all leases of an expired operator instance. Does nothing on a follower, because the leader's node sees
@@ -506,14 +510,21 @@ impl QueueHandle {
         }
         let (reply, response) = oneshot::channel();
         self.send(Request::Settle(Settle { kind, group, leases, queue_id, connection, reply }))?;
-        response.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down")))
+        self.outcome(response).await
     }
 
     fn require_queue(&self) -> Result<(), Error> {
         if self.replica.class != TopicClass::Jobs {
             return Err(invalid("topic", format_args!("{} is not a jobs topic", self.replica.topic.name)));
         }
-        self.replica.require_leader().map(|_| ())
+        self.replica.require_leader_with_quorum().map(|_| ())
+    }
+
+    /// Waits for the response to a request that writes to the log.
+    async fn outcome<T>(&self, response: oneshot::Receiver<Result<T, Error>>) -> Result<T, Error> {
+        let outcome =
+            async { response.await.unwrap_or_else(|_| Err(unknown_outcome("the partition is shutting down"))) };
+        self.replica.while_quorum_lasts(pin!(outcome)).await
     }
 
     fn send(&self, request: Request) -> Result<(), Error> {
