@@ -86,7 +86,7 @@ struct Found {
     /// The commit that the run upgraded from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     before: Option<String>,
-    /// The anomalies, or the violated invariants of the simulation.
+    /// The anomalies, `stall` for a long wait in a valid run, or the violated invariants of the simulation.
     found: Vec<String>,
     /// The cause. Text after [`HARNESS_PREFIX`] describes a bug in this harness.
     what: String,
@@ -358,7 +358,8 @@ mod tests {
             if found.by == Finder::Runs {
                 assert!(!FaultSet::parse(&found.faults).unwrap().faults.is_empty(), "{seed}");
                 assert!(found.workloads.iter().all(|name| workload::Kind::from_str(name, false).is_ok()), "{seed}");
-                assert!(found.found.iter().all(|kind| ANOMALIES.iter().any(|(name, _)| name == kind)), "{seed}");
+                let is_known = |kind: &String| kind == "stall" || ANOMALIES.iter().any(|(name, _)| name == kind);
+                assert!(found.found.iter().all(is_known), "{seed}");
                 assert!(crate::parse_time(found.time.as_deref().unwrap()).is_ok(), "{seed}");
             }
         }
