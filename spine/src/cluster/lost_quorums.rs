@@ -3,7 +3,7 @@
 //! Such a leader does not step down, and never hears of its successor. Clients leave an isolated node by themselves. But
 //! with more nodes than replicas, a node can reach a majority of the cluster and none of a partition's followers.
 //!
-//! Only the responses to clients change. The replica stays the Raft leader, so it continues if its quorum returns.
+//! Only routing and responses change. The replica stays the Raft leader, so it continues if its quorum returns.
 
 use std::{sync::Arc, time::Duration};
 
