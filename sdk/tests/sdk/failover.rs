@@ -71,6 +71,22 @@ async fn isolated_node_is_left_although_it_responds_and_claims_to_lead() {
     assert_eq!(bus.state().payloads("t", 0), ["once"]);
 }
 
+/// Regression: after the first disconnect, a node still named the old leader, and the retry waited there.
+#[tokio::test]
+async fn isolated_node_is_left_again_after_a_stale_redirect() {
+    let bus = cluster().await;
+    let producer = producer(bus.servers()).await;
+    bus.faults(Kind::Produce, [Some(Fault::NoResponse), Some(Fault::NoResponse)]);
+    drop(producer.send(NewEvent::new("once")).await.unwrap());
+    seen(&bus, "produce", 1).await;
+    bus.state().partitioned.insert(0, Some(0));
+    bus.state().silent.insert(0);
+    seen(&bus, "produce", 2).await;
+    bus.lead("t", 0, 1);
+    timeout(DEADLINE, producer.close()).await.unwrap().unwrap();
+    assert_eq!(bus.state().payloads("t", 0), ["once"]);
+}
+
 #[tokio::test]
 async fn new_client_waits_neither_for_a_frozen_address_nor_for_a_frozen_former_leader() {
     let bus = cluster().await;

@@ -7,7 +7,7 @@
 //! | responds, and hears from a majority | is not asked | waits |
 //! | is silent or isolated | hears from it, or there is no such node | waits |
 //! | is silent | does not hear from it | closes the connection |
-//! | is isolated | does not hear from it | closes the connection, and again whenever leaders have moved |
+//! | is isolated | does not hear from it | closes the connection, and again when leaders have moved or after a growing pause |
 //! | is slow to connect, or isolated | names another leader | goes there |
 //!
 //! Pending requests then fail as after a reset, so the usual retries and deduplication apply.
@@ -36,6 +36,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const INQUIRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long other servers are preferred to a suspect one.
 const SUSPECT_TIME: Duration = Duration::from_secs(10);
+/// The first pause before the connection to an isolated node is closed again. It doubles each time.
+const RECLOSE_PAUSE_MIN: Duration = Duration::from_millis(500);
 
 /// What a client knows about the cluster's nodes.
 #[derive(Default)]
@@ -44,8 +46,31 @@ pub(super) struct Nodes {
     discovered: Vec<Address>,
     /// When each suspect server was last silent, slow to connect or isolated.
     suspects: HashMap<Address, Instant>,
-    /// For an isolated node: how many partitions it led when its connection was last closed.
-    led_counts: HashMap<u64, u32>,
+    /// For each isolated node, the last time that its connection was closed.
+    closes: HashMap<u64, Close>,
+}
+
+struct Close {
+    at: Instant,
+    pause: Duration,
+    /// How many partitions the node led, according to another node.
+    led_count: u32,
+}
+
+impl Nodes {
+    /// Decides whether to close the connection to an isolated node, and records a close.
+    ///
+    /// The node still serves partitions whose quorum is on its side, so closes must become rare. But one close is not
+    /// enough: during an election, a node that has not heard of it yet sends the client back to the old leader.
+    fn should_close(&mut self, node: u64, led_count: u32, now: Instant) -> bool {
+        let pause = match self.closes.get(&node).filter(|last| last.led_count == led_count) {
+            Some(last) if now < last.at + last.pause => return false,
+            Some(last) => last.pause * 2,
+            None => RECLOSE_PAUSE_MIN,
+        };
+        self.closes.insert(node, Close { at: now, pause, led_count });
+        true
+    }
 }
 
 impl Router {
@@ -90,7 +115,7 @@ impl Router {
         self.shared_nodes().discovered = peers.chain([address.clone()]).collect();
         link.is_isolated.store(welcome.isolated, Ordering::Relaxed);
         if !welcome.isolated {
-            lock(&self.nodes).led_counts.remove(&welcome.node);
+            lock(&self.nodes).closes.remove(&welcome.node);
         }
         tokio::spawn(Watch { router: self.this.clone(), link: link.clone(), node: welcome.node }.run());
     }
@@ -211,15 +236,12 @@ impl Watch {
             let router = self.router.upgrade()?;
             router.set_suspect(&link.address, is_isolated);
             if !is_isolated {
-                lock(&router.nodes).led_counts.remove(&self.node);
+                lock(&router.nodes).closes.remove(&self.node);
             } else if link.has_pending()
                 && let Some(checked) = Box::pin(self.inquire()).await
+                && lock(&router.nodes).should_close(self.node, checked.led_count, Instant::now())
             {
-                // It still serves partitions whose quorum is on its side, so do not disconnect over and over.
-                let before = lock(&router.nodes).led_counts.insert(self.node, checked.led_count);
-                if before != Some(checked.led_count) {
-                    return Some("it is cut off from the other nodes");
-                }
+                return Some("it is cut off from the other nodes");
             }
         }
     }
@@ -246,5 +268,18 @@ impl Watch {
                 return checked.silent.then_some(checked);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn closes_of_an_isolated_node_become_rare_until_its_leaders_move() {
+        let (mut nodes, start) = (Nodes::default(), Instant::now());
+        let closes = |ms: &u64| nodes.should_close(1, u32::from(*ms < 9_000), start + Duration::from_millis(*ms));
+        let closed_ms: Vec<_> = (0..10_000).step_by(100).filter(closes).collect();
+        assert_eq!(closed_ms, [0, 500, 1_500, 3_500, 7_500, 9_000, 9_500]);
     }
 }
