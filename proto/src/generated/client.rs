@@ -930,6 +930,8 @@ pub struct LeaseClaims {
     pub operator: ::prost::alloc::string::String,
     #[prost(uint64, tag = "19")]
     pub granted_ms: u64,
+    #[prost(uint64, tag = "20")]
+    pub log_time_ms: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Frame {

@@ -1,7 +1,12 @@
 //! The core that all parts of a partition share: the Raft group, the state machine, the settings and the node's
 //! services.
 
-use std::{collections::BTreeMap, panic::AssertUnwindSafe, pin::Pin, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    panic::AssertUnwindSafe,
+    pin::Pin,
+    sync::{Arc, atomic::AtomicU64},
+};
 
 use arqon_proto::{Offset, PartitionId, Term, TopicClass, wire};
 use arqon_raft::{Group, ProposeError, Status};
@@ -31,6 +36,9 @@ pub(crate) struct Replica {
     pub status: watch::Receiver<Status>,
     /// Whether this replica leads but cannot reach a quorum, so that clients must look for another leader.
     pub lacks_quorum: watch::Sender<bool>,
+    /// The latest time in any lease token that was presented here. New batches get no earlier timestamp, because the
+    /// search for a result starts at the time of its job, even if the clocks were wrong then.
+    pub cause_time_ms: AtomicU64,
     pub machine: PartitionMachine,
     /// Topic configuration when the replica was opened. Name and class never change; for the rest use `settings`.
     pub topic: Arc<wire::TopicConfig>,
@@ -73,6 +81,7 @@ impl Replica {
             group,
             status,
             lacks_quorum: watch::Sender::new(false),
+            cause_time_ms: AtomicU64::new(0),
             machine,
             topic,
             topic_id,

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
 };
 
 use arqon_proto::{
@@ -94,6 +94,7 @@ pub(super) fn stamp(
     for Grant { claims, .. } in &grants {
         let floor = floors.entry(scope(claims)).or_insert(0);
         *floor = claims.acked_floor.max(*floor);
+        replica.cause_time_ms.fetch_max(claims.log_time_ms, Relaxed);
     }
     let mut stamps = Stamps::default();
     for Grant { claims, leases } in &grants {

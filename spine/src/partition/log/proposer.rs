@@ -1,7 +1,7 @@
 //! The proposer task: checks, admits and proposes entries in order. It is the only caller of the Raft group's
 //! `propose`; other tasks, such as the queue task, propose by sending it a [`Submission`].
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use arqon_proto::{Batch, BatchKind, FORMAT_IDENTITY, Offset, Term, TopicClass, wire, wire::Stamps};
 use arqon_raft::{Proposal, ProposeError};
@@ -177,7 +177,7 @@ impl Proposer {
             });
         }
         let admit = |state: &PartitionState, in_flight: &mut InFlight| {
-            let now_ms = self.replica.services.now_ms();
+            let now_ms = self.replica.services.now_ms().max(self.replica.cause_time_ms.load(Relaxed));
             match edge_outputs {
                 Some((predecessor, stamps)) => {
                     in_flight.admit_derived(state, &batch.header, stamps, predecessor, now_ms)

@@ -10,7 +10,7 @@ use crate::{
     partition::{Replica, error::overloaded},
 };
 
-/// Claims for writing the result of a job in this partition without an operator.
+/// Claims for writing the result of a job in this partition without an operator. Takes the state lock.
 pub(super) fn claims(
     replica: &Replica,
     group: &str,
@@ -19,6 +19,7 @@ pub(super) fn claims(
     attempt: u32,
     results_topic: String,
 ) -> LeaseClaims {
+    let applied_ms = replica.machine.lock().state.last_time_ms();
     LeaseClaims {
         tenant: replica.topic.tenant.clone(),
         topic: replica.topic.name.clone(),
@@ -30,6 +31,8 @@ pub(super) fn claims(
         results_topic,
         topic_id: replica.topic_id.clone(),
         recoveries: replica.settings().recoveries,
+        // A job can be leased before it is applied.
+        log_time_ms: applied_ms.max(replica.services.now_ms()),
         ..LeaseClaims::default()
     }
 }

@@ -24,7 +24,18 @@ pub(super) async fn describe(replica: &Replica, first: u64) -> Result<JobDescrip
     // A scheduled job that was rewritten when it became due is still the same job.
     let origin = read_job_stamp(replica, first).await?.origin;
     let first = origin.map_or(first, |origin| origin.first);
-    let current = replica.machine.lock().state.jobs().current_offset(first);
+    let current_offset = || replica.machine.lock().state.jobs().current_offset(first);
+    loop {
+        let current = current_offset();
+        let described = describe_at(replica, first, current).await;
+        // The job may have become due and moved meanwhile. At its old offset, it looks as if it had ended.
+        if current_offset() == current {
+            return described;
+        }
+    }
+}
+
+async fn describe_at(replica: &Replica, first: u64, current: u64) -> Result<JobDescription, Error> {
     let mut out = JobDescription {
         topic: replica.topic.name.clone(),
         partition: replica.partition.0,

@@ -10,7 +10,7 @@ use arqon_proto::{
     wire::{self, JobStamp, JobState, JobSummary},
 };
 use roaring::RoaringTreemap;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::{
     describe::{duplicate_of, progress_in, state_of},
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     error::{Error, ErrorKind, error, invalid},
-    partition::{Replica, circuits::Source, depths::undelivered, log::scan::Scanner},
+    partition::{Replica, circuits::Source, depths::undelivered, error::overloaded, log::scan::Scanner},
     state::PartitionState,
 };
 
@@ -77,10 +77,34 @@ impl<'a> JobQuery<'a> {
             self.answered_end = ends::answered_end(self.replica).await;
         }
         let page = match self.request.outcomes.is_empty() {
-            true => self.by_state().await?,
+            true if self.request.job_id.is_empty() => self.by_state().await?,
+            true => self.by_id().await?,
             false => self.by_outcome().await?,
         };
         Ok(wire::JobList { filter_error: self.filter_error.into_inner().unwrap_or_default(), ..page })
+    }
+
+    /// A job that becomes due moves to the end of the log, past a search in progress, so that search is repeated.
+    async fn by_id(&self) -> Result<wire::JobList, Error> {
+        let id = job_id_stamp(&self.request.job_id);
+        let locate = || {
+            let state = &self.replica.machine.lock().state;
+            let offset = state.jobs().current_offset(state.jobs().offset_of_id(&id)?);
+            Some((offset, state.jobs().is_scheduled(offset)))
+        };
+        let mut readable = self.replica.group.readable();
+        loop {
+            let location = locate();
+            // The state machine sees an offset shortly before it becomes readable.
+            let caught_up = readable.wait_for(|it| location.is_none_or(|(offset, _)| offset < it.next_offset.0));
+            if !matches!(timeout(SCAN_TIME_MAX, caught_up).await, Ok(Ok(_))) {
+                return Err(overloaded("the job is not readable yet"));
+            }
+            let page = self.by_state().await?;
+            if !page.jobs.is_empty() || locate() == location {
+                return Ok(page);
+            }
+        }
     }
 
     async fn by_state(&self) -> Result<wire::JobList, Error> {

@@ -110,6 +110,51 @@ async fn a_scheduled_job_is_delivered_when_due_even_after_a_restart() {
     assert_eq!(jobs.status().scheduled, 0);
 }
 
+/// Regression: a job that became due during a lookup was reported as done without a result, or was not found by its id.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_is_open_and_found_by_id_while_it_becomes_due() {
+    let cluster = Cluster::start(1).await;
+    let jobs = cluster.leader(JOBS).await;
+    for round in 0..40 {
+        let job_id = format!("job-{round}");
+        let offset = put(&jobs, [job("", "", &[(DELAY_HEADER, "1"), (JOB_ID_HEADER, &job_id)])]).await.base_offset;
+        let by_id = wire::ListJobs { job_id, ..Default::default() };
+        let state = async || match round % 2 {
+            0 => Some(describe(&jobs, offset).await.state()),
+            _ => jobs.query_jobs(&by_id).unwrap().page().await.unwrap().jobs.pop().map(|job| job.state()),
+        };
+        cluster.shared.now_ms.fetch_add(1, Ordering::Relaxed);
+        let next_state = async {
+            loop {
+                match state().await {
+                    Some(JobState::Scheduled) => tokio::task::yield_now().await,
+                    next => return next,
+                }
+            }
+        };
+        assert_eq!(timeout(TIMEOUT, next_state).await.unwrap(), Some(JobState::Waiting), "round {round}");
+    }
+}
+
+/// Regression: after the clocks were set back, results were stamped an hour before their jobs. Searches start at the
+/// job's time, so the jobs seemed to have ended without a result.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_result_is_never_stamped_before_its_job() {
+    let cluster = Cluster::start(1).await;
+    let (jobs, answers) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
+    for (hours, is_cancelled) in [(1, false), (2, true)] {
+        cluster.shared.now_ms.store(NOW + hours * 3_600_000, Ordering::Relaxed);
+        let produced = put(&jobs, [job("", "", &[])]).await;
+        cluster.shared.now_ms.store(NOW, Ordering::Relaxed);
+        if is_cancelled {
+            assert!(cancel(&jobs, produced.base_offset).await.unwrap().cancelled);
+        } else {
+            result_of(&answers, &take_one(&jobs).await.1).await.unwrap();
+        }
+        assert_eq!(drain(&answers).await.pop().unwrap().header.time_ms, produced.time_ms);
+    }
+}
+
 /// Regression: one of three nodes was down and the clocks of the others were an hour apart. Jobs with a delay of half
 /// an hour ran immediately.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
