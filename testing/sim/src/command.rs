@@ -195,6 +195,10 @@ pub fn main() -> ExitCode {
             // Exit without running destructors, as in `run_one`.
             std::process::exit(0)
         }
+        Command::Failover(FailoverArgs { scenario: Scenario::Cut, nodes: nodes @ ..5, .. }) => {
+            eprintln!("error: --nodes is {nodes}, but `cut` needs at least 5");
+            ExitCode::from(2)
+        }
         Command::Failover(FailoverArgs { scenario, nodes, seed, trace }) => {
             crate::trace::print(trace);
             println!("{}", serde_json::json!(failover::run(scenario, nodes, seed)));
