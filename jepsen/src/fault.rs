@@ -282,17 +282,13 @@ impl Fault {
     /// # Errors
     /// The workloads that it needs.
     pub fn suits(self, workloads: &[Kind], is_only_fault: bool) -> Result<(), String> {
-        // Most clocks define the cluster's time, which the checks of these workloads take to be the true time. For
-        // Kafka, another fault would change what the recorded seeds do.
-        let excluded = [Kind::Jobs, Kind::Composed, Kind::Replay, Kind::Rig, Kind::Compaction, Kind::Kafka];
-        match self {
-            Self::KillShield if !workloads.contains(&Kind::Shield) => Err("needs the shield workload".to_owned()),
-            Self::ClockMajority if workloads.iter().any(|kind| excluded.contains(kind)) => {
-                Err("does not work with the jobs, composed, replay, rig, compaction and kafka workloads".to_owned())
-            }
-            // A node that restarts does not know that the clocks have jumped.
-            Self::ClockMajority if workloads.contains(&Kind::Expiry) && !is_only_fault => {
-                Err("works with the expiry workload only if it is the only fault".to_owned())
+        // These workloads check deadlines or retention. A node that restarts does not know that the clocks have jumped,
+        // and a mix must keep checking deadlines. For Kafka, another fault would change what the recorded seeds do.
+        let timed = [Kind::Expiry, Kind::Jobs, Kind::Composed, Kind::Replay, Kind::Rig, Kind::Compaction, Kind::Kafka];
+        match (self, workloads.iter().find(|kind| timed.contains(kind))) {
+            (Self::KillShield, _) if !workloads.contains(&Kind::Shield) => Err("needs the shield workload".to_owned()),
+            (Self::ClockMajority, Some(kind)) if !is_only_fault => {
+                Err(format!("works with the {} workload only if it is the only fault", kind.name()))
             }
             _ => Ok(()),
         }

@@ -2,12 +2,16 @@
 
 use std::collections::HashMap;
 
-use arqon_queue_checks::{Event, Fact, cut_pulse_count};
+use arqon_queue_checks::{Event, Fact, check_with_clock_jump, cut_pulse_count};
 
 use super::Anomaly;
 use crate::history::{History, Outcome};
 
+/// `clock-majority` sets the clocks from an hour ahead to an hour behind.
+const CLOCK_JUMP_NS: u64 = 2 * 3_600 * 1_000_000_000;
+
 pub(super) fn check(history: &History) -> Vec<Anomaly> {
+    let jump_ns = if history.faults.iter().any(|fault| fault.f == "clock-majority") { CLOCK_JUMP_NS } else { 0 };
     let of_topic = |(topic, events): (&String, &Vec<Event>)| {
         let to_anomaly = |violation: arqon_queue_checks::Violation| {
             let key = format!("{topic}/{}", violation.partition);
@@ -16,7 +20,7 @@ pub(super) fn check(history: &History) -> Vec<Anomaly> {
                 ..Anomaly::new(violation.rule, &key, format!("{key}: {}", violation.what))
             }
         };
-        arqon_queue_checks::check(events).into_iter().map(to_anomaly).collect::<Vec<_>>()
+        check_with_clock_jump(events, jump_ns).into_iter().map(to_anomaly).collect::<Vec<_>>()
     };
     history.queues.iter().flat_map(of_topic).collect()
 }
@@ -49,6 +53,7 @@ mod tests {
     use arqon_queue_checks::{JobOptions, PulseEnd, Usage};
 
     use super::*;
+    use crate::history::Fault;
 
     #[test]
     fn queue_violations_are_reported_and_jobs_count_as_writes() {
@@ -66,6 +71,28 @@ mod tests {
         history.queues.insert("q.jobs".into(), events);
         let found = check(&history);
         assert_eq!((found.len(), found[0].kind, found[0].key.as_str()), (1, "no-result", "q.jobs/2"));
+    }
+
+    #[test]
+    fn a_jump_of_most_clocks_excuses_only_deadlines() {
+        let kinds = |fault: &str| {
+            let facts = [
+                Fact::Publishes { job: 7, options: JobOptions { delay_ms: 60_000, ..JobOptions::default() } },
+                Fact::Published { job: 7, offset: 0, known: None },
+                Fact::Asks { version: 1, candidate: false },
+                Fact::Takes { job: Some(7), offset: 0, attempt: 1, replay: String::new() },
+                Fact::Stands { offset: 0, job: Some(7), first: 0, letter: None },
+                Fact::Closed,
+            ];
+            let mut history = History::default();
+            history.faults.push(Fault { f: fault.into(), ..Fault::default() });
+            history
+                .queues
+                .insert("q.jobs".into(), facts.map(|fact| Event { at_ns: 1, client: 1, partition: 0, fact }).into());
+            check(&history).iter().map(|anomaly| anomaly.kind).collect::<Vec<_>>()
+        };
+        assert_eq!(kinds("clock-jump"), ["no-result", "before-its-time"]);
+        assert_eq!(kinds("clock-majority"), ["no-result"]);
     }
 
     #[test]

@@ -110,6 +110,12 @@ const CHECKS: [Check; 11] = [
 /// Returns the violations in one queue's history. `events` must be in time order.
 #[must_use]
 pub fn check(events: &[Event]) -> Vec<Violation> {
+    check_with_clock_jump(events, 0)
+}
+
+/// As [`check`], for a run in which most clocks jumped together by up to `clock_jump_ns`. Deadlines follow such a jump.
+#[must_use]
+pub fn check_with_clock_jump(events: &[Event], clock_jump_ns: u64) -> Vec<Violation> {
     let timeout = events.iter().all(|event| event.fact != Fact::Closed).then(|| Violation {
         rule: "no-convergence",
         partition: 0,
@@ -123,7 +129,7 @@ pub fn check(events: &[Event]) -> Vec<Violation> {
         return vec![timeout];
     }
     let events = restored::surviving(events);
-    let history = History::new(&events);
+    let history = History::new(&events, clock_jump_ns);
     CHECKS.iter().flat_map(|check| check(&history)).collect()
 }
 

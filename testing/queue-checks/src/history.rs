@@ -9,7 +9,7 @@ use crate::{Event, Fact, JobOptions, Outcome};
 
 /// Tolerated error of a trusted clock. The harness sets all clocks, and a node that compares its clock with its peers'
 /// is off by at most a second.
-pub(crate) const CLOCK_ERROR_NS: u64 = 2_000_000_000;
+const CLOCK_ERROR_NS: u64 = 2_000_000_000;
 pub(crate) const NANOS_PER_MS: u64 = 1_000_000;
 
 /// Partition and offset.
@@ -60,6 +60,8 @@ pub(crate) struct Job {
     /// A worker may have acknowledged it without a result.
     pub is_acked_without_result: bool,
     pub is_cancelled: bool,
+    /// By how much its due time and expiry may be off.
+    pub clock_error_ns: u64,
 }
 
 /// One delivery of a job to a worker.
@@ -88,10 +90,11 @@ pub(crate) struct History<'a> {
 }
 
 impl<'a> History<'a> {
-    pub fn new(events: &'a [Event]) -> Self {
+    pub fn new(events: &'a [Event], clock_jump_ns: u64) -> Self {
         let mut history =
             Self { events, jobs: BTreeMap::new(), deliveries: Vec::new(), first: HashMap::new(), orphans: Vec::new() };
         history.find_jobs();
+        history.jobs.values_mut().for_each(|job| job.clock_error_ns = CLOCK_ERROR_NS + clock_jump_ns);
         history.link_retries();
         history.find_results();
         history.apply_events();
@@ -258,6 +261,6 @@ impl Job {
     /// The earliest time at which it may expire, in ns.
     pub fn expires_ns(&self) -> Option<u64> {
         let lasts_ns = self.options.ttl_ms * NANOS_PER_MS;
-        (lasts_ns > 0).then(|| (self.written_ns.0 + lasts_ns).saturating_sub(CLOCK_ERROR_NS))
+        (lasts_ns > 0).then(|| (self.written_ns.0 + lasts_ns).saturating_sub(self.clock_error_ns))
     }
 }

@@ -17,7 +17,7 @@ mod history;
 mod mix;
 mod payload;
 
-pub use check::{RULES, Violation, check, cut_pulse_count, stop_delays_ms};
+pub use check::{RULES, Violation, check, check_with_clock_jump, cut_pulse_count, stop_delays_ms};
 pub use client::{Gateway, Kind, Setup, StopFlag, run, run_restored, set_up};
 pub use deadline::ProgressDeadline;
 pub use fact::{Event, Fact, JobOptions, Outcome, PulseEnd, Usage};

@@ -3,7 +3,7 @@
 use super::Violation;
 use crate::{
     Outcome,
-    history::{CLOCK_ERROR_NS, History, NANOS_PER_MS},
+    history::{History, NANOS_PER_MS},
 };
 
 pub(super) fn check(history: &History<'_>) -> Vec<Violation> {
@@ -11,14 +11,14 @@ pub(super) fn check(history: &History<'_>) -> Vec<Violation> {
     for delivery in history.deliveries.iter().filter(|delivery| delivery.replay.is_empty()) {
         let Some(job) = history.at(delivery.job_ref) else { continue };
         let due_ns = job.written_ns.0 + job.options.delay_ms * NANOS_PER_MS;
-        if job.options.delay_ms > 0 && delivery.at_ns + CLOCK_ERROR_NS < due_ns {
+        if job.options.delay_ms > 0 && delivery.at_ns + job.clock_error_ns < due_ns {
             let early_ms = (due_ns - delivery.at_ns) / NANOS_PER_MS;
             let what = format!("client {} leased the job at least {early_ms} ms before it was due", delivery.client);
             violations.push(Violation::new("before-its-time", delivery.job_ref, what));
         }
         if let (1.., Some(written_ns)) = (job.options.ttl_ms, job.written_ns.1) {
             let end_ns = written_ns + job.options.ttl_ms * NANOS_PER_MS;
-            if delivery.asked_ns > end_ns + CLOCK_ERROR_NS {
+            if delivery.asked_ns > end_ns + job.clock_error_ns {
                 let late_ms = (delivery.asked_ns - end_ns) / NANOS_PER_MS;
                 let what = format!(
                     "client {} requested jobs at least {late_ms} ms after this one expired, and leased \
