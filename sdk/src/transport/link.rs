@@ -58,6 +58,8 @@ pub(crate) struct Link {
     ended: Notify,
     /// The node has reported that it does not hear from a majority.
     pub(crate) is_isolated: AtomicBool,
+    /// A request has failed since the node was last checked.
+    has_refused: AtomicBool,
     opened: Instant,
     last_received_ms: AtomicU64,
 }
@@ -175,6 +177,7 @@ impl Link {
             requested: Notify::new(),
             ended: Notify::new(),
             is_isolated: AtomicBool::new(false),
+            has_refused: AtomicBool::new(false),
             opened: Instant::now(),
             last_received_ms: AtomicU64::new(0),
         });
@@ -311,9 +314,9 @@ impl Link {
         !self.own.is_empty() || self.lock_others().values().any(|inbox| !inbox.is_empty())
     }
 
-    /// Returns once a client is waiting for a response.
-    pub(crate) async fn waiting(&self) {
-        while !self.has_pending() {
+    /// Returns once a client is waiting for a response, or was refused. An isolated leader may refuse every retry at once.
+    pub(crate) async fn needs_check(&self) {
+        while !self.has_refused.swap(false, Ordering::Relaxed) && !self.has_pending() {
             self.requested.notified().await;
             sleep(PROMPT_RESPONSE_TIME).await;
         }
@@ -397,6 +400,9 @@ impl Link {
                 self.capacity.notify_waiters();
             }
             Some(body) => {
+                if matches!(body, Body::Error(_)) {
+                    self.has_refused.store(true, Ordering::Relaxed);
+                }
                 if inbox.answer(frame.request_id, (body, payload)) {
                     self.capacity.notify_waiters();
                 }

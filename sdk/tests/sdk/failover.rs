@@ -71,6 +71,19 @@ async fn isolated_node_is_left_although_it_responds_and_claims_to_lead() {
     assert_eq!(bus.state().payloads("t", 0), ["once"]);
 }
 
+/// Regression: no request ever waited, so the client did not notice that its only configured node was isolated.
+#[tokio::test]
+async fn isolated_node_is_left_although_it_refuses_every_request_at_once() {
+    let bus = cluster().await;
+    let producer = producer(vec![bus.address(0)]).await;
+    bus.state().names_leader = false;
+    bus.state().partitioned.insert(0, Some(0));
+    bus.state().silent.insert(0);
+    bus.lead("t", 0, 1);
+    timeout(DEADLINE, producer.publish(NewEvent::new("once"))).await.unwrap().unwrap();
+    assert_eq!(bus.state().payloads("t", 0), ["once"]);
+}
+
 /// Regression: after the first disconnect, a node still named the old leader, and the retry waited there.
 #[tokio::test]
 async fn isolated_node_is_left_again_after_a_stale_redirect() {

@@ -313,7 +313,9 @@ impl Replica {
     pub(super) fn not_leader(&self) -> Error {
         let status = self.status.borrow();
         let lacks_quorum = status.is_leader && *self.lacks_quorum.borrow();
-        let address = status.leader.filter(|_| !lacks_quorum).and_then(|node| self.services.node_client_address(node));
+        // A leader that is cut off never hears of its successor, so a redirect to itself would keep the client here.
+        let address =
+            status.leader.filter(|_| !status.is_leader).and_then(|node| self.services.node_client_address(node));
         let message = match (&status.stopped, status.is_leader, &address) {
             (Some(reason), ..) => format!("the replica of {} on this node has stopped: {reason}", self.name()),
             (None, true, _) if lacks_quorum => format!("the leader of {} has lost its quorum", self.name()),
@@ -322,7 +324,7 @@ impl Replica {
             (None, false, None) => format!("{} has no known leader", self.name()),
         };
         // There is no other node to redirect to, so the client retries later.
-        let retry_after_ms = if address.is_none() || status.is_leader { NEW_LEADER_RETRY_MS } else { 0 };
+        let retry_after_ms = if address.is_none() { NEW_LEADER_RETRY_MS } else { 0 };
         error(ErrorKind::NotLeader(address), message).retry_after(retry_after_ms)
     }
 

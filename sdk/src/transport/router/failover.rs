@@ -30,7 +30,7 @@ use crate::{
     transport::{connection::Connection, link::Link, staggered::Staggered},
 };
 
-/// How often a node is checked while requests wait for it. An election takes longer than this.
+/// How often a node is checked while requests wait for it or fail. An election takes longer than this.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often other nodes are asked about a suspect one.
 const INQUIRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -219,10 +219,10 @@ impl Watch {
             if link.is_isolated.load(Ordering::Relaxed) {
                 sleep(INQUIRY_INTERVAL).await;
                 // Also check an idle link, to notice the recovery.
-                timeout(CHECK_INTERVAL, link.waiting()).await.ok();
+                timeout(CHECK_INTERVAL, link.needs_check()).await.ok();
             } else {
                 sleep(CHECK_INTERVAL).await;
-                link.waiting().await;
+                link.needs_check().await;
             }
             let is_isolated = tokio::select! {
                 biased;

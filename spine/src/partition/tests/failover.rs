@@ -6,6 +6,7 @@ use arqon_proto::{
     NodeId, RetryLayer, WorkRequestId, wire,
     wire::{ErrorCode, list_offsets::At},
 };
+use arqon_raft::ProposeError;
 use tokio::time::{sleep, timeout};
 
 use super::{
@@ -48,6 +49,17 @@ pub async fn send(shared: &Arc<Shared>, at: u64) {
             },
         }
     }
+}
+
+/// Regression: a leader was cut off as it transferred its leadership, and redirected clients to itself until the network
+/// healed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_refuses_a_write_does_not_redirect_to_itself() {
+    let cluster = Cluster::start(1).await;
+    let refusal = ProposeError::NotLeader { leader: None };
+    let failure = cluster.leader(EVENTS).await.replica().propose_error(&refusal, false).to_wire();
+    assert_eq!((failure.code(), failure.leader_address.as_str()), (ErrorCode::NotLeader, ""));
+    assert!(failure.retry_after_ms > 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
