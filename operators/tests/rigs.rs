@@ -265,6 +265,22 @@ async fn an_open_pulse_holds_the_queue_and_the_stop_until_it_is_acknowledged() {
     assert!(lab.has_job_for("g").await);
 }
 
+/// Regression: the gateway took the setting from its cache, and reported silence if that was stale or empty.
+#[tokio::test]
+async fn a_dropped_pulse_stays_open_if_silence_was_required_after_its_gateway_started() {
+    let lab = Lab::start(1).await;
+    lab.submit().await;
+    let mut gateway = lab.gateway("a", "g", LONG_LEASE).await;
+    let job = next(&mut gateway).await;
+    job.fire(JOULE, false).await.unwrap().confirm_silent();
+    let change = wire::QueueSettingsChange { require_silence: Some(true), ..Default::default() };
+    lab.admin.configure_queue(JOBS, change).await.unwrap();
+    drop(job.fire(JOULE, false).await.unwrap());
+    job.finish(NewEvent::new("{}")).await.unwrap();
+    until("the rig is released", async || lab.rig().await.holder.is_none()).await;
+    assert_eq!(lab.rig().await.open.len(), 1);
+}
+
 #[tokio::test]
 async fn a_spent_budget_refuses_a_pulse_that_declares_no_cost() {
     let lab = Lab::start(1).await;

@@ -152,8 +152,8 @@ impl PulseSignal {
 /// | never started | [`Pulse::abandon`] |
 /// | may be on | [`Pulse::leave_open`] |
 ///
-/// Dropping it is like `leave_open` during a panic, if the gateway has a [`SilenceHook`], or if the queue has
-/// `require_silence`. Otherwise it is like `confirm_silent`.
+/// Dropping it is like `leave_open` during a panic, if the gateway has a [`SilenceHook`], or if the queue had
+/// `require_silence` when it began. Otherwise it is like `confirm_silent`.
 pub struct Pulse {
     signal: PulseSignal,
     runtime: Handle,
@@ -190,8 +190,14 @@ impl Pulse {
             worker: pulse.signal.lease.gateway.worker.clone(),
             has_hook: hook.is_some(),
         };
+        let request = async {
+            // The cached description may be older than the setting, or be evicted before the pulse ends.
+            let topic = Box::pin(shared.session.router.describe_fresh(&shared.queue.topic)).await?;
+            ending.requires_silence = topic.queue.as_ref().is_some_and(|queue| queue.require_silence);
+            ending.silencer.call(Body::Fire(fire.into())).await
+        };
         let rig = tokio::select! {
-            rig = ending.silencer.call(Body::Fire(fire.into())) => rig?,
+            rig = request => rig?,
             interruption = pulse.signal.interrupted() => return Err(refusal(interruption)),
         };
         // An older cluster does not record open pulses, so there may be one before any pulse.

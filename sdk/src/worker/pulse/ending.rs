@@ -40,6 +40,8 @@ pub(super) struct Ending {
     pub(super) silencer: Arc<Silencer>,
     /// The worst case, until the application states what it has used.
     pub(super) cost: wire::Cost,
+    /// The queue's `require_silence` when the pulse began.
+    pub(super) requires_silence: bool,
     started: Instant,
     shared: Arc<Shared>,
     signal: PulseSignal,
@@ -59,6 +61,7 @@ impl Ending {
             number,
             silencer,
             cost: wire::Cost::default(),
+            requires_silence: true,
             started: Instant::now(),
             shared,
             signal,
@@ -85,9 +88,7 @@ impl Ending {
 
     /// Whether a pulse that is merely dropped counts as unconfirmed.
     pub(super) fn needs_confirmation(&self) -> bool {
-        let topic = self.shared.session.router.cached_topic(&self.shared.queue.topic);
-        self.silencer.hook().is_some()
-            || topic.is_some_and(|it| it.queue.as_ref().is_some_and(|queue| queue.require_silence))
+        self.requires_silence || self.silencer.hook().is_some()
     }
 
     pub(super) fn stop_watching(&mut self) {
