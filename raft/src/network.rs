@@ -69,7 +69,17 @@ impl Network {
     fn client(&self, target: u64, at: ReplicaAt, sends_heartbeats: bool) -> Client {
         let peer = self.shared.peers.get(NodeId(at.node));
         let (shared, liveness, commit_delay_max) = (self.shared.clone(), self.liveness.clone(), self.commit_delay_max);
-        Client { shared, group: self.group, target, peer, liveness, sends_heartbeats, commit_delay_max }
+        let acknowledged_end = AtomicU64::new(0);
+        Client {
+            shared,
+            group: self.group,
+            target,
+            peer,
+            liveness,
+            sends_heartbeats,
+            commit_delay_max,
+            acknowledged_end,
+        }
     }
 }
 
@@ -95,6 +105,8 @@ pub(crate) struct Client {
     liveness: Arc<Liveness>,
     sends_heartbeats: bool,
     commit_delay_max: Duration,
+    /// The follower has acknowledged the entries before this index. A client lasts for at most one term.
+    acknowledged_end: AtomicU64,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -210,6 +222,24 @@ impl Client {
         }
         Ok(result)
     }
+
+    /// Detects a follower that has lost acknowledged entries, and sends it a heartbeat, from which it learns that.
+    /// openraft would repeat the append forever, and sends no heartbeats to a follower that replies to appends.
+    fn check_progress(&self, vote: Vote, result: &StreamAppendResult<TypeConfig>) -> Rpc<()> {
+        match result {
+            Ok(Some(matching)) => _ = self.acknowledged_end.fetch_max(matching.index() + 1, Relaxed),
+            Err(StreamAppendError::Conflict(lost)) if lost.index() < self.acknowledged_end.load(Relaxed) => {
+                let heartbeat =
+                    AppendEntriesRequest { vote, prev_log_id: Some(*lost), entries: Vec::new(), leader_commit: None };
+                let (peer, frame) = (self.peer.clone(), self.frame(append_frame(heartbeat).0, 0));
+                tokio::spawn(async move { peer.control.call(frame, Body::EMPTY, CONTROL_TIMEOUT).await.is_ok() });
+                let reason = Reason(format!("the follower has lost the acknowledged entry {}", lost.index()));
+                return Err(RPCError::Unreachable(Unreachable::new(&reason)));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
 }
 
 fn unexpected(what: &'static str) -> RPCError<TypeConfig> {
@@ -292,13 +322,15 @@ impl RaftNetworkV2<TypeConfig> for Client {
         }
         let session = NEXT_SESSION.fetch_add(1, Relaxed);
         let sent = CommitDelay::new(input, this.commit_delay_max).then(move |rpc| {
-            let round = this.round(&rpc);
+            let tag = (this.round(&rpc), rpc.vote);
             let (message, body) = append_frame(rpc);
-            this.peer.bulk.submit(this.frame(message, session), body).map(move |sent| (round, sent))
+            this.peer.bulk.submit(this.frame(message, session), body).map(move |sent| (tag, sent))
         });
         let responses = Pipeline::new(Box::pin(sent), PIPELINE_DEPTH, APPEND_TIMEOUT)
-            .map(move |(round, answer)| match answer {
-                Ok((message, _)) => this.receive(round, message),
+            .map(move |((round, vote), answer)| match answer {
+                Ok((message, _)) => {
+                    this.receive(round, message).and_then(|result| this.check_progress(vote, &result).map(|()| result))
+                }
                 Err(failure) => {
                     if matches!(failure, Failure::TimedOut) {
                         this.peer.bulk.reset();

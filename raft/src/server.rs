@@ -6,7 +6,7 @@ use std::{collections::HashMap, io, net::IpAddr, sync::Arc, time::Duration};
 
 use arqon_proto::{
     Batch, BatchKind, GroupId, NodeId, limits,
-    wire::{self, PeerFrame, peer_error::Code, peer_frame::Body as Message},
+    wire::{self, PeerFrame, append_reply::Result::Conflict, peer_error::Code, peer_frame::Body as Message},
 };
 use bytes::{Bytes, BytesMut};
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
@@ -188,7 +188,7 @@ impl Connection {
         let (group, replica, request_id) = (GroupId(frame.group), frame.target_replica, frame.request_id);
         let message = frame.body.ok_or_else(|| malformed("frame"))?;
         let body = match &message {
-            Message::Append(append) => return self.append(group, replica, request_id, append, body),
+            Message::Append(append) => return self.append(group, replica, request_id, frame.session, append, body),
             Message::Snapshot(part) if part.size > 0 => match self.add_snapshot_chunk(group.0, part, &body)? {
                 Some(whole) => whole,
                 None => {
@@ -215,6 +215,7 @@ impl Connection {
         group: GroupId,
         replica: u64,
         request_id: u64,
+        session: u64,
         append: &wire::AppendEntries,
         body: Bytes,
     ) -> io::Result<()> {
@@ -225,8 +226,19 @@ impl Connection {
             (_, Some(rejection)) => self.respond(request_id, rejection),
             (Ok(group), None) => {
                 let withheld = group.apply_delay().withhold(&mut request, size);
+                // A heartbeat belongs to no session, and follows the last entry that this replica has acknowledged.
+                // A metadata replica is replaced only when it fails to open, so it catches up in the next term instead.
+                let heartbeat_host = (session == 0 && group.id() != GroupId::METADATA).then(|| self.shared.clone());
                 self.appends.push(Box::pin(async move {
-                    let reply = rpc::append(&group, request, withheld).await;
+                    let mut reply = rpc::append(&group, request, withheld).await;
+                    if let Some(shared) = heartbeat_host
+                        && let Ok(Message::AppendReply(wire::AppendReply { result: Some(Conflict(lost)) })) = &reply
+                    {
+                        // The leader never resends that entry, and this replica must not vote without it.
+                        let reason = format!("its log has lost the acknowledged entry {}", lost.index);
+                        reply = Err(reason.clone());
+                        tokio::spawn(async move { repair::abandon(&shared, group.id(), reason).await });
+                    }
                     (request_id, reply.unwrap_or_else(|error| error_message(Code::Stopped, error)), Body::EMPTY)
                 }));
             }

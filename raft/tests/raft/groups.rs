@@ -279,6 +279,50 @@ async fn stopped_leader_is_replaced_and_catches_up_after_restart() {
     }
 }
 
+/// Regression: after a power cut, a flipped bit made a follower cut off entries that it had acknowledged. It never caught
+/// up, and a leadership transfer to it left the group without a leader.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn follower_that_has_lost_acknowledged_entries_is_quarantined() {
+    let restart = async |cluster: &mut Cluster, id| {
+        cluster.restart(id).await;
+        cluster.node(id).group.set_elections_enabled(false);
+    };
+    for missed_count in [0, 3] {
+        let mut cluster = Cluster::start(3).await;
+        let kept = cluster.publish(1).await;
+        cluster.converge(kept.position.index).await;
+        // A new term would hide the loss.
+        cluster.running().for_each(|node| node.group.set_elections_enabled(false));
+        let follower = cluster.leader().await.0 % 3 + 1;
+        let (other, data, copy) = (follower % 3 + 1, cluster.data(follower), cluster.dir.path().join("copy"));
+        cluster.stop(follower).await;
+        #[expect(clippy::disallowed_methods, reason = "this test does not run in the simulation")]
+        let copied = std::process::Command::new("cp").arg("-r").args([&data, &copy]).status();
+        assert!(copied.unwrap().success());
+        restart(&mut cluster, follower).await;
+        let caught_up = cluster.publish(2).await;
+        cluster.converge(caught_up.position.index).await;
+        // Without the other follower, a commit proves that this one has acknowledged the entry.
+        cluster.stop(other).await;
+        let lost = cluster.publish(3).await;
+        restart(&mut cluster, other).await;
+        cluster.converge(lost.position.index).await;
+
+        cluster.stop(follower).await;
+        std::fs::remove_dir_all(&data).unwrap();
+        std::fs::rename(&copy, &data).unwrap();
+        for _ in 0..missed_count {
+            cluster.publish(4).await;
+        }
+        restart(&mut cluster, follower).await;
+        let Node { host, group, .. } = cluster.node(follower);
+        let mut status = group.watch();
+        timeout(TIMEOUT, status.wait_for(|status| status.stopped.is_some())).await.unwrap().ok();
+        assert!(host.quarantined()[0].1.contains("lost the acknowledged entry"));
+        cluster.publish(5).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_cluster_restart_loses_nothing() {
     let mut cluster = Cluster::start(3).await;
