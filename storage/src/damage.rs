@@ -397,7 +397,7 @@ impl CheckRange {
             at: end.at,
             index: end.index,
             offset: end.offset,
-            // The timestamps of the lost entries are unknown; see `SegmentState::fill_in`.
+            // The timestamps of the lost entries are unknown; see `SegmentState::add_point`.
             time_before_ms: 0,
             chain: end.chain,
             term,

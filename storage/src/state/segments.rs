@@ -232,9 +232,8 @@ impl SegmentState {
     pub fn add_point(&mut self, mut point: IndexPoint) {
         let at = self.points.partition_point(|known| known.at < point.at);
         if self.points.get(at).is_none_or(|known| known.at > point.at) {
-            let before =
-                at.checked_sub(1).map_or(self.segment.header.time_before_ms, |at| self.points[at].time_before_ms);
-            point.time_before_ms = point.time_before_ms.max(before);
+            // The time must be an upper bound, or a search by time would skip the records before the point.
+            point.time_before_ms = self.points.get(at).map_or(self.last_time_ms, |next| next.time_before_ms);
             self.points.insert(at, point);
         }
     }

@@ -158,6 +158,25 @@ fn entries_after_damage_found_by_a_reader_are_served() {
     }
 }
 
+/// Regression: after a control entry was repaired, a search by time skipped the records before it. Retention took them
+/// for expired, and deleted them on all replicas.
+#[test]
+fn a_search_by_time_finds_the_records_before_a_repaired_control_entry() {
+    let disk = closed();
+    let options = Options { index_step: 1 << 20, recent_size_max: 1, ..small_options() };
+    let store = Store::open_on(Arc::new(disk.for_new_process()), identity(), options).unwrap();
+    let (log, _) = store.open_log(GROUP, REPLICA).unwrap();
+    let path = &files(&disk, ".seg")[0];
+    let mut bytes = disk.bytes(path).unwrap();
+    bytes[DATA_AT + 3 * ENTRY_SIZE + 200] ^= 1;
+    disk.set_bytes(path, &bytes).unwrap();
+    assert_eq!(check(&log, "damaged"), [3]);
+    repair_all(&log, "repaired");
+    for (time_ms, offset) in [(1, 0), (1_002, 2), (1_004, 3)] {
+        assert_eq!(log.offset_at_time(time_ms, RaftIndex(COUNT - 1)).unwrap(), Offset(offset), "at {time_ms}");
+    }
+}
+
 /// Whole files are missing, empty, from another log, truncated or zeroed.
 #[test]
 fn lost_older_segments_are_restored() {
