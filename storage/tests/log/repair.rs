@@ -166,13 +166,14 @@ fn a_search_by_time_finds_the_records_before_a_repaired_control_entry() {
     let options = Options { index_step: 1 << 20, recent_size_max: 1, ..small_options() };
     let store = Store::open_on(Arc::new(disk.for_new_process()), identity(), options).unwrap();
     let (log, _) = store.open_log(GROUP, REPLICA).unwrap();
-    let path = &files(&disk, ".seg")[0];
+    // Control entry 10 is inside its segment. The last entry of a segment would add no index point.
+    let path = &files(&disk, ".seg")[1];
     let mut bytes = disk.bytes(path).unwrap();
-    bytes[DATA_AT + 3 * ENTRY_SIZE + 200] ^= 1;
+    bytes[DATA_AT + (10 - segment_base(path) as usize) * ENTRY_SIZE + 200] ^= 1;
     disk.set_bytes(path, &bytes).unwrap();
-    assert_eq!(check(&log, "damaged"), [3]);
+    assert_eq!(check(&log, "damaged"), [10]);
     repair_all(&log, "repaired");
-    for (time_ms, offset) in [(1, 0), (1_002, 2), (1_004, 3)] {
+    for (time_ms, offset) in [(1_004, 3), (1_009, 8), (1_011, 9)] {
         assert_eq!(log.offset_at_time(time_ms, RaftIndex(COUNT - 1)).unwrap(), Offset(offset), "at {time_ms}");
     }
 }
