@@ -184,6 +184,37 @@ impl LogCore {
         Ok(self.locate(state, through.0)?.1.next_offset())
     }
 
+    /// The header of the batch that holds the record before `offset`, unless that is purged.
+    fn header_before(&self, offset: Offset) -> Result<Option<Header>, ReadError> {
+        let holds_it = |header: &Header| header.next_offset() >= offset;
+        let span = {
+            let state = self.lock();
+            if offset <= state.extent.log_start() {
+                return Ok(None);
+            }
+            if state.recent.front().is_some_and(|oldest| oldest.batch.header.base_offset < offset) {
+                let mut gathered = Gathered::new(0);
+                state.gather_recent(offset.0 - 1, RaftIndex(u64::MAX), &mut gathered);
+                return Ok(gathered.batches.pop().map(|batch| batch.header));
+            }
+            if let Some(damage) = state.damage.at_offset(offset.0 - 1).filter(|damage| damage.bytes().is_none()) {
+                return Err(self.damaged_read(damage));
+            }
+            let Some(segment) = state.segments.of_offset(offset.0 - 1) else { return Ok(None) };
+            Span::of(&state, segment, segment.point_for_offset(offset.0 - 1))
+        };
+        let mut found = None;
+        let choose = |header: &Header| {
+            found = holds_it(header).then(|| header.clone());
+            if found.is_some() { Step::Stop } else { Step::Skip }
+        };
+        match self.walk(span, 0, |damage| damage.next_offset < offset, choose, drop) {
+            // Purged and erased during the read.
+            Err(_) if offset <= self.lock().extent.log_start() => Ok(None),
+            walked => walked.map(|_| found),
+        }
+    }
+
     /// Counts a read of known damage and returns its error.
     fn damaged_read(&self, damage: &Damage) -> ReadError {
         self.engine.metrics.damaged_read_count.fetch_add(1, Ordering::Relaxed);
@@ -390,6 +421,15 @@ impl Log {
     /// # Errors
     /// A scanned header is damaged, or the disk failed.
     pub fn offset_at_time(&self, time_ms: u64, through: RaftIndex) -> Result<Offset, ReadError> {
+        let mut offset = self.indexed_offset_at_time(time_ms, through)?;
+        // The index lacks the times of entries that were damaged when it was built, so the log has to confirm it.
+        while let Some(header) = self.core.header_before(offset)?.filter(|header| header.time_ms >= time_ms) {
+            offset = header.base_offset;
+        }
+        Ok(offset)
+    }
+
+    fn indexed_offset_at_time(&self, time_ms: u64, through: RaftIndex) -> Result<Offset, ReadError> {
         let mut next_index = 0;
         loop {
             let span = {
@@ -525,7 +565,7 @@ impl Log {
     /// Finds how far retention may purge, in whole segments. Returns the position to purge through and the resulting
     /// log start, or `None` if nothing has expired. A segment expires if its newest batch is older than `retention_ms`
     /// or the later segments hold `retention_size` bytes. Never passes `floor` or the committed position, and keeps
-    /// the last segment.
+    /// the last segment. May read the disk.
     #[must_use]
     pub fn retention_point(
         &self,
@@ -538,19 +578,24 @@ impl Log {
         let committed = state.mark.committed().max(state.extent.purged());
         let sizes = state.segments.iter().map(|segment| segment.end - crate::layout::SEGMENT_DATA_AT);
         let mut size: u64 = sizes.sum();
-        let mut point = None;
+        let is_old = |time_ms: u64| retention_ms.is_some_and(|age| time_ms.saturating_add(age) < now_ms);
+        let mut points = Vec::new();
         for segment in state.segments.iter().take(state.segments.len().saturating_sub(1)) {
             let Some(last) = segment.last() else { break };
             size -= segment.end - crate::layout::SEGMENT_DATA_AT;
-            let old = retention_ms.is_some_and(|age| segment.last_time_ms.saturating_add(age) < now_ms);
             let large = retention_size.is_some_and(|limit| size >= limit);
             let free = segment.next_offset <= floor.0 && Some(last.index) <= committed.map(|committed| committed.index);
-            if !(old || large) || !free {
+            if !(is_old(segment.last_time_ms) || large) || !free {
                 break;
             }
-            point = Some((last, Offset(segment.next_offset)));
+            if Some(last) > state.extent.purged() {
+                points.push((last, Offset(segment.next_offset), large));
+            }
         }
-        point.filter(|(last, _)| Some(*last) > state.extent.purged())
+        drop(state);
+        // As in `offset_at_time`, the log has to confirm the index.
+        let has_expired = |end| self.core.header_before(end).is_ok_and(|last| last.is_none_or(|it| is_old(it.time_ms)));
+        points.into_iter().rfind(|(_, end, large)| *large || has_expired(*end)).map(|(last, end, _)| (last, end))
     }
 
     /// Bytes of entries in the segments from the one that holds `offset` on.

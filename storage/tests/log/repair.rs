@@ -178,6 +178,36 @@ fn a_search_by_time_finds_the_records_before_a_repaired_control_entry() {
     }
 }
 
+/// Regression: recovery skipped a damaged header without learning its time. If it was the last of its segment, a search
+/// by time skipped the record, and retention deleted it early.
+#[test]
+fn a_record_with_a_damaged_header_is_neither_skipped_by_time_nor_expired_early() {
+    let disk = closed();
+    let path = &files(&disk, ".seg")[0];
+    let whole = disk.bytes(path).unwrap();
+    let used = whole.iter().rposition(|byte| *byte != 0).unwrap();
+    for at in (DATA_AT + 30..used).step_by(ENTRY_SIZE) {
+        let (copy, mut bytes) = (MemoryDisk::copy_of(&disk), whole.clone());
+        bytes[at] ^= 1;
+        copy.set_bytes(path, &bytes).unwrap();
+        let (_store, log, recovery) = open(&copy);
+        assert_eq!(recovery.damaged.len(), 1, "byte {at}");
+        for is_repaired in [false, true] {
+            for (offset, index) in (0..).map(Offset).zip((0..COUNT).filter(|index| index % 7 != 3)) {
+                let time_ms = entry(index).header.time_ms;
+                match log.offset_at_time(time_ms, RaftIndex(COUNT - 1)) {
+                    Err(ReadError::Damaged { .. }) if !is_repaired => {}
+                    found => assert_eq!(found.unwrap(), offset, "byte {at}"),
+                }
+                let point = log.retention_point(time_ms, Some(0), None, Offset(u64::MAX));
+                assert!(point.is_none_or(|(_, start)| start <= offset), "byte {at}: {point:?} at {time_ms}");
+            }
+            assert!(log.retention_point(1 << 40, Some(0), None, Offset(u64::MAX)).is_some(), "byte {at}");
+            repair_all(&log, "repaired");
+        }
+    }
+}
+
 /// Whole files are missing, empty, from another log, truncated or zeroed.
 #[test]
 fn lost_older_segments_are_restored() {

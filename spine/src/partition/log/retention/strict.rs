@@ -129,11 +129,7 @@ impl Retention {
     async fn upcoming_starts(&self, cutoff_ms: u64) -> Result<Vec<(u64, LogStart)>, Error> {
         let replica = &self.replica;
         let kept = replica.offset_at_time(cutoff_ms).await?;
-        // Deleting cannot be undone, so the time comes from the last batch to be deleted, and not from the index.
-        let first = match self.batch_boundary_at_or_before(kept).await? {
-            Some(start) => (read_batch_containing(replica, start.offset - 1).await?.header.time_ms, start),
-            None => (0, LogStart::default()),
-        };
+        let first = (cutoff_ms.saturating_sub(1), self.batch_boundary_at_or_before(kept).await?.unwrap_or_default());
         let end = replica.group.readable().borrow().next_offset;
         let batches = if kept >= end {
             Vec::new()
