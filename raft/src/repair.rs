@@ -33,6 +33,7 @@ use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use crate::{
     blocking::run_blocking,
     damage::{POLL_INTERVAL, RegisteredLog, span},
+    group::Group,
     group_table::{GroupTable, Replica},
     peer::{Failure, framed::Body, table::PeerTable},
     shared::Shared,
@@ -138,6 +139,19 @@ pub(crate) async fn abandon(shared: &Shared, group: GroupId, reason: String) {
     shared.repairs.abandon(group, reason);
     if let Some(running) = running {
         running.stop().await;
+    }
+}
+
+/// Abandons a replica that has lost acknowledged entries. Its log looks intact, so it is marked for the next start.
+pub(crate) async fn abandon_incomplete(shared: Arc<Shared>, running: Group, reason: String) {
+    let (store, group, replica) = (shared.store.clone(), running.id(), running.replica());
+    let marked = run_blocking(store.has_threads(), move || store.mark_incomplete(group, replica)).await;
+    if let Err(error) = marked.flatten() {
+        tracing::warn!(group = group.0, %error, "cannot mark the log as incomplete");
+    }
+    // An earlier heartbeat may have led to its replacement by now.
+    if matches!(shared.groups.read().get(&group), Some(Replica::Running(it)) if it.replica() == replica) {
+        abandon(&shared, group, reason).await;
     }
 }
 

@@ -227,8 +227,7 @@ impl Connection {
             (Ok(group), None) => {
                 let withheld = group.apply_delay().withhold(&mut request, size);
                 // A heartbeat belongs to no session, and follows the last entry that this replica has acknowledged.
-                // A metadata replica is replaced only when it fails to open, so it catches up in the next term instead.
-                let heartbeat_host = (session == 0 && group.id() != GroupId::METADATA).then(|| self.shared.clone());
+                let heartbeat_host = (session == 0).then(|| self.shared.clone());
                 self.appends.push(Box::pin(async move {
                     let mut reply = rpc::append(&group, request, withheld).await;
                     if let Some(shared) = heartbeat_host
@@ -237,7 +236,7 @@ impl Connection {
                         // The leader never resends that entry, and this replica must not vote without it.
                         let reason = format!("its log has lost the acknowledged entry {}", lost.index);
                         reply = Err(reason.clone());
-                        tokio::spawn(async move { repair::abandon(&shared, group.id(), reason).await });
+                        tokio::spawn(repair::abandon_incomplete(shared, group, reason));
                     }
                     (request_id, reply.unwrap_or_else(|error| error_message(Code::Stopped, error)), Body::EMPTY)
                 }));

@@ -12,8 +12,8 @@ use crate::checkpoint::{self, CheckpointKind};
 use crate::disk::real::RealDisk;
 use crate::disk::{self, Disk, File, join};
 use crate::layout::{
-    BlockType, IDENTITY_FILE, LOGS_DIR, MANIFEST_FILE, Manifest, REWRITE_FILE, SEGMENT_DATA_AT, VOTE_FILE,
-    decode_identity, log_dir, parse_log_dir, unseal,
+    BlockType, IDENTITY_FILE, INCOMPLETE_FILE, LOGS_DIR, MANIFEST_FILE, Manifest, REWRITE_FILE, SEGMENT_DATA_AT,
+    VOTE_FILE, decode_identity, log_dir, parse_log_dir, unseal,
 };
 use crate::position::LogPosition;
 use crate::segment::{SegmentPreamble, Walk, read_preamble};
@@ -174,6 +174,9 @@ fn inspect_log(disk: &dyn Disk, group: GroupId, replica: ReplicaId) -> io::Resul
     let mut sequence = 0;
     for name in disk.list(&dir)? {
         log.sync_failed |= name == REWRITE_FILE;
+        if name == INCOMPLETE_FILE {
+            log.damage.push(format!("{name}: the log has lost acknowledged entries"));
+        }
         if let Some(found) = checkpoint::parse_file_name(&name) {
             let bytes = disk::read_all(disk, &join(&dir, &name), usize::MAX)?;
             match unseal(BlockType::Checkpoint, &bytes) {

@@ -50,6 +50,8 @@ pub(crate) const MANIFEST_FILE: &str = "manifest";
 pub(crate) const VOTE_FILE: &str = "vote";
 /// Marker created after a failed fsync: the page cache cannot be trusted.
 pub(crate) const REWRITE_FILE: &str = "rewrite";
+/// Marker created when the log turns out to have lost acknowledged entries: it must not be opened again.
+pub(crate) const INCOMPLETE_FILE: &str = "incomplete";
 
 /// The type of a sealed block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -16,7 +16,7 @@
 //!   an older segment is missing, belongs to another log or position, or has a bad header or
 //!   two bad mark slots: treated as a break where its entries should be
 //!   the same for the newest segment, or its last entry is damaged: quarantine
-//!   manifest or vote bad or missing, segment of a newer generation: quarantine
+//!   manifest or vote bad or missing, segment of a newer generation, log marked incomplete: quarantine
 //!   any valid sealed block of a newer format: refuse
 //!   segment of an older generation, or entirely purged: leftover, removed
 //!   segment after the newest mark, if that mark records a cut: leftover, removed
@@ -50,8 +50,8 @@ use crate::error::OpenError;
 use crate::flush::LogIo;
 use crate::index;
 use crate::layout::{
-    BlockType, MANIFEST_FILE, Manifest, Mark, REWRITE_FILE, SEGMENT_DATA_AT, SegmentHeader, VOTE_FILE, log_dir,
-    parse_file_name, unseal,
+    BlockType, INCOMPLETE_FILE, MANIFEST_FILE, Manifest, Mark, REWRITE_FILE, SEGMENT_DATA_AT, SegmentHeader, VOTE_FILE,
+    log_dir, parse_file_name, unseal,
 };
 use crate::position::{LogPosition, index_after};
 use crate::recent::RecentEntries;
@@ -194,6 +194,9 @@ pub(crate) fn recover(
     let mut manifest = opener.manifest()?;
     let vote = opener.vote()?;
     let names = opener.disk.list(&opener.dir).map_err(|error| opener.io(&opener.dir, error))?;
+    if names.iter().any(|name| name == INCOMPLETE_FILE) {
+        return Err(opener.quarantine("it has lost acknowledged entries".to_owned()));
+    }
     let SegmentFiles { mut found, lost, stale: mut leftover } = opener.segments(&names, &manifest)?;
     let newest = found.iter().map(|found| &found.mark).max_by_key(|mark| mark.sequence);
     let mark = newest.cloned().unwrap_or(Mark {

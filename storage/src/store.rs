@@ -20,8 +20,8 @@ use crate::engine::Engine;
 use crate::error::OpenError;
 use crate::flush::encode_vote;
 use crate::layout::{
-    BlockType, IDENTITY_FILE, LOCK_FILE, LOGS_DIR, MANIFEST_FILE, Manifest, PLACED_FILE, POOL_DIR, STOPS_FILE,
-    VOTE_FILE, decode_identity, encode_identity, log_dir, parse_log_dir, seal, unseal,
+    BlockType, IDENTITY_FILE, INCOMPLETE_FILE, LOCK_FILE, LOGS_DIR, MANIFEST_FILE, Manifest, PLACED_FILE, POOL_DIR,
+    STOPS_FILE, VOTE_FILE, decode_identity, encode_identity, log_dir, parse_log_dir, seal, unseal,
 };
 use crate::log::{Log, wait};
 use crate::metrics::Metrics;
@@ -266,6 +266,18 @@ impl Store {
         let core = Arc::new(LogCore::new(group, replica, dir, Arc::clone(engine), state, io));
         opening.finish(&core);
         Ok((Log { core, _store: Arc::clone(&self.handle) }, Recovery { created, ..recovery }))
+    }
+
+    /// Records that a log has lost acknowledged entries, so that it is quarantined when it is next opened. Durable on
+    /// return.
+    ///
+    /// # Errors
+    /// The disk failed.
+    pub fn mark_incomplete(&self, group: GroupId, replica: ReplicaId) -> io::Result<()> {
+        let _change = self.begin_change()?;
+        let (disk, dir) = (self.handle.engine.disk.as_ref(), log_dir(group, replica));
+        disk.create(&join(&dir, INCOMPLETE_FILE))?.sync()?;
+        disk.sync_dir(&dir)
     }
 
     /// Deletes a log, even if it is open; its handles fail from then on. Blocks on disk I/O. Its files are removed,

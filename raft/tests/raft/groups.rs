@@ -320,6 +320,10 @@ async fn follower_that_has_lost_acknowledged_entries_is_quarantined() {
         timeout(TIMEOUT, status.wait_for(|status| status.stopped.is_some())).await.unwrap().ok();
         assert!(host.quarantined()[0].1.contains("lost the acknowledged entry"));
         cluster.publish(5).await;
+
+        cluster.stop(follower).await;
+        let reopened = cluster.open(follower, listener("127.0.0.1:0").await).await;
+        assert!(matches!(reopened, Err(OpenError::Quarantined { .. })), "it would vote again after a restart");
     }
 }
 
