@@ -206,10 +206,14 @@ pub(crate) async fn find(router: &Arc<Router>, topic: &str, job_id: &str) -> Res
     let search = |mut request: wire::ListJobs| async move {
         loop {
             let mut page = partition_page(router, request.clone()).await?;
-            if !page.jobs.is_empty() || page.cursor.is_none() {
-                return Ok::<_, Error>(page.jobs.pop());
+            if let Some(job) = page.jobs.pop() {
+                return Ok::<_, Error>(Some(job));
             }
             request.cursor = page.cursor;
+            if request.cursor.is_none() {
+                // A job that became due during the search has moved to the first page.
+                return Ok(partition_page(router, request).await?.jobs.pop());
+            }
         }
     };
     let requests = (0..partition_count as u32).map(|partition| wire::ListJobs { partition, ..request.clone() });
