@@ -781,6 +781,8 @@ pub struct RigState {
     pub operator_types: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint32, tag = "11")]
     pub recoveries: u32,
+    #[prost(bool, optional, tag = "12")]
+    pub require_silence: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FiredJobs {

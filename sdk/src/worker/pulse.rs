@@ -191,10 +191,16 @@ impl Pulse {
             has_hook: hook.is_some(),
         };
         let request = async {
-            // The cached description may be older than the setting, or be evicted before the pulse ends.
-            let topic = Box::pin(shared.session.router.describe_fresh(&shared.queue.topic)).await?;
-            ending.requires_silence = topic.queue.as_ref().is_some_and(|queue| queue.require_silence);
-            ending.silencer.call(Body::Fire(fire.into())).await
+            let rig = ending.silencer.call(Body::Fire(fire.into())).await?;
+            ending.requires_silence = match rig.require_silence {
+                Some(is_required) => is_required,
+                // An older node does not report it, and the cached description may be stale.
+                None => {
+                    let topic = Box::pin(shared.session.router.describe_fresh(&shared.queue.topic)).await?;
+                    topic.queue.as_ref().is_some_and(|queue| queue.require_silence)
+                }
+            };
+            Ok::<_, Error>(rig)
         };
         let rig = tokio::select! {
             rig = request => rig?,

@@ -70,6 +70,7 @@ impl RigApi {
         };
         let stopped =
             check_running().and_then(|()| self.approvals.check_worker(session, name, &operator.version)).err();
+        let topic = request.topic.clone();
         let rig = partition
             .fire(request, Clearance { limits: operator.resource_limits.unwrap_or_default(), stopped })
             .await?;
@@ -81,7 +82,9 @@ impl RigApi {
                 "cannot check for an emergency stop without a metadata leader; retry",
             ));
         }
-        check_running().map(|()| rig)
+        check_running()?;
+        let require_silence = Some(self.router.current_topic(&session.tenant, &topic)?.queue.require_silence);
+        Ok(wire::RigState { require_silence, ..rig })
     }
 
     pub(crate) async fn silence(&self, session: &Session, request: wire::SilenceRig) -> Result<wire::RigState, Error> {
