@@ -108,15 +108,22 @@ impl Interlock {
     }
 
     /// Polls one server until dropped.
-    async fn follow(self: Arc<Self>, router: Arc<Router>, server: Address, mut request: wire::WatchStop) {
+    async fn follow<F>(self: Arc<Self>, mut request: wire::WatchStop, poll: impl Fn(wire::WatchStop) -> F)
+    where
+        F: Future<Output = Result<wire::StopStatus, Error>>,
+    {
         loop {
-            let sent = self.0.borrow().request();
-            (request.silent, request.latches) = sent.clone();
+            (request.silent, request.latches) = self.0.borrow().request();
             request.topics = self.0.borrow().topics.iter().cloned().collect();
+            // A server keeps a confirmation, so a new activity is no reason to give up on its response.
+            let has_news = |state: &State| {
+                let (is_silent, latches) = state.request();
+                (is_silent && !request.silent) || latches != request.latches
+            };
             let polled = tokio::select! {
                 biased;
-                polled = poll(&router, &server, &request) => polled,
-                () = self.wait_for(|state| state.request() != sent) => continue,
+                polled = poll(request.clone()) => polled,
+                () = self.wait_for(has_news) => continue,
             };
             match polled {
                 Ok(status) => {
@@ -124,7 +131,7 @@ impl Interlock {
                     self.0.send_modify(|state| state.update(known, status));
                 }
                 Err(error) => {
-                    tracing::debug!(%server, %error, "cannot watch for an emergency stop; retrying");
+                    tracing::debug!(%error, "cannot watch for an emergency stop; retrying");
                     sleep(RETRY_PAUSE).await;
                 }
             }
@@ -132,9 +139,9 @@ impl Interlock {
     }
 }
 
-async fn poll(router: &Router, server: &Address, request: &wire::WatchStop) -> Result<wire::StopStatus, Error> {
+async fn poll(router: Arc<Router>, server: Address, request: wire::WatchStop) -> Result<wire::StopStatus, Error> {
     let deadline = Instant::now() + WAIT + router.options.attempt_timeout;
-    match router.connection(server).await?.exchange(Body::WatchStop(request.clone().into()), &[], deadline).await? {
+    match router.connection(&server).await?.exchange(Body::WatchStop(request.into()), &[], deadline).await? {
         (Body::StopStatus(status), _) => Ok(*status),
         (Body::Error(error), _) => Err(error.into()),
         _ => Err(Error::unexpected(server.as_str())),
@@ -170,7 +177,9 @@ impl Interlocks {
         for server in router.servers_of(queue) {
             if !watched.servers.contains(&server) {
                 watched.servers.push(server.clone());
-                watched.polls.spawn(watched.interlock.clone().follow(router.clone(), server, request.clone()));
+                let router = router.clone();
+                let poll = move |request| poll(router.clone(), server.clone(), request);
+                watched.polls.spawn(watched.interlock.clone().follow(request.clone(), poll));
             }
         }
         watched.interlock.clone()
@@ -192,5 +201,33 @@ mod tests {
         state.update(0, wire::StopStatus { lifted: vec![7], ..none });
         state.update(7, stopped);
         assert_eq!((state.latched.len(), state.stop_count), (0, 1), "a stale server does not bring it back");
+    }
+
+    /// Regression: each job that a stopped gateway leased and returned restarted its poll, so it never heard of a resume.
+    #[tokio::test]
+    async fn a_resume_arrives_while_jobs_come_and_go_faster_than_a_round_trip() {
+        let pause = async |count| {
+            for _ in 0..count {
+                tokio::task::yield_now().await;
+            }
+        };
+        let interlock = Arc::new(Interlock::default());
+        interlock.0.send_modify(|state| _ = state.latched.insert(7, Bytes::new()));
+        let follow = interlock.clone().follow(wire::WatchStop::default(), |_| async {
+            pause(20).await;
+            Ok(wire::StopStatus { lifted: vec![7], checks_latches: true, ..Default::default() })
+        });
+        let jobs = async {
+            for _ in 0..100 {
+                let activity = interlock.begin();
+                pause(2).await;
+                drop(activity);
+                pause(2).await;
+            }
+        };
+        tokio::select! {
+            () = follow => unreachable!(),
+            () = jobs => assert!(interlock.0.borrow().latched.is_empty()),
+        }
     }
 }
