@@ -173,7 +173,7 @@ pub struct AuthKey {
     /// Key id; a token that names one is checked with that key only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kid: Option<String>,
-    /// `EdDSA` or `RS256`.
+    /// `EdDSA`, `ES256`, `ES384`, `RS256` to `RS512`, or `PS256` to `PS512`.
     pub algorithm: TokenAlgorithm,
     /// The public key in PEM.
     pub public_key_file: PathBuf,

@@ -323,7 +323,7 @@ pub struct AuthKey {
     /// Key id. A token with a `kid` header is verified only with the key of that id. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kid: Option<String>,
-    /// Signature algorithm: `EdDSA` or `RS256`. Required.
+    /// Signature algorithm: `EdDSA`, `ES256`, `ES384`, `RS256` to `RS512`, or `PS256` to `PS512`. Required.
     pub algorithm: TokenAlgorithm,
     /// Path of the public key, in PEM format. Required.
     pub public_key_file: PathBuf,
