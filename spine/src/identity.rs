@@ -20,19 +20,27 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{Session, TokenError, Verifier, wire};
+use arqon_proto::{NodeId, Session, TokenError, Verifier, wire};
 use tokio::{
     sync::{Notify, watch},
     time::timeout,
 };
 
 use self::seen::RecentTokens;
-use crate::{cluster::Health, metadata::MetadataGroup};
+use crate::{
+    cluster::Health,
+    metadata::MetadataGroup,
+    peer::{call_all, requests::GetIdentity},
+};
 
 /// How long authentication waits for an unknown key to be fetched from its issuer.
 const KEY_FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 const WATCH_MS_MAX: u32 = 60_000;
+
+/// How often a node whose metadata replica has stopped asks the metadata leader for keys and revocations.
+const COPY_INTERVAL: Duration = Duration::from_millis(500);
+const COPY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Verifies tokens against the current keys and revocations.
 pub(crate) struct Identity {
@@ -121,10 +129,29 @@ impl Identity {
                 (keys, revocations) = (keys_now.clone(), revocations_now.clone());
                 self.current.send_replace(Arc::new(self.settings.learn(&keys, &revocations)));
             }
-            if published.changed().await.is_err() {
+            if metadata.group().stopped().is_some() {
+                self.copy_from_leader(&metadata).await;
+            }
+            if let Ok(Err(_)) = timeout(COPY_INTERVAL, published.changed()).await {
                 return;
             }
         }
+    }
+
+    /// A node serves clients for minutes after its metadata replica has stopped, and must still learn of revocations.
+    async fn copy_from_leader(&self, metadata: &MetadataGroup) {
+        let mut others: Vec<_> = metadata.published().nodes.iter().map(|info| NodeId(info.node)).collect();
+        others.retain(|node| *node != metadata.node());
+        let Some((_, copy)) = call_all::<GetIdentity>(COPY_TIMEOUT, metadata.host(), others, &()).await.pop() else {
+            return;
+        };
+        let keys: Vec<_> = copy.issuers.into_iter().filter_map(|issuer| issuer.keys).collect();
+        self.current.send_replace(Arc::new(self.settings.learn(&keys, &copy.revocations)));
+    }
+
+    /// The current keys and revocations.
+    pub(crate) fn state(&self) -> wire::Identity {
+        self.current.borrow().identity()
     }
 
     /// Long poll for Shields: returns when the identity state differs from the Shield's copy, or on timeout.
@@ -134,6 +161,6 @@ impl Identity {
         let has_changed = |verifier: &Arc<Verifier>| verifier.identity().version != request.known;
         let wait = Duration::from_millis(request.wait_ms.min(WATCH_MS_MAX).into());
         let _ = timeout(wait, current.wait_for(has_changed)).await;
-        current.borrow().identity()
+        self.state()
     }
 }

@@ -70,6 +70,8 @@ pub(crate) struct Health {
     pub(crate) token_keys: TokenKeys,
     /// Whether the disk here is slow; see `slow_disk.rs`.
     pub(super) is_slow: AtomicBool,
+    /// Whether the local metadata replica has stopped, so that this node misses new policies and settings.
+    pub(super) is_metadata_stopped: AtomicBool,
 }
 
 impl Health {
@@ -91,6 +93,7 @@ impl Health {
             lateness_ms: AtomicU64::new(0),
             token_keys,
             is_slow: AtomicBool::new(false),
+            is_metadata_stopped: AtomicBool::new(false),
         }
     }
 
@@ -158,7 +161,9 @@ impl Health {
             wall_ms: self.clock.now_ms(),
             is_disk_low: self.space().state != SpaceState::Enough,
             is_skewed: self.is_clock_skewed(),
-            is_slow: self.is_slow.load(Relaxed) || self.token_keys.lacking() > 0,
+            is_slow: self.is_slow.load(Relaxed)
+                || self.token_keys.lacking() > 0
+                || self.is_metadata_stopped.load(Relaxed),
             token_keys: self.token_keys.own(),
             ..HealthReport::default()
         }

@@ -63,7 +63,9 @@ impl HealthMonitor {
             was_skewed = is_skewed;
             // Followers with space commit without a leader whose own disk is nearly full.
             let is_disk_low = self.health.space().state != SpaceState::Enough;
-            if is_skewed || is_disk_low || self.health.token_keys.lacking() > 0 {
+            let is_metadata_stopped = self.router.metadata.group().stopped().is_some();
+            self.health.is_metadata_stopped.store(is_metadata_stopped, Relaxed);
+            if is_skewed || is_disk_low || is_metadata_stopped || self.health.token_keys.lacking() > 0 {
                 self.step_down().await;
             }
         }

@@ -68,6 +68,8 @@ requests! {
     GetStatus = "status": wire::StatusRequest => wire::StatusAnswer;
     /// Tells the metadata leader that a client presented an unknown key for this issuer.
     RefetchKeys = "ask-provider": Opaque => ();
+    /// Asks the metadata leader for the issuers' keys and the revocations. Other nodes refuse.
+    GetIdentity = "identity": () => wire::Identity;
     /// Asks whether a node has accepted a token that a revocation names.
     HasSeenToken = "has-seen-token": wire::Revocation => bool;
     /// Announces an operator stop, and returns the gateways that have confirmed it to the node.

@@ -15,7 +15,7 @@ pub(crate) struct HealthReport {
     /// It knows that its clock is wrong.
     #[prost(bool, tag = "3")]
     pub is_skewed: bool,
-    /// Its disk is slow, or it rejects tokens that other nodes accept.
+    /// Its disk is slow, its metadata replica has stopped, or it rejects tokens that other nodes accept.
     #[prost(bool, tag = "4")]
     pub is_slow: bool,
     /// Fingerprints of its token keys.

@@ -19,9 +19,10 @@ use crate::{
     peer::{
         Body, Rpc,
         requests::{
-            AnnounceShutdown, AnnounceStop, AnnounceTransfers, Derive, GetCommitted, GetHealth, GetReplicaStatus,
-            GetReport, GetStatus, GetUsage, HasSeenToken, LookUpNode, LookUpNodeOnLeader, RefetchKeys, RefreshMetadata,
-            Rejoin, RelayReport, ReviewCanary, RoutedProduce, SubmitCommand, TransferLeader,
+            AnnounceShutdown, AnnounceStop, AnnounceTransfers, Derive, GetCommitted, GetHealth, GetIdentity,
+            GetReplicaStatus, GetReport, GetStatus, GetUsage, HasSeenToken, LookUpNode, LookUpNodeOnLeader,
+            RefetchKeys, RefreshMetadata, Rejoin, RelayReport, ReviewCanary, RoutedProduce, SubmitCommand,
+            TransferLeader,
         },
     },
     quotas::Quotas,
@@ -98,6 +99,9 @@ impl PeerPort {
             GetReport::KIND => GetReport::reply(Ok::<_, String>(self.reports.own())),
             RelayReport::KIND => RelayReport::reply(self.reports.relay(RelayReport::read(request)?.0[0].into()).await),
             GetReplicaStatus::KIND => GetReplicaStatus::reply(Ok::<_, String>(self.balancer.replica_status())),
+            GetIdentity::KIND => {
+                GetIdentity::reply(self.router.metadata.serve_commit_index().await.map(|_| self.identity.state()))
+            }
             HasSeenToken::KIND => {
                 HasSeenToken::reply(Ok::<_, String>(self.identity.has_seen(&HasSeenToken::read(request)?)))
             }

@@ -1,6 +1,9 @@
 //! Token revocation.
 
+use std::io;
+
 use arqon_proto::{Claims, wire};
+use arqon_storage::Operation;
 use arqon_test_support::cluster::{Client, Cluster, TIMEOUT, authorized, until};
 use tokio::time::timeout;
 use tonic::Code;
@@ -83,5 +86,35 @@ async fn administrators_revoke_tokens_of_their_tenant() {
     assert_eq!((&*known[0].subject, &*known[0].revoked_by, &*known[0].tenant), ("ada", "test", "acme"));
     assert_eq!(list("other").await.len(), 1);
     assert_eq!(list("nobody").await.len(), 0);
+    cluster.shutdown().await;
+}
+
+/// Regression: until it restarted, the node accepted revoked tokens, and led partitions with outdated settings.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_metadata_replica_has_stopped_rejects_revoked_tokens_and_gives_up_leadership() {
+    let cluster = Cluster::start_on_faulty_disks(3).await;
+    let token = cluster.signer.mint_with_id(&cluster.claims("acme", &["subscribe:*"]), "1").unwrap();
+    cluster.create(0, "events", 1).await.unwrap();
+    let failed = cluster.leader_of(0, "events", 0).await;
+    let healthy = (failed + 1) % 3;
+    let revoke = async |id: &str| {
+        let request = wire::RevokeTokensRequest { id: id.into(), ..Default::default() };
+        cluster.control(healthy).await.revoke_tokens(authorized(request, &cluster.admin())).await.is_ok()
+    };
+    // Each failure closes the next log that is flushed, and the topic is idle.
+    until("the metadata replica has stopped", async || {
+        cluster.disks[failed].fail(Operation::Sync, 0, io::ErrorKind::Other);
+        revoke("another").await;
+        let status = cluster.status(healthy).await;
+        status.nodes[failed].problems.iter().any(|line| line.contains("the metadata group has stopped"))
+    })
+    .await;
+    cluster.disks[failed].heal();
+
+    until("the token is revoked", async || revoke("1").await).await;
+    let connect = async || Client::connect(cluster.addresses[failed].client, &token).await;
+    until("it is rejected", async || connect().await.is_err_and(|error| error.exact() == ErrorCode::TokenRevoked))
+        .await;
+    until("the leader has moved", async || cluster.leader_of(healthy, "events", 0).await != failed).await;
     cluster.shutdown().await;
 }
