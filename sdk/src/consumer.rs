@@ -100,7 +100,7 @@ impl Consumer {
         loop {
             let description = router.describe_fresh(topic).await?;
             let position = Position::new(description.topic.as_str().into(), description.topic_id.clone());
-            match Self::start(&router, &description, position, &options).await {
+            match Self::start(&router, &description, position, &options, options.from.is_oldest()).await {
                 // The server that returned the metadata did not yet know that the topic was re-created.
                 Err(error) if error.code() == Some(ErrorCode::TopicRecreated) && Instant::now() < deadline => {
                     sleep(router.options.backoff_max).await;
@@ -123,7 +123,7 @@ impl Consumer {
             let is_same = !has_ids || description.topic_id == position.topic_id();
             // Partitions are never removed.
             if is_same && description.partitions.len() >= position.partition_count() {
-                return Self::start(&router, &description, position.clone(), &options).await;
+                return Self::start(&router, &description, position.clone(), &options, false).await;
             }
             // The metadata may be stale, but the leader is not.
             if !is_same {
@@ -148,11 +148,12 @@ impl Consumer {
         description: &wire::TopicDescription,
         (partition, cursor): (u32, Cursor),
         options: &ConsumerOptions,
+        is_at_oldest: bool,
     ) -> Result<Self, Error> {
         let mut position = Position::new(description.topic.as_str().into(), description.topic_id.clone());
         position.set(partition, cursor);
         let options = ConsumerOptions { partitions: Some(vec![partition]), ..options.clone() };
-        Self::start(router, description, position, &options).await
+        Self::start(router, description, position, &options, is_at_oldest).await
     }
 
     async fn start(
@@ -160,6 +161,7 @@ impl Consumer {
         description: &wire::TopicDescription,
         mut position: Position,
         options: &ConsumerOptions,
+        is_at_oldest: bool,
     ) -> Result<Self, Error> {
         position.identify(description);
         let partitions = chosen_partitions(description, options.partitions.as_deref())?;
@@ -206,7 +208,7 @@ impl Consumer {
             messages: sender,
         };
         let mut feed = Feed::new(source.into(), description.partitions.len());
-        feed.read(cursors);
+        feed.read(cursors, is_at_oldest);
         let feed = match grows {
             true => tokio::spawn(feed.run_and_grow()).abort_handle(),
             false => tokio::spawn(feed.run()).abort_handle(),

@@ -166,26 +166,38 @@ export class Subscription implements AsyncIterableIterator<BusEvent, undefined> 
     });
     this.order = new Order(this.grows, topic.firstPartitionCount);
     this.current = position;
-    this.follow(await Promise.all(cursors));
+    const { from: asked = "earliest" } = this.options;
+    this.follow(await Promise.all(cursors), asked === "earliest" || asked instanceof Date);
   }
 
-  private follow(cursors: [number, Cursor][]): void {
+  /** With `isAtOldest`, the application has asked for the oldest retained events, and not for particular offsets. */
+  private follow(cursors: [number, Cursor][], isAtOldest = false): void {
     // Register all partitions before reading any, because they may have to wait for each other.
     for (const [partition, cursor] of cursors) {
       this.current?.cursors.set(partition, { ...cursor });
       this.order.begin(partition, cursor.offset);
     }
     for (const [partition, cursor] of cursors) {
-      this.followOne(partition, cursor).catch((error: unknown) => {
+      this.followOne(partition, cursor, isAtOldest).catch((error: unknown) => {
         this.fail(error);
       });
     }
   }
 
-  private async followOne(partition: number, { offset: next, recoveries }: Cursor): Promise<void> {
+  private async followOne(partition: number, { offset: next, recoveries }: Cursor, isAtOldest: boolean): Promise<void> {
     // Do not long-poll on the first fetch: other partitions may be waiting for this one's layouts.
     for (let waitMs = 0; !this.over.signal.aborted; waitMs = FETCH_WAIT_MS) {
-      const { value, batches, releaseCredit } = await this.fetch(partition, next, recoveries, waitMs);
+      let fetched: Fetch;
+      try {
+        fetched = await this.fetch(partition, next, recoveries, waitMs);
+      } catch (error) {
+        const { logStart = 0 } = asBusError(error);
+        if (!isAtOldest || waitMs > 0 || logStart <= next) throw error;
+        // Retention has moved the log start since it was looked up.
+        this.follow([[partition, { offset: logStart, recoveries }]], true);
+        return;
+      }
+      const { value, batches, releaseCredit } = fetched;
       this.learn(partition, value.layouts);
       const fresh = [...decodeBatches(batches, this.topic, partition)].filter((batch) => batch.next > next);
       for (const [index, { baseOffset }] of fresh.entries()) {

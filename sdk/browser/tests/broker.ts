@@ -59,12 +59,16 @@ class Partition {
   }
 }
 
-function rejection(code: RejectionCode, duplicates: { sequence: number; offset: number | undefined }[] = []): Body {
+function rejection(
+  code: RejectionCode,
+  duplicates: { sequence: number; offset: number | undefined }[] = [],
+  logStart = 0,
+): Body {
   const rest = {
     message: "injected fault",
     field: "",
     retryAfterMs: 0,
-    logStart: 0,
+    logStart,
     blocked: [],
     exact: 0 as const,
   };
@@ -89,6 +93,8 @@ export class Broker {
   /** The accepted tokens. If empty, all tokens are accepted. */
   readonly tokens = new Set<string>();
   cuts = 0;
+  /** Only fetches see it, as if retention had run just after every lookup. */
+  logStart = 0;
 
   constructor(
     readonly random: () => number,
@@ -144,6 +150,7 @@ export class Broker {
   }
 
   private async fetch({ partition, offset, waitMs }: Fetch): Promise<[Body, Uint8Array?]> {
+    if (offset < this.logStart) return [rejection("OFFSET_OUT_OF_RANGE", [], this.logStart)];
     const { log, layouts } = this.partitions[partition];
     for (
       let waited = 0;

@@ -79,6 +79,16 @@ test("a subscription resumes from a saved position", async () => {
   await client.close();
 });
 
+test("only a subscription to the earliest events follows a log start that moves before its first fetch", async (t) => {
+  const broker = new Broker(randomFrom(7), 1);
+  const client = connect(options(broker, () => "a.b.c"));
+  t.after(() => client.close());
+  for (const text of ["expired", "kept"]) await client.publish("t.events", text);
+  broker.logStart = 1;
+  assert.equal((await client.subscribe({ topic: "t.events" }).next()).value?.text(), "kept");
+  await assert.rejects(client.subscribe({ topic: "t.events", from: 0 }).next(), { code: "OFFSET_OUT_OF_RANGE" });
+});
+
 test("invalid arguments are rejected before anything is sent", async () => {
   const broker = new Broker(randomFrom(6), 1);
   const good = options(broker, () => "a.b.c");

@@ -27,14 +27,14 @@ impl Feed {
         Self { source, readers: JoinSet::new(), partition_count }
     }
 
-    /// Starts a reader for each partition, from its cursor up to its end offset, if any.
-    pub(crate) fn read(&mut self, partitions: Vec<(u32, Cursor, Option<u64>)>) {
+    /// Starts a reader for each partition, from its cursor up to its end offset, if any. See [`Reader::run`].
+    pub(crate) fn read(&mut self, partitions: Vec<(u32, Cursor, Option<u64>)>, is_at_oldest: bool) {
         // Register all partitions before starting any reader, because they may have to wait for each other.
         self.source.order.send_modify(|order| {
             partitions.iter().for_each(|(partition, cursor, _)| order.begin(*partition, *cursor));
         });
         for (partition, cursor, end) in partitions {
-            self.readers.spawn(Reader::new(self.source.clone(), partition, cursor, end).run());
+            self.readers.spawn(Reader::new(self.source.clone(), partition, cursor, end).run(is_at_oldest));
         }
     }
 
@@ -77,7 +77,7 @@ impl Feed {
             return false;
         }
         self.partition_count += added.len();
-        self.read(added.into_iter().map(|(partition, cursor)| (partition, cursor, None)).collect());
+        self.read(added.into_iter().map(|(partition, cursor)| (partition, cursor, None)).collect(), false);
         true
     }
 }

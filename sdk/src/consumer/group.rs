@@ -217,7 +217,9 @@ impl PartitionReader {
                 _ => sleep(self.router.options.backoff_max).await,
             }
         }
-        let consumer = Consumer::at(&self.router, &description, (partition, cursor), &self.options).await?;
+        let is_at_oldest = !is_committed && seek.is_none() && !share.added && self.from.is_oldest();
+        let consumer =
+            Consumer::at(&self.router, &description, (partition, cursor), &self.options, is_at_oldest).await?;
         Ok(Opened { progress, consumer: Box::new(consumer.with_loader(self.loader.clone())) })
     }
 }

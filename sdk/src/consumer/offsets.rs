@@ -23,6 +23,13 @@ pub enum From {
     Time(u64),
 }
 
+impl From {
+    /// Whether this means the oldest retained record, of all or since some time.
+    pub(super) fn is_oldest(self) -> bool {
+        matches!(self, Self::Earliest | Self::Time(_))
+    }
+}
+
 /// The expected topic id and partition recovery count. The default matches any.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ExpectedTopic {

@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use arqon_proto::{DecodeError, wire};
+use arqon_proto::{
+    DecodeError,
+    wire::{self, ErrorCode},
+};
 use bytes::Bytes;
 use futures_util::future::{FutureExt, join};
 use tokio::{
@@ -130,13 +133,29 @@ impl Reader {
     }
 
     /// Runs until the end offset or a permanent error, which is first reported to the consumer.
-    pub(crate) async fn run(mut self) {
-        self.fetch_loop().await;
+    /// With `is_at_oldest`, the consumer has asked for the oldest retained events, and not for a particular offset.
+    pub(crate) async fn run(mut self, is_at_oldest: bool) {
+        let first = if is_at_oldest { self.fetch_oldest().await } else { None };
+        self.fetch_loop(first).await;
         self.source.order.send_modify(|order| order.end(self.partition));
     }
 
-    async fn fetch_loop(&mut self) {
-        let mut fetched = None;
+    /// The first fetch. Retention may have moved the log start since it was looked up.
+    async fn fetch_oldest(&mut self) -> Option<Result<(wire::Fetched, Bytes), Error>> {
+        loop {
+            match self.fetch(self.wanted(self.next)?, 0).await {
+                Err(Error::Server { code: ErrorCode::OffsetOutOfRange, details, .. })
+                    if details.log_start > self.next =>
+                {
+                    self.next = details.log_start;
+                    self.source.order.send_if_modified(|order| order.advance(self.partition, self.next));
+                }
+                answer => return Some(answer),
+            }
+        }
+    }
+
+    async fn fetch_loop(&mut self, mut fetched: Option<Result<(wire::Fetched, Bytes), Error>>) {
         // Do not long-poll on the first fetch: other readers may be waiting for this partition's layouts.
         let mut wait_ms = 0;
         while let Some(offset) = self.wanted(self.next) {

@@ -113,6 +113,22 @@ async fn offset_gap_is_a_fatal_error() {
     }
 }
 
+/// Regression: strict retention moves the log start every second, so a new consumer failed now and then.
+#[tokio::test]
+async fn a_new_consumer_follows_a_log_start_that_moves_before_its_first_fetch() {
+    for from in [From::Earliest, From::Time(1)] {
+        let (bus, client) = bus_with(50, 1).await;
+        // On this single thread, the consumer cannot fetch before the next `await`.
+        let mut consumer = client.consumer("t", ConsumerOptions { from, ..Default::default() }).await.unwrap();
+        let position = consumer.position().clone();
+        bus.state().partition("t", 0).log_start = 30;
+        assert_eq!(consumer.next().await.unwrap().unwrap().offset, 30);
+
+        let mut resumed = client.consumer_from(&position, ConsumerOptions::default()).await.unwrap();
+        assert_eq!(resumed.next().await.unwrap_err().code_name(), "OFFSET_OUT_OF_RANGE");
+    }
+}
+
 #[tokio::test]
 async fn deleted_and_corrupt_records_are_reported() {
     let (bus, client) = bus_with(50, 1).await;
