@@ -525,6 +525,12 @@ impl Group {
         }
     }
 
+    /// Time since this replica last heard from a leader or, if it leads, from a quorum.
+    #[must_use]
+    pub fn leader_silence(&self) -> Duration {
+        Duration::from_millis(self.inner.liveness.silence_ms())
+    }
+
     /// Sets whether this replica starts elections when it does not hear from a leader. It always votes.
     pub fn set_elections_enabled(&self, is_enabled: bool) {
         self.inner.liveness.may_campaign.store(is_enabled, Relaxed);

@@ -122,6 +122,11 @@ impl Liveness {
         heard_ms > 0 && now_ms < heard_ms + LEADER_LEASE_MS && !self.has_leader_exited()
     }
 
+    /// Time since a leader was last heard from, or since the host started.
+    pub(crate) fn silence_ms(&self) -> u64 {
+        self.clock.now_ms().saturating_sub(self.heard_ms.load(Relaxed))
+    }
+
     /// When the current election timeout started to run.
     pub(crate) fn silent_since_ms(&self) -> u64 {
         self.heard_ms.load(Relaxed).max(self.timer_start_ms.load(Relaxed))

@@ -26,6 +26,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(900);
 
+/// A replica with a wrong clock campaigns only after this long without a leader. Its log may be the only one that can win.
+const SKEWED_ELECTION_DELAY: Duration = Duration::from_secs(3);
+
 /// Maximum number of leadership transfers that a node makes at a time.
 const TRANSFER_COUNT_MAX: usize = 64;
 
@@ -57,8 +60,9 @@ impl HealthMonitor {
             let is_skewed = self.health.is_clock_skewed();
             if is_skewed || was_skewed {
                 // Includes groups opened since the last check. A sole voter must remain a candidate.
-                let is_alone = |group: &Group| group.status().voters.len() <= 1;
-                self.groups().iter().for_each(|group| group.set_elections_enabled(!is_skewed || is_alone(group)));
+                let is_needed =
+                    |group: &Group| group.status().voters.len() <= 1 || group.leader_silence() > SKEWED_ELECTION_DELAY;
+                self.groups().iter().for_each(|group| group.set_elections_enabled(!is_skewed || is_needed(group)));
             }
             was_skewed = is_skewed;
             // Followers with space commit without a leader whose own disk is nearly full.

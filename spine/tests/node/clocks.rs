@@ -47,3 +47,22 @@ async fn a_node_with_a_skewed_clock_gives_up_leadership_until_it_is_corrected() 
     .await;
     cluster.shutdown().await;
 }
+
+/// Regression: the node neither voted for a shorter log nor campaigned, so a connected majority had no leader.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_with_a_skewed_clock_campaigns_if_no_other_can_win() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.create(0, "events", 1).await.unwrap();
+    let write = async |cluster: &Cluster, node| {
+        cluster.connect(node, &cluster.admin()).await.produce("events", 0, batch(&["x"])).await
+    };
+    let (wrong, behind, lost) = (0, 1, 2);
+    cluster.clocks[wrong].set_ahead_ms(60_000);
+    until("the skew is detected", async || cluster.metric(wrong, "arqon_clock_off").await == 1).await;
+    cluster.stop(behind).await;
+    until("two nodes have a write", async || write(&cluster, lost).await.is_ok()).await;
+    cluster.stop(lost).await;
+    cluster.restart(behind).await;
+    until("writes resume", async || write(&cluster, behind).await.is_ok()).await;
+    cluster.shutdown().await;
+}
