@@ -273,7 +273,7 @@ impl Consumer {
             }
             match self.messages.recv().await {
                 Some(Ok(ReaderMessage::Events(chunks))) => self.ready = chunks.into(),
-                Some(Ok(ReaderMessage::Added(partitions))) => {
+                Some(Ok(ReaderMessage::Starts(partitions))) => {
                     partitions.into_iter().for_each(|(partition, cursor)| self.position.set(partition, cursor));
                 }
                 Some(Err(error)) if error.is_transient() && self.stop_at_end => return Err(error),

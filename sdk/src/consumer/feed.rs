@@ -73,7 +73,7 @@ impl Feed {
         let cursor = |at: &wire::PartitionDescription| (at.partition, Cursor { offset: 0, recoveries: at.recoveries });
         let added: Vec<_> = partitions.iter().map(cursor).collect();
         // Notify the consumer first, so that its position includes these partitions before their first event.
-        if self.source.messages.send(Ok(ReaderMessage::Added(added.clone()))).await.is_err() {
+        if self.source.messages.send(Ok(ReaderMessage::Starts(added.clone()))).await.is_err() {
             return false;
         }
         self.partition_count += added.len();

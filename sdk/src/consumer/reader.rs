@@ -73,8 +73,8 @@ impl Source {
 pub(crate) enum ReaderMessage {
     /// Events of one partition.
     Events(Vec<Chunk>),
-    /// The topic has more partitions; their events follow.
-    Added(Vec<(u32, Cursor)>),
+    /// Where reading starts in partitions that were added, or whose log start has moved. Their events follow.
+    Starts(Vec<(u32, Cursor)>),
 }
 
 /// The events of one batch, from offset `from` on.
@@ -135,7 +135,14 @@ impl Reader {
     /// Runs until the end offset or a permanent error, which is first reported to the consumer.
     /// With `is_at_oldest`, the consumer has asked for the oldest retained events, and not for a particular offset.
     pub(crate) async fn run(mut self, is_at_oldest: bool) {
+        let looked_up = self.next;
         let first = if is_at_oldest { self.fetch_oldest().await } else { None };
+        if self.next != looked_up {
+            let start = (self.partition, Cursor { offset: self.next, recoveries: self.recoveries });
+            if self.source.messages.send(Ok(ReaderMessage::Starts(vec![start]))).await.is_err() {
+                return;
+            }
+        }
         self.fetch_loop(first).await;
         self.source.order.send_modify(|order| order.end(self.partition));
     }

@@ -130,6 +130,18 @@ async fn a_new_consumer_follows_a_log_start_that_moves_before_its_first_fetch() 
 }
 
 #[tokio::test]
+async fn a_new_consumer_whose_events_all_expire_has_a_position_that_resumes() {
+    let (bus, client) = bus_with(50, 1).await;
+    let options = ConsumerOptions { stop_at_end: true, ..Default::default() };
+    let mut consumer = client.consumer("t", options.clone()).await.unwrap();
+    bus.state().partition("t", 0).log_start = 50;
+    assert!(consumer.next().await.unwrap().is_none());
+
+    let mut resumed = client.consumer_from(consumer.position(), options).await.unwrap();
+    assert!(resumed.next().await.unwrap().is_none());
+}
+
+#[tokio::test]
 async fn deleted_and_corrupt_records_are_reported() {
     let (bus, client) = bus_with(50, 1).await;
     bus.state().partition("t", 0).log_start = 30;
