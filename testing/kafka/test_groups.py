@@ -88,9 +88,11 @@ def test_a_static_member_restarts_without_a_rebalance(kafka, name, group):
     wait_for_assignments([stays, returns], [1, 1])
     assert revoked == []
 
-    kafka.member(name, group, group_instance_id="b")
+    replaces = kafka.member(name, group, group_instance_id="b")
     with pytest.raises(KafkaException, match="fenced"):
         receive(returns)
+    # Closing a member that has not polled its assignment can deadlock: confluentinc/librdkafka#4884.
+    wait_for_assignments([stays, replaces], [1, 1])
 
 
 def test_native_and_kafka_members_exclude_each_other_and_share_offsets(kafka, bus, topic, group):
