@@ -3,7 +3,7 @@
 use arqon_proto::{FORMAT_NEWEST, wire};
 use serde_json::json;
 
-use super::{CommonArgs, print_change, status_before};
+use super::{CommonArgs, print_change};
 use crate::Failure;
 
 const OLD_NODE: &str =
@@ -22,14 +22,15 @@ pub struct FinishUpgradeArgs {
 /// The control plane is unreachable or rejects the request. The error names the nodes that block the upgrade.
 pub async fn finish_upgrade(args: FinishUpgradeArgs) -> Result<(), Failure> {
     let mut control = args.common.connect.control().await?;
-    let changed = status_before(&mut control).await.as_ref().map(will_change).transpose()?;
+    let request = control.request(wire::ClusterStatusRequest {});
+    let changed = will_change(control.client().cluster_status(request).await?.get_ref())?;
     let request = control.request(wire::FinishUpgradeRequest {});
     control.client().finish_upgrade(request).await.map_err(|status| match status.code() {
         tonic::Code::Unimplemented => Failure::failed(OLD_NODE),
         _ => status.into(),
     })?;
     let unchanged = "the upgrade is finished: the cluster already uses the newest format";
-    print_change(&args.common, changed, json!({ "finished": true }), "the upgrade is finished", unchanged)
+    print_change(&args.common, Some(changed), json!({ "finished": true }), "the upgrade is finished", unchanged)
 }
 
 /// Whether the request will raise the format. Fails for an older node that has nothing to raise: it knows of no newer
