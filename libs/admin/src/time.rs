@@ -2,10 +2,10 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use arqon_proto::wire;
+use arqon_proto::{limits, wire};
 
 /// The largest expected difference between the clocks of two nodes. A search by time starts this much earlier.
-pub const CLOCK_SKEW_MS: u64 = 10_000;
+pub const CLOCK_SKEW_MS: u64 = limits::CLOCK_SKEW_MS_MAX;
 
 /// Formats Unix milliseconds as RFC 3339, in whole seconds.
 #[must_use]
