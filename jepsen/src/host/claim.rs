@@ -275,9 +275,8 @@ impl ClaimGuard {
         let draft = path.with_extension("draft");
         fs::write(&draft, text).and_then(|()| fs::rename(&draft, &path)).map_err(to_error)?;
         let mut command = Command::new(program);
-        // Use a separate process group, so that signals to this process's group do not reach the reaper.
         command.arg("reap").arg(&path).stdin(Stdio::piped()).stdout(Stdio::null());
-        std::os::unix::process::CommandExt::process_group(&mut command, 0);
+        tool::detach(&mut command);
         let reaper = command.spawn().map_err(|error| Error::new(format!("cannot start the reaper: {error}")))?;
         Ok(Self { claim, reaper })
     }

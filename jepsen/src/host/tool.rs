@@ -35,6 +35,13 @@ fn path_of(program: &str) -> PathBuf {
     find(program).unwrap_or_else(|| program.into())
 }
 
+/// Puts `command` out of reach of the signals that this process handles and that are sent to its group.
+pub(super) fn detach(command: &mut Sync) {
+    // With `posix_spawn`, a signal that arrives before the child has left the group stays pending and kills it. Setting
+    // the group id makes the standard library fork instead, so the child keeps this process's handlers until `exec`.
+    command.process_group(0).gid(rustix::process::getegid().as_raw());
+}
+
 fn check_output(program: &str, args: &[&str], output: Output) -> Result<String, Error> {
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
@@ -119,7 +126,7 @@ pub fn run_blocking(program: &str, args: &[&str], input: &str) -> Result<String,
     let mut command = Sync::new(path_of(program));
     command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     // A second Ctrl-C must not interrupt the cleanup after the first.
-    command.process_group(0);
+    detach(&mut command);
     let mut child = command.spawn().map_err(to_error)?;
     if let Some(mut stdin) = child.stdin.take() {
         // As in `run`, the exit status reports any failure.
@@ -144,6 +151,26 @@ mod tests {
             while !begun.exists() && timeout(Duration::from_millis(10), tool.as_mut()).await.is_err() {}
         }
         assert!(made.exists(), "the command must finish before the drop returns");
+    }
+
+    #[tokio::test]
+    async fn ctrl_c_does_not_kill_a_cleanup_command_as_it_starts() {
+        const IS_CHILD: &str = "ARQON_TEST_OWN_GROUP";
+        if std::env::var_os(IS_CHILD).is_none() {
+            // The signals must not reach the other tests.
+            let mut child = Sync::new(std::env::current_exe().unwrap());
+            let output = child.arg("ctrl_c_does_not_kill").env(IS_CHILD, "1").process_group(0).output().unwrap();
+            let report = String::from_utf8_lossy(&output.stdout);
+            assert!(report.contains("1 passed"), "{report}");
+            return;
+        }
+        let _handler = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::interrupt()).unwrap();
+        let commands = std::thread::spawn(|| (0..100).find_map(|_| run_blocking("true", &[], "").err()));
+        while !commands.is_finished() {
+            rustix::process::kill_current_process_group(rustix::process::Signal::INT).unwrap();
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        assert_eq!(commands.join().unwrap().map(|error| error.to_string()), None);
     }
 
     #[tokio::test]
