@@ -38,7 +38,7 @@ fn path_of(program: &str) -> PathBuf {
 /// Puts `command` out of reach of the signals that this process handles and that are sent to its group.
 pub(super) fn detach(command: &mut Sync) {
     // With `posix_spawn`, a signal that arrives before the child has left the group stays pending and kills it. Setting
-    // the group id makes the standard library fork instead, so the child keeps this process's handlers until `exec`.
+    // the GID makes the standard library fork instead, so the child keeps this process's handlers until `exec`.
     command.process_group(0).gid(rustix::process::getegid().as_raw());
 }
 

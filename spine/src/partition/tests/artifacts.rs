@@ -130,10 +130,6 @@ async fn a_derived_job_retains_the_artifact_that_its_event_references() {
     configure(&cluster, vec![edge()]);
     let put_ms = cluster.shared.now_ms.load(Ordering::Relaxed);
     let events = cluster.leader(EVENTS).await;
-    let mut readable = events.group().readable();
-    while events.replica().require_format(arqon_proto::FORMAT_RETRIES).is_err() {
-        readable.changed().await.unwrap();
-    }
     events.produce(produce_to(EVENTS), referencing(&artifact(ARTIFACTS, put_ms))).await.unwrap();
     assert_eq!(derived(&cluster, 1).await, [(0, "x".to_owned())]);
     assert!(cluster.leader(JOBS).await.status().artifacts_ms > 0);

@@ -117,8 +117,6 @@ fn counts(cluster: &Cluster, version: &str) -> [u64; 6] {
 async fn each_job_is_counted_once_for_the_version_that_finished_it() {
     let cluster = Cluster::start(1).await;
     let (jobs, results) = (cluster.leader(JOBS).await, cluster.leader(RESULTS).await);
-    let has_format = || results.replica().machine.lock().state.format() == arqon_proto::FORMAT_NEWEST;
-    timeout(TIMEOUT, results.group().readable().wait_for(|_| has_format())).await.expect("in time").unwrap();
     put(&jobs, [job("expires", "", &[(TTL_HEADER, "1000")])]).await;
     advance(&cluster, 1);
     put_jobs(&jobs, 6).await;

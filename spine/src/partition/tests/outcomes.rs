@@ -30,9 +30,7 @@ async fn answer(cluster: &Cluster, payload: &str, outcomes: &[i32]) -> Result<wi
 
 async fn start() -> Cluster {
     let cluster = Cluster::start(1).await;
-    let results = cluster.leader(RESULTS).await;
-    let is_raised = || results.replica().machine.lock().state.format() >= FORMAT_OUTCOMES;
-    timeout(TIMEOUT, results.group().readable().wait_for(|_| is_raised())).await.expect("in time").unwrap();
+    cluster.leader(RESULTS).await;
     cluster
 }
 
