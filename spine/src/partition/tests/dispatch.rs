@@ -205,7 +205,8 @@ async fn schedules_follow_their_overlap_and_catch_up_policies() {
     let jobs = cluster.leader(JOBS).await;
     jobs.ack(ack(&take(&jobs, 7).await)).await.unwrap();
     at(&cluster, 55, &[("all", 4, 0), ("none", 1, 0), ("skip", 1, 1), ("wait", 2, 0)]).await;
-    assert_eq!(jobs.status().committed, 8);
+    // The state shows a firing just before its job is readable, so this needs a linearizable read.
+    assert_eq!(payloads(&drain(&jobs).await).len(), 8);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
