@@ -188,7 +188,8 @@ impl ClusterApi {
         }
         let command = wire::PreferLeaderCommand { group: placement.group, node: to.0, pinned: true };
         self.router.metadata.submit(Command::PreferLeader(command)).await?;
-        self.router.metadata.refresh().await;
+        // A new leader that had not applied this would hand leadership back to the previous preferred leader.
+        self.router.propagate_metadata().await;
         let request = Numbers([placement.group, to.0]);
         let moved = async {
             loop {

@@ -68,7 +68,7 @@ impl Balancer {
         let changes = plan_changes(&published.state, |group| settled.contains(&group));
         for change in changes.into_iter().take(CHANGE_COUNT_MAX.saturating_sub(displaced_count)) {
             let Change { group, from, to } = change;
-            // The administrator may have made a change in the meantime.
+            // The administrator may have made a change in the meantime. Admission catches a pin that is in flight.
             if !is_still_valid(&self.router.metadata.published().state, change) {
                 return;
             }

@@ -1,8 +1,8 @@
 //! What the metadata leader checks before it proposes a command.
 //!
 //! It applies the command to a copy of the state. A command that panics there never enters the log, where it would stop
-//! the metadata on every node. A command that would give a node more replicas than it can hold is rejected. Capacities
-//! are not part of the replicated state, so none of this changes how entries are applied.
+//! the metadata on every node. A command that would give a node more replicas than it can hold is rejected, and so is
+//! one with which the balancer would replace a pinned leader. None of this changes how entries are applied.
 
 use std::{
     collections::BTreeMap,
@@ -25,12 +25,13 @@ use crate::{
 /// How long a node whose capacity is unknown may take to report it.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Admission control: rejects commands that would place more replicas on a node than it can hold.
+/// Admission control: rejects commands that would overfill a node or overwrite a pinned leader.
 #[derive(Default)]
 pub(crate) struct Admission {
     /// What each node reported last; `None` for a version that does not report it.
     limits: Mutex<BTreeMap<NodeId, Option<ReplicaLimit>>>,
-    /// Held from the check of a command that adds replicas until it is applied, so two cannot claim the same capacity.
+    /// Held from the check of a command that [`changes_placement`] until it is applied, so the next check sees its
+    /// effect: two commands cannot claim the same capacity, and the balancer cannot miss a pin that is in flight.
     pub(super) placing: tokio::sync::Mutex<()>,
     pub(crate) quota_refusals: Refusals,
 }
@@ -50,6 +51,17 @@ pub(super) fn adds_replicas(command: &wire::MetadataCommand) -> bool {
                 | Command::ExtendPartition(_)
         )
     )
+}
+
+/// Whether `command` may add replicas or change a preferred leader.
+pub(super) fn changes_placement(command: &wire::MetadataCommand) -> bool {
+    adds_replicas(command) || matches!(command.command, Some(Command::PreferLeader(_)))
+}
+
+/// Whether `command` is the balancer's, for a partition whose leader the administrator has chosen.
+fn overwrites_pin(state: &MetadataState, command: &wire::MetadataCommand) -> bool {
+    let Some(Command::PreferLeader(prefer)) = &command.command else { return false };
+    !prefer.pinned && state.topics().flat_map(|topic| &topic.partitions).any(|at| at.group == prefer.group && at.pinned)
 }
 
 impl Admission {
@@ -75,8 +87,12 @@ impl Admission {
     /// Accepts a command that the state rejects: the outcome is decided when it is applied, possibly to newer state.
     ///
     /// # Errors
-    /// VALIDATION_ERROR naming the node that is at capacity; INTERNAL_ERROR if applying the command panics.
+    /// VALIDATION_ERROR naming the node that is at capacity; ALREADY_EXISTS for a pinned leader; INTERNAL_ERROR if
+    /// applying the command panics.
     pub(super) fn check(&self, state: &MetadataState, command: wire::MetadataCommand) -> Result<(), Error> {
+        if overwrites_pin(state, &command) {
+            return Err(error(ErrorKind::AlreadyExists, "the administrator has chosen the partition's leader"));
+        }
         let (adds_replicas, mut next) = (adds_replicas(&command), state.clone());
         let apply = || Ok(next.apply(command).inspect_err(|cause| self.quota_refusals.note(cause)).is_ok());
         let is_applied = catch_panic_sync(apply).map_err(|_| {

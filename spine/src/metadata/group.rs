@@ -19,7 +19,7 @@ use wire::metadata_command::Command;
 
 use super::{
     MetadataState,
-    admission::{Admission, adds_replicas},
+    admission::{Admission, adds_replicas, changes_placement},
 };
 use crate::{
     clock,
@@ -411,12 +411,10 @@ impl MetadataGroup {
             let message = "the metadata leader runs an older version that does not support this command";
             return Err(error(ErrorKind::Invalid, message));
         };
-        let _placing = if adds_replicas(&decoded) {
+        if adds_replicas(&decoded) {
             Box::pin(self.admission.refresh(&self.host, self.node, &self.published().state)).await;
-            Some(self.admission.placing.lock().await)
-        } else {
-            None
-        };
+        }
+        let _placing = if changes_placement(&decoded) { Some(self.admission.placing.lock().await) } else { None };
         self.admission.check(&self.published().state, decoded)?;
         let mut batch = Batch::internal(BatchKind::Control, command);
         batch.header.time_ms = clock::now_ms();
@@ -675,3 +673,6 @@ fn propose_error(cause: ProposeError) -> Error {
         ProposeError::Stopped(_) => error(ErrorKind::Internal, cause),
     }
 }
+
+#[cfg(test)]
+mod tests;
