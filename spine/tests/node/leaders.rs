@@ -149,8 +149,10 @@ async fn a_transfer_of_leadership_is_not_undone() {
         leaders.iter().all(|leader| [2, 3].contains(leader))
     })
     .await;
-    for via in 0..3 {
-        assert_eq!(first(describe(&cluster, via, "chosen").await), [1; 6]);
+    // Node 1 served the transfers, so it has applied them. The others may lag.
+    assert_eq!(first(describe(&cluster, 0, "chosen").await), [1; 6]);
+    for via in 1..3 {
+        until("the node has applied the pins", async || first(describe(&cluster, via, "chosen").await) == [1; 6]).await;
     }
     until("node 1 leads the pinned partitions", async || leaders(describe(&cluster, 1, "chosen").await) == [1; 6])
         .await;

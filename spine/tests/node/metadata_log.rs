@@ -30,6 +30,10 @@ async fn change(cluster: &Cluster, via: usize, topic: &str, first: u64) -> u64 {
             control.alter_topic(authorized(change.clone(), &cluster.admin())).await.is_ok()
         })
         .await;
+        // A node that applies many entries at once takes its checkpoint after them, and trims that much later.
+        for node in (0..cluster.nodes.len()).filter(|node| cluster.nodes[*node].is_some()) {
+            knows(cluster, node, topic, Some(retention_ms)).await;
+        }
     }
     retention_ms
 }
