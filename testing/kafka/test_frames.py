@@ -151,3 +151,16 @@ def test_a_group_without_topics_needs_its_own_permission(brokers, dial, group):
 
     assert join("subscribe:groups/other") == KafkaError.GROUP_AUTHORIZATION_FAILED
     assert join(f"subscribe:groups/{group}") == 0
+
+
+@pytest.mark.parametrize("replica_count", [2, 3])
+def test_every_broker_names_the_leader_of_a_new_topic(kafka, brokers, dial, name, replica_count):
+    """A broker may have no replica, or one that has not heard from the leader yet."""
+    connections = [dial(brokers.token, node) for node in (1, 2, 3)]
+    # Successive topics are placed on different nodes.
+    for topic in (f"{name}-{number}" for number in range(3)):
+        result(kafka.admin.create_topics([NewTopic(topic, 1, replica_count)]))
+        for connection in connections:
+            response = call(connection, METADATA, 0, struct.pack(">i", 1) + string(topic))
+            _, code, _, leader = struct.unpack_from(">ihii", response.partition(string(topic))[2])
+            assert code == 0 and leader in (1, 2, 3)

@@ -8,7 +8,7 @@
 //!   errors.rs      native errors as Kafka's codes            work.rs      their jobs
 //!   cluster.rs     brokers, leaders and coordinators         topics.rs    administration     settings.rs topic settings
 //!   gaps.rs        when a gap in sequences is reported       topology.rs  which brokers and leaders are live
-//!   in_sync.rs     which replicas lag
+//!   reports.rs     what other nodes lead, and which replicas lag
 //! ```
 
 mod client;
@@ -19,9 +19,9 @@ mod fetch;
 mod frames;
 mod gaps;
 mod groups;
-mod in_sync;
 mod offsets;
 mod produce;
+mod reports;
 mod results;
 mod sasl;
 mod settings;
@@ -48,7 +48,7 @@ struct KafkaPort {
     clients: Arc<ClientPort>,
     config: Kafka,
     anonymous_token: Option<String>,
-    lag: in_sync::LagCache,
+    reports: reports::ReportCache,
     share_members: Mutex<share::Members>,
     /// When a connection last saw this node reach a majority.
     connected_at: Mutex<Option<Instant>>,
@@ -88,7 +88,7 @@ impl Listener {
             clients: clients.clone(),
             config,
             anonymous_token,
-            lag: in_sync::LagCache::new(reports),
+            reports: reports::ReportCache::new(reports),
             share_members: Mutex::default(),
             connected_at: Mutex::default(),
         });

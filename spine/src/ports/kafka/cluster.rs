@@ -1,6 +1,6 @@
 //! Brokers, partition leaders and group coordinators.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, convert::identity, sync::Arc};
 
 use arqon_kafka::{Code, Refusal, messages::*};
 use arqon_proto::{Need, TopicClass, Verb, check_topic, wire};
@@ -8,8 +8,8 @@ use arqon_proto::{Need, TopicClass, Verb, check_topic, wire};
 use super::{
     client::{Client, uuid_of},
     deduplicate,
-    in_sync::LaggingReplica,
     produce::no_transactions,
+    reports::LaggingReplica,
     topology::Topology,
 };
 use crate::{
@@ -33,9 +33,7 @@ impl Client {
     }
 
     pub(super) async fn metadata(&self, version: i16, request: MetadataRequest) -> MetadataResponse {
-        let topology = Topology::of(&self.router).await;
-        let lagging = topology.lagging(&self.port.lag).await;
-        let (brokers, session, mut topics) = (topology.brokers(), self.session(), Vec::new());
+        let (session, mut topics) = (self.session(), Vec::new());
         if let Some(mut wanted) = request.topics.filter(|wanted| version > 0 || !wanted.is_empty()) {
             wanted.iter_mut().for_each(|topic| drop(topic.name.take_if(|_| topic.id != Uuid::default())));
             deduplicate(&mut wanted, |topic| (topic.id, topic.name.clone()));
@@ -44,16 +42,20 @@ impl Client {
                     Some(name) => self.find_or_create(name, request.allow_creation).await,
                     None => self.topic_with_id(id).ok_or(Code::UnknownTopicId),
                 };
-                topics.push(match found {
-                    Ok(topic) => Self::topic_metadata(&topic, &topology, &brokers, &lagging),
-                    Err(code) => TopicMetadata { code, id, name: name.unwrap_or_default(), ..Default::default() },
-                });
+                let failed = |code| TopicMetadata { code, id, name: name.unwrap_or_default(), ..Default::default() };
+                topics.push(found.map_err(failed));
             }
         } else {
             let visible =
                 self.tenant_topics().into_iter().filter(|it| Need::AnyOfTopic(&it.config.name).is_met_by(&session));
-            topics.extend(visible.map(|topic| Self::topic_metadata(&topic, &topology, &brokers, &lagging)));
+            topics.extend(visible.map(Ok));
         }
+        let mut topology = Topology::of(&self.router).await;
+        let found: Vec<&Topic> = topics.iter().flatten().map(Arc::as_ref).collect();
+        topology.find_leaders(&found, &self.port.reports).await;
+        let (brokers, lagging) = (topology.brokers(), topology.lagging(&self.port.reports).await);
+        let describe = |topic: Arc<Topic>| Self::topic_metadata(&topic, &topology, &brokers, &lagging);
+        let topics = topics.into_iter().map(|found| found.map_or_else(identity, describe)).collect();
         let (cluster_id, controller) =
             (self.port.clients.cluster.clone(), brokers.first().map_or(-1, |first| first.id));
         MetadataResponse { brokers, cluster_id, controller, topics, ..Default::default() }

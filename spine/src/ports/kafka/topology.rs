@@ -3,14 +3,15 @@
 //! A client believes the one broker that it asks, and may well reach a node that this one cannot. Such a node is
 //! therefore asked for its status through the others.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use arqon_kafka::messages::Broker;
 use arqon_proto::{NodeId, wire};
 use futures_util::future::join_all;
 
-use super::in_sync::{self, LagCache, LaggingReplica};
+use super::reports::{self, LaggingReplica, ReportCache};
 use crate::{
+    metadata::Topic,
     peer::{Numbers, call_all, requests::RelayReport, status::Report},
     routing::{Router, has_quorum},
 };
@@ -25,6 +26,8 @@ pub(super) struct Topology<'a> {
     live: Vec<NodeId>,
     /// The reports of those that respond only through another.
     relayed: Vec<(NodeId, Report)>,
+    /// The reports that [`Self::find_leaders`] has fetched.
+    direct: Arc<[(NodeId, Report)]>,
 }
 
 impl<'a> Topology<'a> {
@@ -41,13 +44,23 @@ impl<'a> Topology<'a> {
         let relayed: Vec<_> = join_all(relayed).await.into_iter().flatten().collect();
         live.extend(relayed.iter().map(|(node, _)| node));
         live.sort_unstable();
-        Self { router, live, relayed }
+        Self { router, live, relayed, direct: Arc::default() }
+    }
+
+    /// Asks the other nodes if one of them may lead a partition that has no leader here. This node hears of a new leader
+    /// only with a heartbeat or a periodic poll, and librdkafka does not retry an administration request that finds none.
+    pub(super) async fn find_leaders(&mut self, topics: &[&Topic], cache: &ReportCache) {
+        let may_lead = |node: NodeId| node != self.router.node && self.live.contains(&node);
+        let mut placements = topics.iter().flat_map(|topic| &topic.partitions);
+        if placements.any(|at| self.leader(at).is_none() && at.replicas.iter().any(|it| may_lead(NodeId(it.node)))) {
+            self.direct = cache.fresh().await;
+        }
     }
 
     /// The replicas that lag, also behind a leader that responds only through another node.
-    pub(super) async fn lagging(&self, cache: &LagCache) -> BTreeSet<LaggingReplica> {
-        let mut lagging = cache.current().await;
-        self.relayed.iter().for_each(|(leader, report)| in_sync::update(&mut lagging, leader.0, report));
+    pub(super) async fn lagging(&self, cache: &ReportCache) -> BTreeSet<LaggingReplica> {
+        let mut lagging = cache.lagging().await;
+        self.relayed.iter().for_each(|(leader, report)| reports::update(&mut lagging, leader.0, report));
         lagging
     }
 
@@ -73,8 +86,12 @@ impl<'a> Topology<'a> {
     /// The partition's leader, if it is live. A relayed claim wins, because the local replica hears nothing from that
     /// leader, and may still name its predecessor.
     pub(super) fn leader(&self, placement: &wire::PartitionPlacement) -> Option<NodeId> {
-        let relayed = self.relayed.iter().find(|(_, report)| leads_quorum(report, placement)).map(|(node, _)| *node);
-        relayed.or_else(|| self.router.leader(placement).filter(|node| self.live.contains(node)))
+        let claimed_in = |reports: &[(NodeId, Report)]| {
+            reports.iter().find(|(_, report)| leads_quorum(report, placement)).map(|(node, _)| *node)
+        };
+        claimed_in(&self.relayed)
+            .or_else(|| self.router.leader(placement).filter(|node| self.live.contains(node)))
+            .or_else(|| claimed_in(&self.direct).filter(|_| !self.router.halted.is_stopped(placement)))
     }
 }
 
