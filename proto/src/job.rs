@@ -18,7 +18,7 @@
 //! Durations are in milliseconds, times in milliseconds since 1970. The leader converts the options to a [`JobStamp`].
 
 use crate::{
-    FORMAT_JOBS, FORMAT_SCHEDULES, RecordRef,
+    Feature, RecordRef,
     labels::{LARGE_PAYLOAD_LABEL, canonical, check_label, labels_in},
     limits,
     wire::JobStamp,
@@ -107,30 +107,30 @@ pub struct JobOptionSpec {
 /// The one list of job options. Clients in other languages are tested against its copy, `job-options.json`.
 #[rustfmt::skip]
 pub const JOB_OPTIONS: &[JobOptionSpec] = &[
-    //   option                   header                format            schedules retries edges
-    spec(JobOption::Delay,        DELAY_HEADER,         FORMAT_JOBS,      false,    false,  Some("delay")),
-    spec(JobOption::Due,          DUE_HEADER,           FORMAT_JOBS,      false,    false,  Some("delay")),
-    spec(JobOption::Ttl,          TTL_HEADER,           FORMAT_JOBS,      true,     true,   Some("ttl")),
-    spec(JobOption::Expires,      EXPIRES_HEADER,       FORMAT_JOBS,      false,    false,  Some("ttl")),
-    spec(JobOption::Priority,     PRIORITY_HEADER,      FORMAT_JOBS,      true,     true,   Some("priority")),
-    spec(JobOption::Id,           JOB_ID_HEADER,        FORMAT_JOBS,      false,    false,  Some("job_id")),
-    spec(JobOption::InOrder,      IN_ORDER_HEADER,      FORMAT_JOBS,      false,    true,   Some("order")),
-    spec(JobOption::Needs,        NEEDS_HEADER,         FORMAT_SCHEDULES, true,     true,   Some("needs")),
-    spec(JobOption::FairnessKey,  FAIRNESS_KEY_HEADER,  FORMAT_SCHEDULES, true,     true,   Some("fairness_key")),
-    spec(JobOption::After,        AFTER_HEADER,         FORMAT_SCHEDULES, false,    true,   None),
-    spec(JobOption::AfterTimeout, AFTER_TIMEOUT_HEADER, FORMAT_SCHEDULES, false,    true,   None),
-    spec(JobOption::RetryOf,      RETRY_OF_HEADER,      FORMAT_JOBS,      false,    false,  None),
+    //   option                   header                feature              schedules retries edges
+    spec(JobOption::Delay,        DELAY_HEADER,         Feature::JobOptions, false,    false,  Some("delay")),
+    spec(JobOption::Due,          DUE_HEADER,           Feature::JobOptions, false,    false,  Some("delay")),
+    spec(JobOption::Ttl,          TTL_HEADER,           Feature::JobOptions, true,     true,   Some("ttl")),
+    spec(JobOption::Expires,      EXPIRES_HEADER,       Feature::JobOptions, false,    false,  Some("ttl")),
+    spec(JobOption::Priority,     PRIORITY_HEADER,      Feature::JobOptions, true,     true,   Some("priority")),
+    spec(JobOption::Id,           JOB_ID_HEADER,        Feature::JobOptions, false,    false,  Some("job_id")),
+    spec(JobOption::InOrder,      IN_ORDER_HEADER,      Feature::JobOptions, false,    true,   Some("order")),
+    spec(JobOption::Needs,        NEEDS_HEADER,         Feature::Routing,    true,     true,   Some("needs")),
+    spec(JobOption::FairnessKey,  FAIRNESS_KEY_HEADER,  Feature::Routing,    true,     true,   Some("fairness_key")),
+    spec(JobOption::After,        AFTER_HEADER,         Feature::Joins,      false,    true,   None),
+    spec(JobOption::AfterTimeout, AFTER_TIMEOUT_HEADER, Feature::Joins,      false,    true,   None),
+    spec(JobOption::RetryOf,      RETRY_OF_HEADER,      Feature::JobOptions, false,    false,  None),
 ];
 
 const fn spec(
     option: JobOption,
     header: &'static str,
-    format: u32,
+    feature: Feature,
     in_schedules: bool,
     in_retries: bool,
     edge_field: Option<&'static str>,
 ) -> JobOptionSpec {
-    JobOptionSpec { option, header, format, in_schedules, in_retries, edge_field }
+    JobOptionSpec { option, header, format: feature.format(), in_schedules, in_retries, edge_field }
 }
 
 impl JobOptionSpec {

@@ -30,6 +30,7 @@
 //!   tls.rs               TLS settings from PEM bytes
 //!   quantity.rs          durations and sizes in configuration and on command lines
 //!   quota.rs             the kinds of tenant quota
+//!   format.rs            the cluster format that each feature needs
 //!   version.rs           protocol version negotiation
 //!   planted.rs           injected bugs and crash points for the fault tests (feature-gated)
 //!   wire.rs              generated protobuf and gRPC
@@ -46,6 +47,7 @@ mod batch_slice;
 mod compaction;
 mod compression;
 mod error;
+mod format;
 mod frame;
 mod frame_buffer;
 mod gather;
@@ -94,6 +96,7 @@ pub use artifact::{
 pub use batch::{BATCH_HEADER_SIZE, Batch, BatchKind, Compression, FORMAT_VERSION, Header, chain_start};
 pub use compaction::{TOMBSTONE_EXTENSION, is_tombstone};
 pub use error::{DecodeError, code_name};
+pub use format::{FORMAT_NEWEST, Feature, aliases::*};
 pub use frame::{decode_frame, encode_frame, encode_frame_of, frame_client, frame_size};
 pub use frame_buffer::FrameBuffer;
 pub use gather::Gather;
@@ -138,9 +141,5 @@ pub use token::{
 };
 #[cfg(feature = "server")]
 pub use verdicts::VerdictSums;
-pub use version::{
-    CLIENT_VERSIONS, FORMAT_ARCHIVE, FORMAT_ARTIFACTS, FORMAT_CANARIES, FORMAT_CIRCUITS, FORMAT_COMPACTION,
-    FORMAT_IDENTITY, FORMAT_JOBS, FORMAT_KAFKA, FORMAT_NEWEST, FORMAT_OPEN_PULSES, FORMAT_OUTCOMES, FORMAT_POLICIES,
-    FORMAT_QUOTAS, FORMAT_RETRIES, FORMAT_RIGS, FORMAT_SCHEDULES, FORMAT_ZONES, PEER_VERSIONS, VersionRange,
-};
+pub use version::{CLIENT_VERSIONS, PEER_VERSIONS, VersionRange};
 pub use work_request_id::{RetryLayer, WorkRequestId};

@@ -9,41 +9,6 @@ pub const CLIENT_VERSIONS: VersionRange = VersionRange::new(1, 1);
 /// Versions that nodes speak with each other.
 pub const PEER_VERSIONS: VersionRange = VersionRange::new(1, 2);
 
-/// The newest cluster format. `arqon cluster finish-upgrade` raises a cluster's format once every node supports it.
-pub const FORMAT_NEWEST: u32 = 17;
-/// From this format on, anything that outlives a topic refers to it by id, and queues have their own ids.
-pub const FORMAT_IDENTITY: u32 = 2;
-/// Since this format there are circuits and consumer groups.
-pub const FORMAT_CIRCUITS: u32 = 3;
-/// Since this format jobs have times, priorities, an order and ids, and can be cancelled.
-pub const FORMAT_JOBS: u32 = 4;
-/// Since this format jobs and results name artifacts, which are kept for them.
-pub const FORMAT_ARTIFACTS: u32 = 5;
-/// Adds policies, identity provider keys and token revocation.
-pub const FORMAT_POLICIES: u32 = 6;
-/// Since this format results carry their outcome, and queues isolate the jobs of a worker that died.
-pub const FORMAT_OUTCOMES: u32 = 7;
-/// Adds exclusive queues with their pulses and budgets, and operator stops.
-pub const FORMAT_RIGS: u32 = 8;
-/// Adds quotas, operator approvals and the audit topic.
-pub const FORMAT_QUOTAS: u32 = 9;
-/// Adds schedules, joins, routing, fairness, queue limits, and the progress and logs of jobs.
-pub const FORMAT_SCHEDULES: u32 = 10;
-/// Adds the archive in an object store, and backups of the cluster.
-pub const FORMAT_ARCHIVE: u32 = 11;
-/// Adds links from jobs to their retries, holds on other queues' artifacts, and the index of jobs that expire.
-pub const FORMAT_RETRIES: u32 = 12;
-/// Since this format a pulse stays open until there is evidence that it has ended.
-pub const FORMAT_OPEN_PULSES: u32 = 13;
-/// Adds canaries.
-pub const FORMAT_CANARIES: u32 = 14;
-/// Adds the zones and settings of nodes, retention as an upper bound, and key order across added partitions.
-pub const FORMAT_ZONES: u32 = 15;
-/// Adds Kafka groups and listeners, the partitioner of a topic, and events topics under any name.
-pub const FORMAT_KAFKA: u32 = 16;
-/// Adds compacted topics.
-pub const FORMAT_COMPACTION: u32 = 17;
-
 /// The inclusive range of versions that one side supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VersionRange {

@@ -31,7 +31,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{Compression, FORMAT_JOBS, RecordParts, TopicClass, limits::PAYLOAD_SIZE_MAX, wire};
+use arqon_proto::{Compression, Feature, RecordParts, TopicClass, limits::PAYLOAD_SIZE_MAX, wire};
 use futures_util::future::BoxFuture;
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
@@ -297,8 +297,11 @@ impl Producer {
         }
         let format = Box::pin(self.inner.layouts.format()).await?;
         known.store(format, Ordering::Relaxed);
-        let options =
-            if needed == FORMAT_JOBS { "delay, expiry, priority, id, order" } else { "needs, fairness key, join" };
+        let options = if needed == Feature::JobOptions.format() {
+            "delay, expiry, priority, id, order"
+        } else {
+            "needs, fairness key, join"
+        };
         check_format(&format!("job options ({options}) need"), needed, format)
     }
 

@@ -16,7 +16,7 @@ use std::{
 };
 
 use arqon_proto::{
-    FORMAT_OPEN_PULSES,
+    Feature,
     wire::{self, SilenceStep, frame::Body},
 };
 use futures_util::{
@@ -192,7 +192,7 @@ impl Silencer {
     }
 
     async fn keeps_pulses(&self) -> Result<bool, Error> {
-        Ok(self.router.describe(&self.request.topic).await?.format >= FORMAT_OPEN_PULSES)
+        Ok(self.router.describe(&self.request.topic).await?.format >= Feature::OpenPulses.format())
     }
 
     async fn send(&self, step: SilenceStep, claim: u64, error: String) -> Result<wire::RigState, Error> {

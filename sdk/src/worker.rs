@@ -28,7 +28,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{FORMAT_SCHEDULES, check_label, limits::WORKER_LABEL_COUNT_MAX, wire};
+use arqon_proto::{Feature, check_label, limits::WORKER_LABEL_COUNT_MAX, wire};
 use futures_util::future::join_all;
 use tokio::{
     runtime::Handle,
@@ -187,7 +187,7 @@ impl Worker {
             return Err(Error::invalid("labels", format!("has {count} entries, the limit is {count_max}")));
         }
         labels.iter().try_for_each(|label| check_label(label)).map_err(|problem| Error::invalid("labels", problem))?;
-        if count > 0 && self.format < FORMAT_SCHEDULES {
+        if count > 0 && self.format < Feature::Routing.format() {
             let message = "labels need a newer cluster; upgrade its nodes and run `arqon cluster finish-upgrade`";
             return Err(Error::server(wire::ErrorCode::UpgradeUnfinished, message));
         }

@@ -20,7 +20,7 @@ use std::{
 
 use arqon_archive::{Archive, upkeep};
 use arqon_proto::{
-    FORMAT_ARCHIVE,
+    Feature,
     wire::{self, metadata_command::Command},
 };
 use tokio::time::{Instant, sleep, sleep_until};
@@ -172,7 +172,7 @@ impl Backups {
         let metadata = &self.router.metadata;
         loop {
             let published = metadata.published();
-            published.state.require_format(FORMAT_ARCHIVE)?;
+            published.state.require_feature(Feature::Archive)?;
             let archive = match published.state.archive() {
                 Some(archive) if archive.claimed => {
                     self.node.set_sources(&archive.sources)?;

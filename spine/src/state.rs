@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use arqon_proto::planted::{self, Bug};
-use arqon_proto::{Batch, DecodeError, wire};
+use arqon_proto::{Batch, DecodeError, Feature, wire};
 use arqon_raft::{StateMachine, unwind_poisoned};
 use bytes::Bytes;
 use tokio::sync::watch;
@@ -114,7 +114,7 @@ impl StateMachine for PartitionMachine {
     fn may_keep_checkpoint(&self) -> bool {
         // An older binary would never remove the file, and a job's messages must not outlive the job.
         let state = &self.lock().state;
-        state.format() >= arqon_proto::FORMAT_ZONES && !state.has_job_messages()
+        state.format() >= Feature::SegmentCheckpoints.format() && !state.has_job_messages()
     }
 
     fn checkpoint(&self) -> Bytes {

@@ -15,7 +15,7 @@ mod trim;
 
 use std::time::Duration;
 
-use arqon_proto::{Compression, TopicClass, wire};
+use arqon_proto::{Compression, Feature, TopicClass, wire};
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
@@ -118,7 +118,7 @@ fn print_key_order(topic: &wire::TopicDescription) -> Result<(), Failure> {
 
 /// Fails if the cluster is too old for `--keep-key-order`, which an older node would ignore.
 fn check_key_order(is_wanted: bool, topic: &wire::TopicDescription) -> Result<(), Failure> {
-    if is_wanted && topic.format < arqon_proto::FORMAT_ZONES {
+    if is_wanted && topic.format < Feature::KeyOrder.format() {
         return Err(Failure::failed(format!(
             "{} cannot keep key order yet: upgrade all nodes and run `arqon cluster finish-upgrade`",
             topic.topic
@@ -146,7 +146,9 @@ fn unprocessed_jobs(topic: &wire::TopicDescription) -> Option<String> {
 
 fn retention(topic: &wire::TopicDescription) -> String {
     let mut total = limits(topic.retention_ms, topic.retention_bytes);
-    if !topic.strict_retention && topic.format >= arqon_proto::FORMAT_ZONES && topic.class != TopicClass::System.name()
+    if !topic.strict_retention
+        && topic.format >= Feature::StrictRetention.format()
+        && topic.class != TopicClass::System.name()
     {
         total.push_str(" (not strict)");
     }

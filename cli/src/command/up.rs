@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use arqon_console::{Config, Console, StartError};
+use arqon_proto::Feature;
 use arqon_spine::{IfStale, RestoreSource};
 use tokio::time::{Instant, sleep};
 
@@ -141,7 +142,7 @@ async fn start_console(layout: &Layout) -> Result<Console, Failure> {
 async fn warn_if_kafka_needs_upgrade(layout: &Layout) {
     let Some(node) = layout.addresses().first() else { return };
     let Ok(mut control) = Control::connect(&node.control, layout.token()).await else { return };
-    if status_before(&mut control).await.is_some_and(|status| status.format < arqon_proto::FORMAT_KAFKA) {
+    if status_before(&mut control).await.is_some_and(|status| status.format < Feature::Kafka.format()) {
         eprintln!(
             "arqon: warning: Kafka clients cannot connect until you run `arqon cluster finish-upgrade`; to return to \
              the earlier release instead, remove [kafka] from each node-N.toml"

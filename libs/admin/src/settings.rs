@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use arqon_proto::{FORMAT_SCHEDULES, TopicClass, wire};
+use arqon_proto::{Feature, TopicClass, wire};
 use arqon_sdk::{Client, NewEvent};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -115,7 +115,7 @@ impl From<wire::TopicDescription> for TopicSettings {
             large_payloads: large_payloads.then_some(true),
             require_silence: require_silence.then_some(true),
         };
-        let strict_retention = (format >= arqon_proto::FORMAT_ZONES && !strict_retention).then_some(false);
+        let strict_retention = (format >= Feature::StrictRetention.format() && !strict_retention).then_some(false);
         Self { config, keeps_unworked, strict_retention, budget: wire::Budget::default(), queue, schedules: None }
     }
 }
@@ -170,7 +170,7 @@ pub(crate) async fn read_schedules(
     format: u32,
     is_selected: impl Fn(&str) -> bool,
 ) -> Result<Vec<wire::Schedule>, Error> {
-    let listed = if format < FORMAT_SCHEDULES { Vec::new() } else { client.schedules().await? };
+    let listed = if format < Feature::Schedules.format() { Vec::new() } else { client.schedules().await? };
     let mut schedules = Vec::new();
     for schedule in listed.into_iter().filter_map(|status| status.schedule) {
         if is_selected(&schedule.topic) {

@@ -51,8 +51,6 @@ LINGER = 0.01
 BATCH_SIZE_MAX = 1_000
 HELD_JOBS_MAX = 10_000
 """The most jobs that one worker can lease at a time."""
-JOB_LOGS_FORMAT = 10
-"""The first cluster format with job logs."""
 RESTART_DELAY = 1.0
 """Seconds between restart attempts."""
 PROVENANCE_KEYS: Final = ("calibration", "instrument", "commit")
@@ -361,7 +359,7 @@ class Operator:
         await wait(core.check_worker(topic, group))
         await wait(core.describe_topic(results_topic))
         self.results_topics.add(results_topic)
-        has_job_logs = queue.format >= JOB_LOGS_FORMAT
+        has_job_logs = queue._has_job_logs
         if captures_logging := has_job_logs and options.get("capture_logging", False):
             capture_logging()
         batch_size = int(options.get("batch_size", 0))

@@ -113,6 +113,11 @@ impl From<TopicDescription> for Topic {
 
 #[pymethods]
 impl Topic {
+    #[getter]
+    fn _has_job_logs(&self) -> bool {
+        self.format >= arqon_proto::Feature::JobReports.format()
+    }
+
     fn __repr__(&self) -> String {
         format!("Topic({:?}, partition_count={}, replication={})", self.name, self.partition_count, self.replication)
     }

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use arqon_proto::{FORMAT_SCHEDULES, wire::TopicDescription};
+use arqon_proto::{Feature, wire::TopicDescription};
 use futures_util::{FutureExt, future::join_all};
 use pyo3::prelude::*;
 use tokio::{sync::watch, time::Instant};
@@ -126,7 +126,7 @@ impl Worker {
         let approval = worker.approval();
         let taking = PreemptibleLock::new(Taking { worker, next: VecDeque::new() });
         let (results_topic, running) = (queue.results_topic.as_str().into(), watch::Sender::new(()));
-        let stores_reports = queue.format >= FORMAT_SCHEDULES;
+        let stores_reports = queue.format >= Feature::JobReports.format();
         let shared = Arc::new(Shared {
             taking,
             is_overdue: watch::Sender::new(false),

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, fmt, time::Duration};
 
-use arqon_proto::{AFTER_TIMEOUT_HEADER, JOB_ID_HEADER, JoinedJobs, limits};
+use arqon_proto::{AFTER_TIMEOUT_HEADER, Feature, JOB_ID_HEADER, JoinedJobs, limits};
 
 use super::Client;
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
     error::Error,
     event::{Event, NewEvent},
     job_scope::JobScope,
-    jobs::{format::require_format_10, handle::JobHandle, joined::JoinedOutcomes},
+    jobs::{format::require_feature, handle::JobHandle, joined::JoinedOutcomes},
     producer::{Producer, ProducerOptions, delivery::Delivery},
 };
 
@@ -108,7 +108,7 @@ impl Client {
         // A join that named an earlier topic of this name would fire at once.
         let topic_id = self.describe_topic(topic).await?.topic_id;
         for topic in [topic, &follow_up_topic] {
-            require_format_10(self.router(), topic, "a join").await?;
+            require_feature(self.router(), topic, Feature::Joins, "a join").await?;
         }
         let joined = JoinedJobs { topic: topic.to_owned(), topic_id, jobs: Vec::new() };
         let mut sample = NewEvent { payload: Default::default(), ..job.clone() };

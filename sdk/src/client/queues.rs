@@ -2,14 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use arqon_proto::wire::{self, frame::Body};
+use arqon_proto::{
+    Feature,
+    wire::{self, frame::Body},
+};
 
 use super::Client;
 use crate::{
     error::{Error, invalid_name},
     event::Event,
     job_scope::JobScope,
-    jobs::{dead_letters::DeadLetters, format::require_format_10},
+    jobs::{dead_letters::DeadLetters, format::require_feature},
     transport::{dispatch::effect_of, router::Target},
 };
 
@@ -19,7 +22,7 @@ impl Client {
     /// # Errors
     /// [`Error::Invalid`] if it is not a jobs topic, `UPGRADE_UNFINISHED`, or as [`Client::describe_topic`].
     pub async fn queue_settings(&self, topic: &str) -> Result<wire::QueueSettings, Error> {
-        Ok(require_format_10(self.router(), topic, "a queue setting")
+        Ok(require_feature(self.router(), topic, Feature::QueueSettings, "a queue setting")
             .await?
             .queue
             .as_deref()
@@ -46,12 +49,12 @@ impl Client {
         topic: &str,
         change: wire::QueueSettingsChange,
     ) -> Result<wire::QueueSettings, Error> {
-        require_format_10(self.router(), topic, "a queue setting").await?;
+        require_feature(self.router(), topic, Feature::QueueSettings, "a queue setting").await?;
         let request = wire::ConfigureQueue { topic: topic.into(), change: Some(change) };
         let Body::TopicDescription(described) = self.admin_request(topic, Body::ConfigureQueue(request)).await? else {
             return Err(Error::unexpected(topic));
         };
-        if change.require_silence == Some(true) && described.format < arqon_proto::FORMAT_OPEN_PULSES {
+        if change.require_silence == Some(true) && described.format < Feature::OpenPulses.format() {
             let message =
                 "require_silence needs a newer cluster; upgrade its nodes and run `arqon cluster finish-upgrade`";
             return Err(Error::server(wire::ErrorCode::UpgradeUnfinished, message));

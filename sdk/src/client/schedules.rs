@@ -1,12 +1,15 @@
 //! Schedules: jobs that the cluster submits at the times of a cron expression.
 
-use arqon_proto::wire::{self, ScheduleStatus, change_schedule::Change, frame::Body};
+use arqon_proto::{
+    Feature,
+    wire::{self, ScheduleStatus, change_schedule::Change, frame::Body},
+};
 
 use super::Client;
 use crate::{
     error::{Error, invalid_name},
     event::NewEvent,
-    jobs::format::require_format_10,
+    jobs::format::require_feature,
 };
 
 /// A schedule for [`Client::set_schedule`].
@@ -48,7 +51,7 @@ impl Client {
         if !job.key.is_empty() {
             return Err(Error::invalid("key", "cannot be set for the jobs of a schedule"));
         }
-        require_format_10(self.router(), &topic, "a schedule").await?;
+        require_feature(self.router(), &topic, Feature::Schedules, "a schedule").await?;
         let schedule = wire::Schedule {
             topic,
             cron,

@@ -2,25 +2,26 @@
 
 use std::sync::Arc;
 
-use arqon_proto::{FORMAT_SCHEDULES, TopicClass, wire};
+use arqon_proto::{Feature, TopicClass, wire};
 
 use crate::{
     error::{Error, invalid_name},
     transport::router::Router,
 };
 
-/// Describes the jobs topic `topic`, if the cluster has the format that `feature` needs.
-pub(crate) async fn require_format_10(
+/// Describes the jobs topic `topic`, if the cluster has `feature`. `subject` names it in the error.
+pub(crate) async fn require_feature(
     router: &Router,
     topic: &str,
-    feature: &str,
+    feature: Feature,
+    subject: &str,
 ) -> Result<Arc<wire::TopicDescription>, Error> {
     arqon_proto::check_topic(topic).map_err(invalid_name)?;
     let described = router.describe_fresh(topic).await?;
     if described.class != TopicClass::Jobs.name() {
         return Err(Error::invalid("topic", format!("{topic} is not a jobs topic")));
     }
-    check_format(&format!("{feature} needs"), FORMAT_SCHEDULES, described.format)?;
+    check_format(&format!("{subject} needs"), feature.format(), described.format)?;
     Ok(described)
 }
 

@@ -9,12 +9,12 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{LARGE_PAYLOAD_HEADER, wire};
+use arqon_proto::{Feature, LARGE_PAYLOAD_HEADER, wire};
 use tokio::{sync::OnceCell, task::coop::unconstrained, time::sleep};
 use wire::{ErrorCode, JobDescription, JobState, frame::Body};
 
 use super::{
-    format::require_format_10,
+    format::require_feature,
     log::JobLog,
     results::{Results, ResultsPartition, Wait},
     waiters::{detached, is_result_of, job_of},
@@ -172,7 +172,7 @@ impl JobHandle {
     /// # Errors
     /// Same as [`JobHandle::describe`], and `UPGRADE_UNFINISHED`.
     pub async fn log(&self, follow: bool) -> Result<JobLog, Error> {
-        require_format_10(&self.router, &self.topic, "reading a job's log").await?;
+        require_feature(&self.router, &self.topic, Feature::JobReports, "reading a job's log").await?;
         let offset = self.describe().await?.offset;
         Ok(JobLog::new(self.router.clone(), self.topic.to_string(), self.partition, offset, follow))
     }

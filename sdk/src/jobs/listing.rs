@@ -6,12 +6,12 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use arqon_proto::{Outcome, limits, wire};
+use arqon_proto::{Feature, Outcome, limits, wire};
 use bytes::Bytes;
 use futures_util::{TryStreamExt, future::try_join_all, stream::FuturesUnordered};
 use wire::{JobState, JobSummary, frame::Body};
 
-use super::format::require_format_10;
+use super::format::require_feature;
 use crate::{error::Error, transport::router::Router};
 
 /// The states of a job that has not ended.
@@ -167,7 +167,8 @@ pub(crate) async fn list(
 ) -> Result<JobPage, Error> {
     let request = filter.request(topic, limit)?;
     let by_result = !request.outcomes.is_empty();
-    let partition_count = require_format_10(router, topic, "listing jobs").await?.partitions.len() as u32;
+    let partition_count =
+        require_feature(router, topic, Feature::JobReports, "listing jobs").await?.partitions.len() as u32;
     let positions = match cursor {
         None => (0..partition_count).map(|partition| (partition, None)).collect(),
         Some(cursor) => parse_cursor(cursor, by_result, partition_count)
@@ -187,7 +188,9 @@ pub(crate) async fn for_each(
     mut visit: impl FnMut(JobSummary) -> Result<(), Error>,
 ) -> Result<Option<String>, Error> {
     let mut filter_error = None;
-    for partition in 0..require_format_10(router, &request.topic, "listing jobs").await?.partitions.len() as u32 {
+    for partition in
+        0..require_feature(router, &request.topic, Feature::JobReports, "listing jobs").await?.partitions.len() as u32
+    {
         let mut cursor = Some(u64::MAX);
         while cursor.is_some() {
             let page = partition_page(router, wire::ListJobs { partition, cursor, ..request.clone() }).await?;
@@ -202,7 +205,8 @@ pub(crate) async fn for_each(
 /// The newest job with this id in the first partition that finds one.
 pub(crate) async fn find(router: &Arc<Router>, topic: &str, job_id: &str) -> Result<Option<JobSummary>, Error> {
     let request = JobFilter { job_id: Some(job_id.to_owned()), ..Default::default() }.request(topic, 1)?;
-    let partition_count = require_format_10(router, topic, "finding a job by id").await?.partitions.len();
+    let partition_count =
+        require_feature(router, topic, Feature::JobReports, "finding a job by id").await?.partitions.len();
     let search = |mut request: wire::ListJobs| async move {
         loop {
             let mut page = partition_page(router, request.clone()).await?;

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use arqon_proto::{
-    DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, FAIRNESS_KEY_HEADER, FORMAT_JOBS, IN_ORDER_HEADER, JOB_ID_HEADER,
+    DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, FAIRNESS_KEY_HEADER, Feature, IN_ORDER_HEADER, JOB_ID_HEADER,
     JobOptionSpec, NEEDS_HEADER, PRIORITY_HEADER, TTL_HEADER, is_job_header, is_kept_by_retries, job_stamp_of,
     retry_headers,
 };
@@ -109,7 +109,7 @@ impl NewEvent {
             .filter_map(|(name, _)| JobOptionSpec::of(name))
             .map(|spec| spec.format)
             .max()
-            .unwrap_or(FORMAT_JOBS)
+            .unwrap_or(Feature::JobOptions.format())
     }
 
     fn set_job_option(mut self, header: &str, value: impl ToString) -> Self {

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{FORMAT_SCHEDULES, RetryLayer, WorkRequestId, limits as wire_limits, wire};
+use arqon_proto::{Feature, RetryLayer, WorkRequestId, limits as wire_limits, wire};
 use bytes::Bytes;
 use futures_util::{
     StreamExt,
@@ -119,7 +119,7 @@ impl Poller {
     }
 
     fn apply_settings(&self, description: &wire::TopicDescription) {
-        self.shared.stores_reports.store(description.format >= FORMAT_SCHEDULES, Ordering::Relaxed);
+        self.shared.stores_reports.store(description.format >= Feature::JobReports.format(), Ordering::Relaxed);
         // A prefetched job would count towards a limit, or take a submitter's turn, long before it runs.
         let is_limited = description.queue.as_ref().is_some_and(|queue| {
             let has_rate = queue.rate.is_some() || queue.key_rate.is_some();

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use arqon_archive::check::NAMED_COUNT_MAX;
 use arqon_proto::{
-    FORMAT_ARCHIVE, OPERATOR_TOPIC, Session,
+    Feature, OPERATOR_TOPIC, Session,
     wire::{self, metadata_command::Command, read_backup_request::Step},
 };
 use tokio::time::timeout;
@@ -255,7 +255,7 @@ impl ArchiveApi {
             return Err(error(ErrorKind::Overloaded, "the cluster has no metadata leader; retry later"));
         }
         let published = self.router.metadata.published();
-        published.state.require_format(FORMAT_ARCHIVE)?;
+        published.state.require_feature(Feature::Archive)?;
         let mut backup = snapshot(&published.state, self.health.now_ms());
         backup.manifest.iter_mut().for_each(|manifest| manifest.cluster.clone_from(&self.cluster));
         Ok(backup)

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arqon_proto::{AUDIT_TOPIC, FORMAT_QUOTAS, SYSTEM_TENANT, Session, wire};
+use arqon_proto::{AUDIT_TOPIC, Feature, SYSTEM_TENANT, Session, wire};
 
 use super::authorize;
 use crate::{
@@ -27,7 +27,7 @@ impl AuditApi {
     ) -> Result<wire::ReadAuditResponse, Error> {
         authorize(session, &request)?;
         self.router.require_started()?;
-        self.router.metadata.published().state.require_format(FORMAT_QUOTAS)?;
+        self.router.metadata.published().state.require_feature(Feature::Audit)?;
         let topic = self.router.topic_of(SYSTEM_TENANT, AUDIT_TOPIC)?;
         let placement = placement(&topic, 0)?;
         let fetch =

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use arqon_proto::{FORMAT_CANARIES, Need, Session, Verb, limits, wire};
+use arqon_proto::{Feature, Need, Session, Verb, limits, wire};
 use prost::Message;
 use wire::metadata_command::Command;
 
@@ -41,7 +41,7 @@ impl OperatorApi {
         metadata.refresh().await;
         self.router.current_topic(&tenant, &promotion.topic)?;
         let published = metadata.published();
-        published.state.require_format(FORMAT_CANARIES)?;
+        published.state.require_feature(Feature::Canaries)?;
         promotion.time_ms = self.health.now_ms();
         if let Some(running) = published.state.canary(&tenant, &promotion).filter(|it| undo && it.is_running()) {
             // The stored run times decide how long it may keep its jobs. An undo does not depend on getting them.

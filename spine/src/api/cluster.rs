@@ -2,7 +2,7 @@
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
-use arqon_proto::{FORMAT_NEWEST, FORMAT_ZONES, NodeId, Session, wire};
+use arqon_proto::{FORMAT_NEWEST, Feature, NodeId, Session, wire};
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 use wire::metadata_command::Command;
@@ -272,7 +272,7 @@ fn zone_risks(
     reports: &[(NodeId, Report)],
 ) -> Vec<String> {
     let mut configured = reports.iter().filter_map(|(_, report)| report.settings.as_ref());
-    if state.format() < FORMAT_ZONES && configured.any(|settings| !settings.zone.is_empty()) {
+    if state.format() < Feature::NodeSettings.format() && configured.any(|settings| !settings.zone.is_empty()) {
         return vec!["zones have no effect until `arqon cluster finish-upgrade`".to_owned()];
     }
     let unknown = |node| format!("node {node} has no zone; replicas move between zones only once all nodes have one");

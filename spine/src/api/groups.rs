@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use arqon_proto::{
-    CONSUMER_TOPIC, FORMAT_CIRCUITS, SYSTEM_TENANT, Session, TopicClass, check_tenant, limits, partition_of, wire,
+    CONSUMER_TOPIC, Feature, SYSTEM_TENANT, Session, TopicClass, check_tenant, limits, partition_of, wire,
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
 use wire::{list_offsets::At, reset_consumer_group_request::To};
@@ -201,7 +201,7 @@ impl GroupApi {
     pub(crate) fn consumer_topic(&self) -> Result<Arc<Topic>, Error> {
         self.router.require_started()?;
         let published = self.router.metadata.published();
-        published.state.require_format(FORMAT_CIRCUITS)?;
+        published.state.require_feature(Feature::ConsumerGroups)?;
         published.state.topic(SYSTEM_TENANT, CONSUMER_TOPIC).cloned().ok_or_else(|| not_found("topic", CONSUMER_TOPIC))
     }
 

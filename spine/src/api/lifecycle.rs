@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use arqon_proto::{FORMAT_QUOTAS, Need, Session, TopicClass, limits, wire};
+use arqon_proto::{Feature, Need, Session, TopicClass, limits, wire};
 use futures_util::{StreamExt, stream};
 use wire::metadata_command::Command;
 
@@ -51,7 +51,7 @@ impl LifecycleApi {
         self.router.require_started()?;
         let metadata = &self.router.metadata;
         metadata.refresh().await;
-        metadata.published().state.require_format(FORMAT_QUOTAS)?;
+        metadata.published().state.require_feature(Feature::OperatorLifecycle)?;
         let (tenant, operator_type, version) =
             (session.tenant.clone(), request.operator_type.clone(), request.version.clone());
         let may_withdraw = request.delete || (request.stage.is_some() && request.stage() != wire::Stage::Production);

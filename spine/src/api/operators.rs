@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arqon_proto::{FORMAT_OUTCOMES, Need, OPERATOR_TOPIC, SYSTEM_TENANT, Session, Verb, wire};
+use arqon_proto::{Feature, Need, OPERATOR_TOPIC, SYSTEM_TENANT, Session, Verb, wire};
 use wire::metadata_command::Command;
 
 use super::{Listing, approvals::Approvals, authorize};
@@ -75,7 +75,7 @@ impl OperatorApi {
             }
         }
         if promotion.matches_id || !promotion.retired_operators.is_empty() {
-            published.state.require_format(FORMAT_OUTCOMES)?;
+            published.state.require_feature(Feature::OperatorIds)?;
         }
         // Idempotent: a repeated request adds no second promotion, so one undo still reverts it.
         let is_same = |last: &&wire::Promotion| last.has_effect_of(&promotion);
@@ -161,7 +161,7 @@ pub(super) fn matches_id(
     if named.iter().filter_map(|operator| operator.registration.as_ref()).any(|known| known.operator_type == name) {
         return Ok(false);
     }
-    match router.metadata.published().state.require_format(FORMAT_OUTCOMES) {
+    match router.metadata.published().state.require_feature(Feature::OperatorIds) {
         Err(_) if named.is_empty() => Ok(false),
         upgraded => upgraded.map(|()| true),
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arqon_proto::{FORMAT_QUOTAS, Need, Session, check_tenant, wire};
+use arqon_proto::{Feature, Need, Session, check_tenant, wire};
 use wire::metadata_command::Command;
 
 use super::{Listing, authorize, listing::has_current_metadata};
@@ -29,7 +29,7 @@ impl QuotaApi {
         let metadata = &self.router.metadata;
         metadata.refresh().await;
         // An older node would stop at the command, even if it is rejected.
-        metadata.published().state.require_format(FORMAT_QUOTAS)?;
+        metadata.published().state.require_feature(Feature::Quotas)?;
         let quota = request.quota.get_or_insert_default();
         if quota.tenant.is_empty() {
             quota.tenant.clone_from(&session.tenant);

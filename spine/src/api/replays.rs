@@ -3,10 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use arqon_expressions::{Expression, ResultType};
-use arqon_proto::{
-    FORMAT_CANARIES, FORMAT_JOBS, FORMAT_QUOTAS, Need, Session, TopicClass, Verb, lifecycle::SAMPLE_OFFSET_FIRST,
-    limits, wire,
-};
+use arqon_proto::{Feature, Need, Session, TopicClass, Verb, lifecycle::SAMPLE_OFFSET_FIRST, limits, wire};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use wire::{list_offsets::At, metadata_command::Command, replay_point};
@@ -71,7 +68,7 @@ impl ReplayApi {
         self.router.metadata.refresh().await;
         let mut spec = request.spec.ok_or_else(|| invalid("spec", "the replay spec is missing"))?;
         let topic = self.router.current_topic(&session.tenant, &spec.source)?;
-        self.router.metadata.published().state.require_format(FORMAT_JOBS)?;
+        self.router.metadata.published().state.require_feature(Feature::Replays)?;
         if topic.config.class != TopicClass::Jobs.name() {
             return Err(invalid("source", format!("topic {:?} is not a jobs topic", spec.source)));
         }
@@ -95,12 +92,12 @@ impl ReplayApi {
         }
         self.delete_outdated_replays(&session.tenant).await?;
         spec.tenant.clone_from(&session.tenant);
-        spec.may_skip &= self.router.metadata.published().state.require_format(FORMAT_CANARIES).is_ok();
+        spec.may_skip &= self.router.metadata.published().state.require_feature(Feature::SkippedJobs).is_ok();
         spec.matches_id =
             matches_id(&self.router, &self.operators, &session.tenant, &spec.operator_type, &spec.version)?;
         let mut trimmed = Vec::new();
         if !spec.samples.is_empty() {
-            self.router.metadata.published().state.require_format(FORMAT_QUOTAS)?;
+            self.router.metadata.published().state.require_feature(Feature::OperatorLifecycle)?;
             spec.ranges = sample_ranges(&spec, topic.partitions.len() as u64)?;
             spec.job_count_max = 0;
         } else if spec.ranges.is_empty() {

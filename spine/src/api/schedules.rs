@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{
-    ARTIFACTS_HEADER, FORMAT_SCHEDULES, JobOptionSpec, LARGE_PAYLOAD_HEADER, Need, SCHEDULE_HEADER,
-    SCHEDULE_TIME_HEADER, Session, Verb, check_tenant, job_stamp_of,
+    ARTIFACTS_HEADER, Feature, JobOptionSpec, LARGE_PAYLOAD_HEADER, Need, SCHEDULE_HEADER, SCHEDULE_TIME_HEADER,
+    Session, Verb, check_tenant, job_stamp_of,
     wire::{self, change_schedule::Change, metadata_command::Command, schedule_command},
 };
 use futures_util::{StreamExt, stream};
@@ -47,7 +47,7 @@ impl ScheduleApi {
         let (metadata, time_ms) = (&self.router.metadata, self.health.now_ms());
         metadata.refresh().await;
         // An older node would stop at the command, even if it is rejected.
-        metadata.published().state.require_format(FORMAT_SCHEDULES)?;
+        metadata.published().state.require_feature(Feature::Schedules)?;
         let topic = metadata.published().state.schedule(&session.tenant, &name).map(|known| known.topic.clone());
         topic.iter().try_for_each(|topic| authorize(session, &Need::Topic(Verb::Admin, topic)))?;
         let change = match change.ok_or_else(|| invalid("change", "set, pause or delete the schedule"))? {

@@ -4,7 +4,7 @@ mod evidence;
 
 use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
 
-use arqon_proto::{FORMAT_OPEN_PULSES, FORMAT_RIGS, Session, check_tenant, limits, wire};
+use arqon_proto::{Feature, Session, check_tenant, limits, wire};
 use futures_util::future::join_all;
 use tokio::{
     sync::watch,
@@ -60,7 +60,7 @@ impl StopApi {
         let stop = request.stop.filter(|stop| stop.id != 0).ok_or_else(|| invalid("stop", "a stop needs an id"))?;
         check_tenant("operator_type", &stop.operator_type)?;
         match self.router.require_started() {
-            Ok(()) => self.router.metadata.published().state.require_format(FORMAT_RIGS)?,
+            Ok(()) => self.router.metadata.published().state.require_feature(Feature::Rigs)?,
             // A node that restarts without a quorum does not catch up, and must still take an emergency stop.
             Err(_) if stop.now && !stop.lifted => {}
             Err(starting) => return Err(starting),
@@ -166,7 +166,7 @@ impl StopApi {
         let state = &self.router.metadata.published().state;
         let queues: Vec<_> = state.topics_of(&stop.tenant).filter(|topic| topic.config.exclusive).collect();
         let reads = join_all(queues.iter().map(|topic| timeout(CALL_TIMEOUT, rigs::read(&self.router, topic)))).await;
-        let mut evidence = Evidence::new(&stop.operator_type, state.require_format(FORMAT_OPEN_PULSES).is_ok());
+        let mut evidence = Evidence::new(&stop.operator_type, state.require_feature(Feature::OpenPulses).is_ok());
         for (topic, read) in queues.into_iter().zip(reads) {
             let name = &topic.config.name;
             match read {

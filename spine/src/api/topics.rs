@@ -2,7 +2,7 @@
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
-use arqon_proto::{FORMAT_ARCHIVE, FORMAT_RIGS, Need, NodeId, Session, TopicClass, wire};
+use arqon_proto::{Feature, Need, NodeId, Session, TopicClass, wire};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::{sleep, timeout};
@@ -147,16 +147,19 @@ impl TopicApi {
         let topic = self.router.current_topic(&tenant, &name)?;
         if request.local_retention_ms.or(request.local_retention_bytes).is_some() {
             // An older node would ignore the setting, and so apply the command differently.
-            self.router.metadata.published().state.require_format(FORMAT_ARCHIVE)?;
+            self.router.metadata.published().state.require_feature(Feature::Archive)?;
         }
-        if request.keep_key_order == Some(true) || request.compression.is_some_and(|codec| codec > 0) {
-            self.router.metadata.published().state.require_format(arqon_proto::FORMAT_ZONES)?;
+        if request.keep_key_order == Some(true) {
+            self.router.metadata.published().state.require_feature(Feature::KeyOrder)?;
+        }
+        if request.compression.is_some_and(|codec| codec > 0) {
+            self.router.metadata.published().state.require_feature(Feature::TopicCompression)?;
         }
         if request.strict_retention.is_some() {
-            self.router.metadata.published().state.require_format(arqon_proto::FORMAT_ZONES)?;
+            self.router.metadata.published().state.require_feature(Feature::StrictRetention)?;
         }
         if request.compaction.is_some() {
-            self.router.metadata.published().state.require_format(arqon_proto::FORMAT_COMPACTION)?;
+            self.router.metadata.published().state.require_feature(Feature::Compaction)?;
         }
         let grows = request.partitions.is_some_and(|count| count as usize > topic.partitions.len());
         if grows {
@@ -216,11 +219,11 @@ impl TopicApi {
         self.router.metadata.refresh().await;
         let topic_id = self.router.current_topic(&tenant, &name)?.id;
         // An older node would ignore the change.
-        let format = match request.change.and_then(|change| change.require_silence) {
-            Some(true) => arqon_proto::FORMAT_OPEN_PULSES,
-            _ => arqon_proto::FORMAT_SCHEDULES,
+        let feature = match request.change.and_then(|change| change.require_silence) {
+            Some(true) => Feature::OpenPulses,
+            _ => Feature::QueueSettings,
         };
-        self.router.metadata.published().state.require_format(format)?;
+        self.router.metadata.published().state.require_feature(feature)?;
         let queue = Some(request.change.unwrap_or_default());
         let command = wire::AlterTopicCommand { tenant, name: name.clone(), topic_id, queue, ..Default::default() };
         self.router.metadata.submit(Command::AlterTopic(command)).await?;
@@ -338,27 +341,19 @@ impl TopicApi {
     async fn create_topic(&self, config: wire::TopicConfig) -> Result<Arc<Topic>, Error> {
         let (tenant, name) = (config.tenant.clone(), config.name.clone());
         self.router.metadata.require_bootstrapped().await?;
-        if config.compaction.is_some() {
+        // An older node would ignore these settings, and so apply the command differently.
+        let features = [
+            config.compaction.is_some().then_some(Feature::Compaction),
+            (config.partitioner != 0 || TopicClass::is_overridden(&config.name, &config.class))
+                .then_some(Feature::Kafka),
+            config.keep_key_order.then_some(Feature::KeyOrder),
+            (config.compression > 0).then_some(Feature::TopicCompression),
+            (config.local_retention_ms > 0 || config.local_retention_bytes > 0).then_some(Feature::Archive),
+            config.exclusive.then_some(Feature::Rigs),
+        ];
+        if let Some(newest) = features.into_iter().flatten().max_by_key(|feature| feature.format()) {
             self.router.metadata.refresh().await;
-            self.router.metadata.published().state.require_format(arqon_proto::FORMAT_COMPACTION)?;
-        }
-        if config.partitioner != 0 || TopicClass::is_overridden(&config.name, &config.class) {
-            self.router.metadata.refresh().await;
-            self.router.metadata.published().state.require_format(arqon_proto::FORMAT_KAFKA)?;
-        }
-        if config.keep_key_order || config.compression > 0 {
-            self.router.metadata.refresh().await;
-            self.router.metadata.published().state.require_format(arqon_proto::FORMAT_ZONES)?;
-        }
-        let has_local_retention = config.local_retention_ms > 0 || config.local_retention_bytes > 0;
-        if config.exclusive || has_local_retention {
-            // An older node would ignore the setting, and so apply the command differently.
-            self.router.metadata.refresh().await;
-            self.router.metadata.published().state.require_format(if has_local_retention {
-                FORMAT_ARCHIVE
-            } else {
-                FORMAT_RIGS
-            })?;
+            self.router.metadata.published().state.require_feature(newest)?;
         }
         #[expect(clippy::disallowed_methods, reason = "request ids must be unique")]
         let request_id = Bytes::copy_from_slice(uuid::Uuid::now_v7().as_bytes());

@@ -7,7 +7,7 @@
 use std::collections::{BTreeSet, HashSet, VecDeque};
 
 use arqon_archive::extents;
-use arqon_proto::{Batch, BatchKind, FORMAT_NEWEST, FORMAT_ZONES, Header, Offset, RaftIndex, Term, limits, wire};
+use arqon_proto::{Batch, BatchKind, FORMAT_NEWEST, Feature, Header, Offset, RaftIndex, Term, limits, wire};
 use arqon_raft::StateMachine;
 use bytes::Bytes;
 use prost::Message;
@@ -121,7 +121,7 @@ impl Case {
             let shared = &mut *self.leader.lock();
             keep_grants_of_waiting_jobs(&mut record, &shared.state, if is_current { self.applied_offset } else { 0 });
             // Older formats trust the leader to propose only extents of real entries.
-            if shared.state.format() < FORMAT_ZONES
+            if shared.state.format() < Feature::StrictRetention.format()
                 && let Some(wire::ArchiveCommand { command: Some(ArchiveCommand::Append(tail)) }) = &mut record.archive
             {
                 tail.extents.retain(extents::is_well_formed);

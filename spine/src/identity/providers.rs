@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use arqon_proto::{FORMAT_POLICIES, Issuer, NodeId, limits::ISSUER_RESPONSE_SIZE_MAX, usable_keys, wire};
+use arqon_proto::{Feature, Issuer, NodeId, limits::ISSUER_RESPONSE_SIZE_MAX, usable_keys, wire};
 use futures_util::{FutureExt, future::join_all};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use wire::metadata_command::Command;
@@ -103,13 +103,15 @@ impl KeyFetcher {
     /// Waits until the cluster format supports issuer keys. A new cluster raises its format before it gets a lease key.
     async fn wait_for_key_storage(&self, issuer: &Issuer) {
         let mut published = self.metadata.watch();
-        let _ = published.wait_for(|now| now.state.format() >= FORMAT_POLICIES || !now.lease_keys.is_empty()).await;
-        if self.metadata.published().state.format() < FORMAT_POLICIES {
+        let _ = published
+            .wait_for(|now| now.state.format() >= Feature::Identity.format() || !now.lease_keys.is_empty())
+            .await;
+        if self.metadata.published().state.format() < Feature::Identity.format() {
             tracing::warn!(
                 issuer = issuer.issuer,
                 "tokens of this issuer are rejected until `arqon cluster finish-upgrade` is run"
             );
-            let _ = published.wait_for(|now| now.state.format() >= FORMAT_POLICIES).await;
+            let _ = published.wait_for(|now| now.state.format() >= Feature::Identity.format()).await;
         }
     }
 

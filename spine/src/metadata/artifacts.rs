@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use arqon_proto::{FORMAT_ARTIFACTS, TopicClass, limits, wire};
+use arqon_proto::{Feature, TopicClass, limits, wire};
 
 use super::{MetadataState, Topic, dead_topic, replays::replay_results};
 use crate::error::{Error, invalid, not_found};
@@ -32,7 +32,7 @@ impl MetadataState {
 
     /// Fills in the settings that an artifacts topic inherits from its jobs topic.
     pub(super) fn complete_artifacts(&self, config: &mut wire::TopicConfig) -> Result<(), Error> {
-        self.require_format(FORMAT_ARTIFACTS)?;
+        self.require_feature(Feature::Artifacts)?;
         let (tenant, jobs) = (&config.tenant, &config.artifacts_of);
         let reject = |problem: String| Err(invalid("artifacts_of", problem));
         if config.class != TopicClass::Events.name() {
@@ -91,7 +91,8 @@ mod tests {
         create(&mut state, "a.jobs", "").unwrap();
         let early = create(&mut state, "a.artifacts", "a.jobs").unwrap_err();
         assert_eq!(early.kind, ErrorKind::UpgradeUnfinished);
-        run(&mut state, Command::RaiseFormat(wire::RaiseFormatCommand { format: FORMAT_ARTIFACTS })).unwrap();
+        run(&mut state, Command::RaiseFormat(wire::RaiseFormatCommand { format: Feature::Artifacts.format() }))
+            .unwrap();
         // A user's topic that happens to have the default name is not an artifacts topic.
         create(&mut state, "a.artifacts", "").unwrap();
         assert!(state.artifacts_topic("acme", "a.jobs").is_none());

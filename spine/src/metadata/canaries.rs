@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use arqon_proto::{
-    FORMAT_CANARIES, TopicClass,
+    Feature, TopicClass,
     wire::{Canary, CanaryLimits, CanaryPhase, Promotion, SetCanaryCommand, UpdateCanaryCommand},
 };
 
@@ -100,7 +100,7 @@ impl MetadataState {
     }
 
     pub(super) fn set_canary(&mut self, command: SetCanaryCommand) -> Result<(), Error> {
-        self.require_format(FORMAT_CANARIES)?;
+        self.require_feature(Feature::Canaries)?;
         let new = command.canary.unwrap_or_default();
         if !(1..Canary::SHARE_ALL).contains(&new.share) {
             return Err(invalid("share", "the share must be above 0% and below 100%"));

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use arqon_expressions::{Expression, ResultType};
 use arqon_proto::{
-    FORMAT_CIRCUITS, FORMAT_COMPACTION, FORMAT_OUTCOMES, TopicClass, check_schema, check_tenant, check_topic,
+    Feature, TopicClass, check_schema, check_tenant, check_topic,
     wire::{self, CircuitEdge, CircuitRevision, CircuitState, EdgeSpec},
 };
 
@@ -144,7 +144,7 @@ impl MetadataState {
     /// UPGRADE_UNFINISHED if older nodes could not compile the expression.
     pub(crate) fn check_expression_format(&self, source: &str) -> Result<(), Error> {
         let is_newer = || Expression::compile(source, ResultType::Any).is_ok_and(|it| it.uses_tombstone());
-        match self.require_format(FORMAT_COMPACTION) {
+        match self.require_feature(Feature::Compaction) {
             Err(unfinished) if !source.is_empty() && is_newer() => Err(unfinished),
             _ => Ok(()),
         }
@@ -201,11 +201,11 @@ impl MetadataState {
     }
 
     pub(super) fn apply_circuit(&mut self, command: wire::ApplyCircuitCommand) -> Result<(), Error> {
-        self.require_format(FORMAT_CIRCUITS)?;
+        self.require_feature(Feature::Circuits)?;
         let wire::ApplyCircuitCommand { tenant, name, edges, expected_revision, time_ms, rollback_to, request_id } =
             command;
         if edges.iter().any(|edge| edge.job.is_some()) {
-            self.require_format(FORMAT_OUTCOMES)?;
+            self.require_feature(Feature::EdgeOptions)?;
         }
         let named = |problem: arqon_proto::NameError| invalid("name", problem);
         check_tenant("name", &name).map_err(named)?;
@@ -334,7 +334,7 @@ impl MetadataState {
         check_schema(&edge.schema).map_err(|problem| about(edge, "schema", problem))?;
         if edge.schema.len() > arqon_proto::limits::NAME_SIZE_MAX {
             // Older nodes reject it.
-            self.require_format(FORMAT_OUTCOMES)?;
+            self.require_feature(Feature::EdgeOptions)?;
         }
         if ![TopicClass::Events, TopicClass::Streams, TopicClass::Jobs]
             .iter()
@@ -490,7 +490,7 @@ mod tests {
         let mut state = MetadataState::default();
         let nodes = vec![wire::NodeInfo { node: 1, ..Default::default() }];
         run(&mut state, Command::FormCluster(wire::FormClusterCommand { nodes })).unwrap();
-        run(&mut state, Command::RaiseFormat(wire::RaiseFormatCommand { format: FORMAT_CIRCUITS })).unwrap();
+        run(&mut state, Command::RaiseFormat(wire::RaiseFormatCommand { format: Feature::Circuits.format() })).unwrap();
         for name in topics {
             let config = wire::TopicConfig {
                 tenant: "acme".into(),
@@ -571,7 +571,8 @@ mod tests {
         let job = Some(wire::EdgeJobOptions { priority: "event.tombstone ? 1 : 0".into(), ..Default::default() });
         let edges = [when("data.tombstone"), when("!event.tombstone"), EdgeSpec { job, ..Default::default() }];
         assert_eq!(edges.each_ref().map(|edge| state.check_edge_format(edge).is_ok()), [true, false, false]);
-        run(&mut state, Command::RaiseFormat(wire::RaiseFormatCommand { format: FORMAT_COMPACTION })).unwrap();
+        run(&mut state, Command::RaiseFormat(wire::RaiseFormatCommand { format: Feature::Compaction.format() }))
+            .unwrap();
         assert!(edges.iter().all(|edge| state.check_edge_format(edge).is_ok()));
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arqon_proto::{FORMAT_POLICIES, check_tenant, limits, wire};
+use arqon_proto::{Feature, check_tenant, limits, wire};
 
 use super::MetadataState;
 use crate::error::{Error, ErrorKind, error, invalid, not_found};
@@ -38,7 +38,7 @@ impl MetadataState {
     }
 
     pub(super) fn set_issuer_keys(&mut self, command: wire::SetIssuerKeysCommand) -> Result<(), Error> {
-        self.require_format(FORMAT_POLICIES)?;
+        self.require_feature(Feature::Identity)?;
         let fetched = command.keys.unwrap_or_default();
         if fetched.issuer.is_empty() || fetched.keys.is_empty() || fetched.keys.len() > limits::ISSUER_RESPONSE_SIZE_MAX
         {
@@ -60,7 +60,7 @@ impl MetadataState {
     }
 
     pub(super) fn revoke_tokens(&mut self, command: wire::RevokeTokensCommand) -> Result<(), Error> {
-        self.require_format(FORMAT_POLICIES)?;
+        self.require_feature(Feature::Identity)?;
         let mut added = command.revocation.unwrap_or_default();
         check_tenant("tenant", &added.tenant)?;
         if added.id.is_empty() == added.subject.is_empty() {
@@ -130,7 +130,7 @@ mod tests {
 
     fn newest() -> MetadataState {
         let mut state = state();
-        run(&mut state, Command::RaiseFormat(wire::RaiseFormatCommand { format: FORMAT_POLICIES })).unwrap();
+        run(&mut state, Command::RaiseFormat(wire::RaiseFormatCommand { format: Feature::Identity.format() })).unwrap();
         state
     }
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use arqon_proto::{
-    FORMAT_QUOTAS, check_tenant, check_topic,
+    Feature, check_tenant, check_topic,
     lifecycle::{MILLION, check_version, percent},
     limits,
     wire::{self, LoadTest, OperatorVersion, Slo, Stage},
@@ -71,7 +71,7 @@ impl MetadataState {
     }
 
     pub(super) fn change_operator_version(&mut self, command: wire::ChangeOperatorVersionCommand) -> Result<(), Error> {
-        self.require_format(FORMAT_QUOTAS)?;
+        self.require_feature(Feature::OperatorLifecycle)?;
         let wire::ChangeOperatorVersionCommand { tenant, change, subject, time_ms } = command;
         let change = change.ok_or_else(|| invalid("change", "the change is missing"))?;
         check_tenant("tenant", &tenant)?;
@@ -243,8 +243,8 @@ mod tests {
 
     #[test]
     fn records_need_format_9_survive_a_snapshot_and_are_bounded() {
-        change(&mut state(FORMAT_QUOTAS - 1), "1", to_staging).unwrap_err();
-        let mut state = state(FORMAT_QUOTAS);
+        change(&mut state(Feature::OperatorLifecycle.format() - 1), "1", to_staging).unwrap_err();
+        let mut state = state(Feature::OperatorLifecycle.format());
         for version in 0..limits::OPERATOR_VERSION_COUNT_MAX {
             change(&mut state, &version.to_string(), to_staging).unwrap();
         }
@@ -258,7 +258,7 @@ mod tests {
 
     #[test]
     fn empty_and_invalid_changes_store_nothing() {
-        let mut state = state(FORMAT_QUOTAS);
+        let mut state = state(Feature::OperatorLifecycle.format());
         let before = state.clone();
         change(&mut state, "1", |_| {}).unwrap();
         for version in ["", "1*", "a b"] {
@@ -283,7 +283,7 @@ mod tests {
                 change.load_test =
                     Some(LoadTest { topic: "a.jobs".into(), job_count: 1_000, failed_count, ..Default::default() });
             };
-            change(&mut state(FORMAT_QUOTAS), "1", approve).unwrap_err().message
+            change(&mut state(Feature::OperatorLifecycle.format()), "1", approve).unwrap_err().message
         };
         assert!(!refusal(1).contains("load test"), "{}", refusal(1));
         assert!(refusal(2).contains("SLO of 99.9% success; 2 of 1000 jobs failed"), "{}", refusal(2));

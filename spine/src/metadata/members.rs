@@ -18,7 +18,7 @@
 
 use std::sync::Arc;
 
-use arqon_proto::{FORMAT_IDENTITY, OPERATOR_TOPIC, SYSTEM_TENANT, wire};
+use arqon_proto::{Feature, OPERATOR_TOPIC, SYSTEM_TENANT, wire};
 
 use super::{MetadataState, Topic};
 use crate::error::{Error, ErrorKind, error, invalid, not_found};
@@ -426,7 +426,7 @@ impl MetadataState {
         // The lost nodes may have allocated ids that no survivor knows about.
         self.next_group += LOST_ID_COUNT_MAX;
         let mut next_replica = self.next_replica + LOST_ID_COUNT_MAX;
-        let counts = self.format() >= FORMAT_IDENTITY;
+        let counts = self.format() >= Feature::TopicIds.format();
         if counts {
             self.next_topic += LOST_ID_COUNT_MAX;
         }

@@ -5,8 +5,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use arqon_proto::{
-    FORMAT_POLICIES, QUARANTINE_TOPIC, SYSTEM_TENANT, TopicClass, VERDICTS_TOPIC, check_tenant, check_topic, closest,
-    limits,
+    Feature, QUARANTINE_TOPIC, SYSTEM_TENANT, TopicClass, VERDICTS_TOPIC, check_tenant, check_topic, closest, limits,
     wire::{self, PolicyBinding, PolicyState},
 };
 use bytes::Bytes;
@@ -139,7 +138,7 @@ impl MetadataState {
     }
 
     pub(super) fn add_policy(&mut self, command: wire::AddPolicyCommand) -> Result<(), Error> {
-        self.require_format(FORMAT_POLICIES)?;
+        self.require_feature(Feature::Policies)?;
         let policy = command.policy.ok_or_else(|| invalid("policy", "the binding is missing"))?;
         check_policy(&policy)?;
         let known = self.policy(&policy.tenant, &policy.name).map_or(0, |known| known.module.len());
@@ -182,7 +181,7 @@ impl MetadataState {
     }
 
     pub(super) fn bind_policy(&mut self, command: wire::BindPolicyCommand) -> Result<(), Error> {
-        self.require_format(FORMAT_POLICIES)?;
+        self.require_feature(Feature::Policies)?;
         let binding = command.binding.ok_or_else(|| invalid("binding", "the binding is missing"))?;
         check_pattern(&binding.pattern)?;
         self.policy(&binding.tenant, &binding.policy)?;
@@ -311,7 +310,7 @@ mod tests {
         let mut state = MetadataState::default();
         let nodes = vec![wire::NodeInfo { node: 1, ..Default::default() }];
         run(&mut state, Command::FormCluster(wire::FormClusterCommand { nodes })).unwrap();
-        run(&mut state, Command::RaiseFormat(wire::RaiseFormatCommand { format: FORMAT_POLICIES })).unwrap();
+        run(&mut state, Command::RaiseFormat(wire::RaiseFormatCommand { format: Feature::Policies.format() })).unwrap();
         state
     }
 

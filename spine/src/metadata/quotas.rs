@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use arqon_proto::{FORMAT_QUOTAS, QuotaKind, SYSTEM_TENANT, TopicClass, check_tenant, limits::QUOTA_COUNT_MAX, wire};
+use arqon_proto::{Feature, QuotaKind, SYSTEM_TENANT, TopicClass, check_tenant, limits::QUOTA_COUNT_MAX, wire};
 
 use super::MetadataState;
 use crate::error::{Error, ErrorKind, invalid, quota_exceeded};
@@ -71,7 +71,7 @@ impl MetadataState {
     }
 
     pub(super) fn set_quota(&mut self, command: wire::SetQuotaRequest) -> Result<(), Error> {
-        self.require_format(FORMAT_QUOTAS)?;
+        self.require_feature(Feature::Quotas)?;
         let changes = command.quota.ok_or_else(|| invalid("quota", "the quota is missing"))?;
         let tenant = &changes.tenant;
         check_tenant("tenant", tenant)?;

@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use arqon_proto::{
-    FORMAT_JOBS, FORMAT_QUOTAS, TopicClass, check_schema, check_tenant, limits,
+    Feature, TopicClass, check_schema, check_tenant, limits,
     wire::{
         self, FinishReplayPartCommand, PromoteCommand, Promotion, ReplayChange, ReplayPhase, ReplaySpec, ReplayState,
     },
@@ -167,7 +167,7 @@ impl MetadataState {
     }
 
     pub(super) fn start_replay(&mut self, command: wire::StartReplayCommand) -> Result<(), Error> {
-        self.require_format(FORMAT_JOBS)?;
+        self.require_feature(Feature::Replays)?;
         let wire::StartReplayCommand { spec, time_ms, request_id } = command;
         let mut spec = spec.ok_or_else(|| invalid("spec", "the replay spec is missing"))?;
         if let Ok(known) = self.replay(&spec.tenant, &spec.name) {
@@ -263,7 +263,7 @@ impl MetadataState {
 
     fn check_samples(&self, new: &ReplaySpec) -> Result<(), Error> {
         use limits::{SAMPLE_COUNT_MAX, SAMPLE_REPLAY_COUNT_MAX, SAMPLES_SIZE_MAX};
-        self.require_format(FORMAT_QUOTAS)?;
+        self.require_feature(Feature::OperatorLifecycle)?;
         check_schema(&new.sample_schema)?;
         let (count, size) = (new.samples.len(), new.samples.iter().map(|sample| sample.len()).sum::<usize>());
         let running_count = self.replays_of(&new.tenant).filter(|other| !spec(other).samples.is_empty()).count();
@@ -337,7 +337,7 @@ impl MetadataState {
     }
 
     pub(super) fn promote(&mut self, command: PromoteCommand) -> Result<(), Error> {
-        self.require_format(FORMAT_JOBS)?;
+        self.require_feature(Feature::Replays)?;
         let promotion = command.promotion.as_ref().ok_or_else(|| invalid("promotion", "the promotion is missing"))?;
         // A promotion that is only submitted again, to escape eviction, changes nothing for a canary.
         if !self.replays.promotions.contains(&command) {
@@ -387,7 +387,7 @@ mod tests {
         let mut state = MetadataState::default();
         let nodes = vec![wire::NodeInfo { node: 1, ..Default::default() }];
         run(&mut state, Command::FormCluster(wire::FormClusterCommand { nodes })).unwrap();
-        run(&mut state, Command::RaiseFormat(wire::RaiseFormatCommand { format: FORMAT_JOBS })).unwrap();
+        run(&mut state, Command::RaiseFormat(wire::RaiseFormatCommand { format: Feature::Replays.format() })).unwrap();
         for name in ["genesis.jobs", "plain"] {
             let (tenant, name) = ("acme".into(), name.into());
             let config = wire::TopicConfig { tenant, name, partitions: 2, retention_ms: 1, ..Default::default() };

@@ -21,8 +21,8 @@ pub(crate) use node_settings::{REQUIRE_APPROVAL, requires_approval};
 pub use topic_identity::ExpectedTopic;
 
 use arqon_proto::{
-    DecodeError, FORMAT_ARCHIVE, FORMAT_IDENTITY, FORMAT_KAFKA, FORMAT_RIGS, LEASE_KEY_SIZE, LeaseKey, OPERATOR_TOPIC,
-    SYSTEM_TENANT, TopicClass, check_tenant, check_topic, limits, results_topic_of, wire,
+    DecodeError, Feature, LEASE_KEY_SIZE, LeaseKey, OPERATOR_TOPIC, SYSTEM_TENANT, TopicClass, check_tenant,
+    check_topic, limits, results_topic_of, wire,
 };
 use bytes::Bytes;
 use prost::Message;
@@ -326,7 +326,7 @@ impl MetadataState {
             return Err(invalid("name", format!("topic {:?}: names under \"system.\" are reserved", config.name)));
         }
         if config.partitioner != 0 || TopicClass::is_overridden(&config.name, &config.class) {
-            self.require_format(FORMAT_KAFKA)?;
+            self.require_feature(Feature::Kafka)?;
         }
         check_partitioner(&config)?;
         let class = topic_class(&config)?;
@@ -336,14 +336,14 @@ impl MetadataState {
         }
         config.partitions = config.partitions.max(1);
         if config.local_retention_ms > 0 || config.local_retention_bytes > 0 {
-            self.require_format(FORMAT_ARCHIVE)?;
+            self.require_feature(Feature::Archive)?;
         }
         self.check_compression(&config)?;
         if config.keep_key_order {
             self.check_key_order(class.name())?;
         }
         if config.exclusive {
-            self.require_format(FORMAT_RIGS)?;
+            self.require_feature(Feature::Rigs)?;
             if class != TopicClass::Jobs {
                 return Err(invalid("exclusive", "this setting only applies to jobs topics"));
             }
@@ -491,9 +491,13 @@ impl MetadataState {
             id: self.next_topic,
             partitions,
             is_identified: self.identified_from > 0,
-            strict_retention: self.format() >= arqon_proto::FORMAT_ZONES && config.tenant != SYSTEM_TENANT,
-            keeps_unworked: self.format() >= FORMAT_IDENTITY && config.class == TopicClass::Jobs.name(),
-            first_partition_count: if self.format() >= FORMAT_IDENTITY { config.partitions } else { 0 },
+            strict_retention: self.format() >= Feature::StrictRetention.format() && config.tenant != SYSTEM_TENANT,
+            keeps_unworked: self.format() >= Feature::UnworkedJobs.format() && config.class == TopicClass::Jobs.name(),
+            first_partition_count: if self.format() >= Feature::PartitionLayouts.format() {
+                config.partitions
+            } else {
+                0
+            },
             config: Arc::new(config),
             queue: wire::QueueSettings::default(),
             schedules: Arc::default(),
@@ -683,7 +687,7 @@ mod tests {
     }
 
     fn raise_to_kafka(state: &mut MetadataState) {
-        run(state, Command::RaiseFormat(wire::RaiseFormatCommand { format: FORMAT_KAFKA })).unwrap();
+        run(state, Command::RaiseFormat(wire::RaiseFormatCommand { format: Feature::Kafka.format() })).unwrap();
     }
 
     #[test]

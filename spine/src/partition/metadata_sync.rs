@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use arqon_proto::{
-    FORMAT_COMPACTION, FORMAT_IDENTITY, FORMAT_KAFKA, FORMAT_OUTCOMES, FORMAT_ZONES,
+    Feature,
     wire::{self, edge_command::Command as EdgeCommand, queue_command::Command},
 };
 use tokio::time::{Duration, sleep};
@@ -45,7 +45,7 @@ impl MetadataSync {
             let mut record = self.unrecorded();
             let (replica, wanted) = (&self.replica, current.partition_count);
             let logged = replica.machine.lock().state.partition_count();
-            let has_grown = current.format >= FORMAT_IDENTITY && logged < wanted;
+            let has_grown = current.format >= Feature::PartitionLayouts.format() && logged < wanted;
             if record.is_none() && has_grown {
                 let next =
                     replica.services.next_partition_count(&replica.topic, replica.partition, logged, wanted).await;
@@ -70,7 +70,7 @@ impl MetadataSync {
     /// The entry that ends writes with fewer than `count` partitions, also under a later leader whose metadata lags.
     fn fence(&self, count: u32) -> Option<wire::ControlRecord> {
         let shared = self.replica.machine.lock();
-        let is_due = shared.state.format() >= FORMAT_ZONES && shared.state.partition_count_min() < count;
+        let is_due = shared.state.format() >= Feature::KeyOrder.format() && shared.state.partition_count_min() < count;
         is_due.then(|| wire::ControlRecord { partition_count_min: count, ..Default::default() })
     }
 
@@ -83,7 +83,7 @@ impl MetadataSync {
             let queue = vec![wire::QueueCommand { group: String::new(), command: Some(command) }];
             return Some(wire::ControlRecord { queue, ..Default::default() });
         }
-        if settings.format < FORMAT_IDENTITY {
+        if settings.format < Feature::TopicIds.format() {
             return None;
         }
         let queues = shared.state.result_queues_if_over(CLEANUP_QUEUE_COUNT);
@@ -103,9 +103,10 @@ impl MetadataSync {
         let mut commands = Vec::new();
         for facts in &wanted.edges {
             let mut targets = facts.definition.target.iter().chain(&facts.definition.failed);
-            if (facts.definition.language > 1 && state.format() < FORMAT_OUTCOMES)
-                || (targets.clone().any(|it| it.is_compacted) && state.format() < FORMAT_COMPACTION)
-                || (targets.any(|it| it.partitioner != 0 || it.is_class_overridden) && state.format() < FORMAT_KAFKA)
+            if (facts.definition.language > 1 && state.format() < Feature::EdgeOptions.format())
+                || (targets.clone().any(|it| it.is_compacted) && state.format() < Feature::Compaction.format())
+                || (targets.any(|it| it.partitioner != 0 || it.is_class_overridden)
+                    && state.format() < Feature::Kafka.format())
             {
                 // The entry that raises the format comes first.
                 continue;

@@ -8,7 +8,7 @@ use std::{
     sync::{Arc, atomic::AtomicU64},
 };
 
-use arqon_proto::{Offset, PartitionId, Term, TopicClass, wire};
+use arqon_proto::{Feature, Offset, PartitionId, Term, TopicClass, wire};
 use arqon_raft::{Group, ProposeError, Status};
 use arqon_storage::ReadError;
 use bytes::Bytes;
@@ -255,7 +255,8 @@ impl Replica {
     /// # Errors
     /// UPGRADE_UNFINISHED if some nodes may not support `format`. OVERLOADED if this log has not recorded the upgrade
     /// yet.
-    pub(super) fn require_format(&self, format: u32) -> Result<(), Error> {
+    pub(super) fn require_feature(&self, feature: Feature) -> Result<(), Error> {
+        let format = feature.format();
         if self.settings().format < format {
             let message =
                 "this feature needs the upgrade to be finished on all nodes; run `arqon cluster finish-upgrade`";

@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use arqon_proto::{FORMAT_OUTCOMES, FORMAT_ZONES, TopicClass, wire};
+use arqon_proto::{Feature, TopicClass, wire};
 use wire::CircuitState;
 
 use crate::{
@@ -44,7 +44,7 @@ fn edge_settings(state: &MetadataState, circuit: &CircuitState, edge: &wire::Cir
         target: Some(target(to)),
         failed: topic(&failed_topic(&circuit.name)).map(target),
         // Existing edges switch too, at the entry that the leader of their source writes after the upgrade.
-        language: if state.format() >= FORMAT_OUTCOMES { LANGUAGE } else { 1 },
+        language: if state.format() >= Feature::EdgeOptions.format() { LANGUAGE } else { 1 },
         when: spec.when.clone(),
         map: spec.map.clone(),
         key: spec.key.clone(),
@@ -58,7 +58,11 @@ fn edge_settings(state: &MetadataState, circuit: &CircuitState, edge: &wire::Cir
         is_earliest: spec.earliest,
         first_partition_count: edge.first_partition_count,
         // Older nodes do not report the progress that such a wait needs.
-        ungated_partition_count: if state.format() >= FORMAT_ZONES { from.first_partition_count } else { u32::MAX },
+        ungated_partition_count: if state.format() >= Feature::KeyOrder.format() {
+            from.first_partition_count
+        } else {
+            u32::MAX
+        },
         is_paused: edge.paused,
         resumes: edge.resumes,
         resume_from: edge.resume_from(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use arqon_proto::{
-    FORMAT_KAFKA, FORMAT_ZONES, OPERATOR_TOPIC, SYSTEM_TENANT,
+    Feature, OPERATOR_TOPIC, SYSTEM_TENANT,
     wire::{self, ClusterBackup, PartitionPlacement, ReplayPhase, ReplicaNode},
 };
 
@@ -52,7 +52,7 @@ pub(super) fn restored(
                 changed: true,
                 recoveries: recoveries + 1,
                 restores: if is_stale { 0 } else { restores + 1 },
-                restored_end: ends.get(&group).copied().filter(|_| state.format >= FORMAT_KAFKA),
+                restored_end: ends.get(&group).copied().filter(|_| state.format >= Feature::RestoredEnd.format()),
                 ..Default::default()
             };
         }
@@ -68,7 +68,7 @@ pub(super) fn restored(
         warnings.push(format!("{tenant}: the replay {name} is cancelled, because it has side effects"));
     }
     // The hold needs this format. The partitions keep theirs, and their leaders raise it as in an upgrade.
-    state.format = state.format.max(FORMAT_ZONES);
+    state.format = state.format.max(Feature::RestoreHold.format());
     state.restore_hold = Some(wire::RestoreHold { backup_time_ms: backup.time_ms, next_topic: state.next_topic });
     for next in [&mut state.next_topic, &mut state.next_edge, &mut state.next_replay] {
         *next += SKIPPED_ID_COUNT;

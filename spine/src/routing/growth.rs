@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use arqon_proto::{FORMAT_ZONES, TopicClass, wire};
+use arqon_proto::{Feature, TopicClass, wire};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
@@ -87,7 +87,7 @@ fn is_queue(topic: &wire::TopicConfig) -> bool {
 async fn inbound_edges(statuses: &PartitionStatuses, target: &Topic) -> Vec<InboundEdge> {
     let state = &statuses.router.metadata.published().state;
     // Older nodes do not report an edge's partition counts.
-    if state.format() < FORMAT_ZONES {
+    if state.format() < Feature::KeyOrder.format() {
         return Vec::new();
     }
     let mut calls = Vec::new();
@@ -132,7 +132,8 @@ pub(crate) async fn check_inbound_edges(
 /// Waits for a limited time until all partitions of `topic` accept writes with its partition count.
 pub(crate) async fn wait_for_switch(statuses: &PartitionStatuses, topic: &Topic) {
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-    while statuses.router.metadata.published().state.format() >= FORMAT_ZONES && Instant::now() < deadline {
+    while statuses.router.metadata.published().state.format() >= Feature::KeyOrder.format() && Instant::now() < deadline
+    {
         let leaders = statuses.leader_statuses(topic).await;
         if leaders.iter().all(|leader| has_logged(leader, topic.config.partitions)) {
             return;
@@ -150,7 +151,9 @@ pub(crate) async fn next_partition_count(
     wanted: u32,
 ) -> Option<u32> {
     let (router, first_count) = (&statuses.router, topic.first_partition_count.max(1));
-    if router.metadata.published().state.format() < FORMAT_ZONES || (logged == 0 && partition < first_count) {
+    if router.metadata.published().state.format() < Feature::KeyOrder.format()
+        || (logged == 0 && partition < first_count)
+    {
         return Some(wanted);
     }
     // After two increases, an edge reaches the second count only if its outputs with the first are accepted.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use arqon_archive::extents;
 use arqon_proto::{
-    FORMAT_ZONES, Header,
+    Feature, Header,
     planted::{self, Bug},
     wire::{ArchiveBegin, ArchiveIndex, ArchiveState, Extent, LogStart},
 };
@@ -56,7 +56,7 @@ impl Archived {
     }
 
     pub(crate) fn append(&mut self, tail: Vec<Extent>, format: u32) {
-        if format >= FORMAT_ZONES && !tail.iter().all(extents::is_well_formed) {
+        if format >= Feature::ExtentChecks.format() && !tail.iter().all(extents::is_well_formed) {
             return;
         }
         let (Some(first), Some(last)) = (tail.first(), tail.last()) else { return };
@@ -115,12 +115,12 @@ mod tests {
         let entry = Header { index: RaftIndex(30), ..Header::new(BatchKind::Control) };
         let mut state = Archived::begin(ArchiveBegin { archive_id: 1, size: 31 }, None, &entry);
         let start = |index| LogStart { term: 1, index, offset: 0 };
-        state.append(vec![extent(0, 4), extent(5, 9)], FORMAT_ZONES);
+        state.append(vec![extent(0, 4), extent(5, 9)], Feature::ExtentChecks.format());
         // A gap before, a gap within, a start inside an extent, and a former leader's upload that adds nothing.
         for tail in
             [vec![extent(11, 20)], vec![extent(10, 12), extent(14, 20)], vec![extent(7, 20)], vec![extent(5, 9)]]
         {
-            state.append(tail, FORMAT_ZONES);
+            state.append(tail, Feature::ExtentChecks.format());
         }
         // Indexes that run backwards, offsets that do, and an end that no entry can follow.
         for tail in [
@@ -128,12 +128,12 @@ mod tests {
             vec![Extent { first_offset: 1, ..extent(10, 20) }],
             vec![Extent { last_index: u64::MAX, ..extent(10, 20) }],
         ] {
-            state.append(tail, FORMAT_ZONES);
+            state.append(tail, Feature::ExtentChecks.format());
         }
         state.set_local_start(start(10));
         assert_eq!((state.index.next_index, state.index.local_start, state.pending_size), (10, None, 21));
 
-        state.append(vec![extent(5, 30)], FORMAT_ZONES);
+        state.append(vec![extent(5, 30)], Feature::ExtentChecks.format());
         state.set_local_start(start(10));
         state.set_local_start(start(4));
         assert_eq!(state.index.extents, [extent(0, 4), extent(5, 30)]);

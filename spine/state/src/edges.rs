@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use arqon_proto::{
-    DecodeError, FORMAT_ZONES,
+    DecodeError, Feature,
     wire::{self, EdgeBoundary, EdgeDefinition, EdgeStart, edge_command::Command},
 };
 
@@ -190,7 +190,7 @@ impl Edges {
         match self.edges.get_mut(&id) {
             Some(edge) if is_newer(definition, edge.definition()) => {
                 edge.boundaries.push(boundary(end));
-                if format >= FORMAT_ZONES {
+                if format >= Feature::KeyOrder.format() {
                     edge.record_target_layouts();
                 }
                 edge.advance(edge.cursor);
@@ -241,7 +241,7 @@ mod tests {
 
     fn run(edges: &mut Edges, end: u64, command: Command) {
         let edges_of = vec![wire::EdgeCommand { edge_id: 7, command: Some(command) }];
-        edges.apply(&wire::ControlRecord { edges: edges_of, ..Default::default() }, 3, end, FORMAT_ZONES);
+        edges.apply(&wire::ControlRecord { edges: edges_of, ..Default::default() }, 3, end, Feature::KeyOrder.format());
     }
 
     fn apply(edges: &mut Edges, end: u64, definition: EdgeDefinition, earliest: bool) {
@@ -254,7 +254,7 @@ mod tests {
 
     fn advance(edges: &mut Edges, offset: u64) {
         let cursors = vec![wire::Cursor { edge_id: 7, offset }];
-        edges.apply(&wire::ControlRecord { cursors, ..Default::default() }, 3, 100, FORMAT_ZONES);
+        edges.apply(&wire::ControlRecord { cursors, ..Default::default() }, 3, 100, Feature::KeyOrder.format());
     }
 
     /// (cursor, offsets and revisions of the boundaries)

@@ -21,7 +21,7 @@ use std::{
 };
 
 use arqon_proto::{
-    DecodeError, FORMAT_RETRIES, limits,
+    DecodeError, Feature, limits,
     wire::{self, JobStamp, JobsCommand, JobsState, Withdrawal},
 };
 use bytes::{BufMut, BytesMut};
@@ -249,7 +249,7 @@ impl Jobs {
         // Keep the mapping for withdrawn jobs: their results must report the original offset.
         let ending = self.withdrawn.first_key_value().map_or(offset, |(ending, _)| *ending);
         self.moved.trim(offset.min(ending));
-        if format >= FORMAT_RETRIES {
+        if format >= Feature::ExpiryIndex.format() {
             self.expiring.remove_range(..offset);
             self.lanes.merge_settled(offset);
         }

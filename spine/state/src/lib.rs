@@ -57,8 +57,8 @@ mod tests;
 
 use arqon_proto::planted::{self, Bug};
 use arqon_proto::{
-    Batch, BatchKind, DecodeError, FORMAT_NEWEST, FORMAT_OPEN_PULSES, FORMAT_RETRIES, FORMAT_ZONES, decode_job_stamps,
-    decode_stamps, may_have_causes, wire, wire::queue_command::Command,
+    Batch, BatchKind, DecodeError, FORMAT_NEWEST, Feature, decode_job_stamps, decode_stamps, may_have_causes, wire,
+    wire::queue_command::Command,
 };
 use arqon_proto::{Header, wire::archive_command::Command as ArchiveCommand};
 use bytes::Bytes;
@@ -213,7 +213,7 @@ impl PartitionState {
         Ok(match (batch.header.kind, record) {
             (BatchKind::Data, _) => self.apply_data(batch),
             (_, Some(mut record)) => {
-                if self.format >= FORMAT_ZONES {
+                if self.format >= Feature::StrictRetention.format() {
                     self.keep_open_jobs_retained(&mut record);
                 }
                 self.apply_control(record, &batch.header)
@@ -252,7 +252,9 @@ impl PartitionState {
         }
         for command in &record.queue {
             if let Some(Command::RaiseFormat(raise)) = &command.command {
-                if self.format < FORMAT_OPEN_PULSES && raise.format >= FORMAT_OPEN_PULSES && self.rig.encode().is_some()
+                if self.format < Feature::OpenPulses.format()
+                    && raise.format >= Feature::OpenPulses.format()
+                    && self.rig.encode().is_some()
                 {
                     self.rig_history = Some(RigHistory::after_upgrade(&self.queues, header.base_offset.0));
                 }
@@ -278,7 +280,7 @@ impl PartitionState {
         let withdrawn = self.jobs.apply(command);
         self.queues.withdraw(withdrawn.iter().copied());
         for command in record.rig.drain(..).filter_map(|rig| rig.command) {
-            if self.format >= FORMAT_OPEN_PULSES {
+            if self.format >= Feature::OpenPulses.format() {
                 self.rig_history.get_or_insert_default().observe(&self.rig, &command, header.base_offset.0);
             }
             self.rig.apply(command);
@@ -360,7 +362,7 @@ impl PartitionState {
         }
         let jobs = self.record_causes(batch).expect("a leader encoded the stamps and the log checked their bytes");
         self.artifacts.record(header.base_offset.0, &jobs);
-        if self.format >= FORMAT_RETRIES {
+        if self.format >= Feature::ExpiryIndex.format() {
             self.jobs.record_expiring(header.base_offset.0, header.time_ms, &jobs);
         }
         let known = self.jobs.record(header.base_offset.0, header.time_ms, &jobs);
@@ -438,7 +440,7 @@ impl PartitionState {
 
     /// In an exclusive queue: whether the log lacks evidence that the job at this current offset never had a pulse.
     pub fn may_have_fired(&self, offset: u64) -> bool {
-        self.format < FORMAT_OPEN_PULSES
+        self.format < Feature::OpenPulses.format()
             || self.rig_history.as_ref().is_some_and(|history| history.may_have_fired(&self.rig, offset))
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use arqon_proto::{
-    Header, Offset, RaftIndex, Term, encode_stamps, limits,
+    Feature, Header, Offset, RaftIndex, Term, encode_stamps, limits,
     wire::{
         ControlRecord, Duplicate, JobScopeState, LeaseState, OffsetRange, ProducerState, QueueAck, QueueBury,
         QueueCommand, QueueDelete, QueueExpire, QueueGrant, QueueNack, QueueRenew, QueueState, StampSource, Stamps,
@@ -525,7 +525,7 @@ fn no_open_job_is_left_before_the_log_start() {
         Batch::internal(BatchKind::Control, ControlRecord { log_start, ..Default::default() }.encode_to_vec().into());
     let first =
         Command::Grant(QueueGrant { ranges: ranges_of([(1, 1), (2, 1)]), start: Some(0), ..Default::default() });
-    let new_state = || PartitionState { format: FORMAT_ZONES, ..Default::default() };
+    let new_state = || PartitionState { format: Feature::StrictRetention.format(), ..Default::default() };
 
     let mut state = new_state();
     assert_eq!(run(&mut state, first.clone()), []);

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use arqon_proto::wire;
+use arqon_proto::{Feature, wire};
 use serde_json::{Value, json};
 
 use super::describe;
@@ -68,7 +68,7 @@ pub async fn status(args: StatusArgs) -> Result<(), Failure> {
     }
     output::table(&header, &rows)?;
     status.zone_risks.iter().try_for_each(output::line)?;
-    if status.format < arqon_proto::FORMAT_ZONES {
+    if status.format < Feature::NodeSettings.format() {
         output::line("whether the nodes' settings agree is unknown until the cluster is upgraded")?;
     }
     if let Some(message) = upgrade(&status) {

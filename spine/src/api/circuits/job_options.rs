@@ -1,6 +1,6 @@
 //! Checks the job options of an edge against its topics, and warns about those that it drops.
 
-use arqon_proto::{FORMAT_OUTCOMES, FORMAT_RETRIES, TopicClass, wire::EdgeSpec};
+use arqon_proto::{Feature, TopicClass, wire::EdgeSpec};
 
 use crate::{
     error::{Error, invalid},
@@ -13,7 +13,7 @@ use crate::{
 pub(crate) fn check(state: &MetadataState, tenant: &str, edge: &EdgeSpec) -> Result<(), Error> {
     let Some(options) = &edge.job else { return Ok(()) };
     let is_newer = !options.needs.is_empty() || !options.fairness_key.is_empty();
-    state.require_format(if is_newer { FORMAT_RETRIES } else { FORMAT_OUTCOMES })?;
+    state.require_feature(if is_newer { Feature::EdgeRouting } else { Feature::EdgeOptions })?;
     let reject = |field: &str, problem: String| {
         invalid(&format!("edges.{}.{field}", edge.name), format!("edge {:?}, {field}: {problem}", edge.name))
     };

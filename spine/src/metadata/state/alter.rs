@@ -10,9 +10,7 @@
 use super::{compaction, queue_settings};
 use std::sync::Arc;
 
-use arqon_proto::{
-    FORMAT_ARCHIVE, FORMAT_IDENTITY, FORMAT_OPEN_PULSES, FORMAT_SCHEDULES, SYSTEM_TENANT, TopicClass, limits, wire,
-};
+use arqon_proto::{Feature, SYSTEM_TENANT, TopicClass, limits, wire};
 
 use super::{MetadataState, PARTITION_TOTAL_MAX, Topic, dead_topic};
 use crate::error::{Error, ErrorKind, error, invalid, not_found};
@@ -31,23 +29,23 @@ impl MetadataState {
             if config.class != TopicClass::Jobs.name() {
                 return Err(invalid("keeps_unworked", "this setting only applies to jobs topics"));
             }
-            self.require_format(FORMAT_IDENTITY)?;
+            self.require_feature(Feature::UnworkedJobs)?;
         }
         if command.local_retention_ms.or(command.local_retention_bytes).is_some() {
-            self.require_format(FORMAT_ARCHIVE)?;
+            self.require_feature(Feature::Archive)?;
         }
         if command.strict_retention.is_some() {
-            self.require_format(arqon_proto::FORMAT_ZONES)?;
+            self.require_feature(Feature::StrictRetention)?;
         }
         if command.queue.is_some() {
-            self.require_format(FORMAT_SCHEDULES)?;
+            self.require_feature(Feature::QueueSettings)?;
             if config.class != TopicClass::Jobs.name() {
                 return Err(invalid("topic", format!("topic {name:?} is not a jobs topic")));
             }
         }
         let queue = queue_settings::changed(topic.queue, command.queue.unwrap_or_default(), config.partitions)?;
         if queue.require_silence {
-            self.require_format(FORMAT_OPEN_PULSES)?;
+            self.require_feature(Feature::OpenPulses)?;
             if !config.exclusive {
                 return Err(invalid(
                     "require_silence",
@@ -105,7 +103,7 @@ impl MetadataState {
                            while it is empty";
             return Err(invalid("keep_key_order", problem));
         }
-        self.require_format(arqon_proto::FORMAT_ZONES)
+        self.require_feature(Feature::KeyOrder)
     }
 
     /// Checks that a topic may have its default compression.
@@ -120,7 +118,7 @@ impl MetadataState {
         if !config.artifacts_of.is_empty() {
             return Err(invalid("compression", "artifacts are stored as they are; compress them before the upload"));
         }
-        self.require_format(arqon_proto::FORMAT_ZONES)
+        self.require_feature(Feature::TopicCompression)
     }
 
     /// The topic with this name, if it has the expected `id`.

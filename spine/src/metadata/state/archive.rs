@@ -1,7 +1,7 @@
 //! Whether the cluster has an archive, and the retention hold after a restore.
 
 use arqon_proto::{
-    FORMAT_ARCHIVE, FORMAT_ZONES,
+    Feature,
     wire::{ClusterArchive, RestoreHold},
 };
 
@@ -26,13 +26,13 @@ impl MetadataState {
     }
 
     pub(super) fn release_retention(&mut self) -> Result<(), Error> {
-        self.require_format(FORMAT_ZONES)?;
+        self.require_feature(Feature::RestoreHold)?;
         self.restore_hold = None;
         Ok(())
     }
 
     pub(super) fn set_archive(&mut self, mut archive: ClusterArchive) -> Result<(), Error> {
-        self.require_format(FORMAT_ARCHIVE)?;
+        self.require_feature(Feature::Archive)?;
         match &self.archive {
             Some(known) if known.id == archive.id => archive.claimed |= known.claimed,
             // An id is recorded before it is claimed, so a late copy of a command cannot undo a `disabled`.

@@ -1,6 +1,6 @@
 //! The settings that a compacted topic may have.
 
-use arqon_proto::{FORMAT_COMPACTION, TopicClass, limits, wire};
+use arqon_proto::{Feature, TopicClass, limits, wire};
 
 use super::MetadataState;
 use crate::error::{Error, invalid};
@@ -14,7 +14,7 @@ impl MetadataState {
             }
             return Ok(());
         };
-        self.require_format(FORMAT_COMPACTION)?;
+        self.require_feature(Feature::Compaction)?;
         if config.class != TopicClass::Events.name() || !config.artifacts_of.is_empty() {
             return Err(invalid("compaction", "only an events topic without artifacts can be compacted"));
         }

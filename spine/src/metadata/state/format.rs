@@ -3,9 +3,7 @@
 //! A binary that does not support the command raising the format stops its metadata replica at that entry, and refuses
 //! to restart on that data. So data in a newer format is never read by a binary that would silently ignore it.
 
-use arqon_proto::{
-    AUDIT_TOPIC, CONSUMER_TOPIC, FORMAT_CIRCUITS, FORMAT_IDENTITY, FORMAT_QUOTAS, SYSTEM_TENANT, TopicClass, wire,
-};
+use arqon_proto::{AUDIT_TOPIC, CONSUMER_TOPIC, Feature, SYSTEM_TENANT, TopicClass, wire};
 use bytes::Bytes;
 
 use super::MetadataState;
@@ -31,8 +29,8 @@ impl MetadataState {
 
     /// # Errors
     /// UPGRADE_UNFINISHED while the cluster's format is an older one.
-    pub(crate) fn require_format(&self, format: u32) -> Result<(), Error> {
-        if self.format() >= format {
+    pub(crate) fn require_feature(&self, feature: Feature) -> Result<(), Error> {
+        if self.format() >= feature.format() {
             return Ok(());
         }
         let message = "the cluster upgrade is not finished; run `arqon cluster finish-upgrade` once all nodes run this \
@@ -59,11 +57,12 @@ impl MetadataState {
         if format <= self.format() {
             return Err(invalid("format", format!("the cluster already has format {}", self.format())));
         }
-        if self.format() < FORMAT_IDENTITY && format >= FORMAT_IDENTITY {
+        if self.format() < Feature::TopicIds.format() && format >= Feature::TopicIds.format() {
             self.identified_from = self.next_topic;
         }
-        let is_first_with_consumers = self.format() < FORMAT_CIRCUITS && format >= FORMAT_CIRCUITS;
-        let is_first_with_audit = self.format() < FORMAT_QUOTAS && format >= FORMAT_QUOTAS;
+        let is_first_with_consumers =
+            self.format() < Feature::ConsumerGroups.format() && format >= Feature::ConsumerGroups.format();
+        let is_first_with_audit = self.format() < Feature::Audit.format() && format >= Feature::Audit.format();
         self.format = format;
         if is_first_with_consumers {
             let consumers = wire::TopicConfig {

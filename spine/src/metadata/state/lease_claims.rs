@@ -1,6 +1,9 @@
 //! Checks that the topic and the replay named in a lease token still accept the job's result.
 
-use arqon_proto::wire::{self, ReplayPhase};
+use arqon_proto::{
+    Feature,
+    wire::{self, ReplayPhase},
+};
 
 use super::{ExpectedTopic, MetadataState, topic_identity::RETRY_AFTER_MS};
 use crate::error::{Error, ErrorKind, error};
@@ -12,7 +15,7 @@ impl MetadataState {
     /// LEASE_LOST if its topic was deleted, its partition was unsafely recovered, or its replay was cancelled or
     /// deleted; OVERLOADED if this node's metadata is too far behind to decide.
     pub fn check_claims(&self, claims: &wire::LeaseClaims) -> Result<(), Error> {
-        // Until the cluster format is raised to `FORMAT_IDENTITY`, topics are known by name only: nothing is checked.
+        // Until the cluster has `Feature::TopicIds`, topics are known by name only: nothing is checked.
         if self.identified_from == 0 {
             return Ok(());
         }

@@ -1,6 +1,6 @@
 //! The settings that each node last started with. They are stored, so they count while that node is down.
 
-use arqon_proto::{FORMAT_KAFKA, FORMAT_ZONES, wire};
+use arqon_proto::{Feature, wire};
 
 use super::MetadataState;
 use crate::error::Error;
@@ -25,21 +25,21 @@ pub(crate) fn requires_approval(node: &wire::NodeSettings) -> bool {
 }
 
 impl MetadataState {
-    /// `None` before [`FORMAT_ZONES`], and until the node has first started.
+    /// `None` before [`Feature::NodeSettings`], and until the node has first started.
     pub(crate) fn node_settings(&self, node: u64) -> Option<&wire::NodeSettings> {
         self.node_settings.get(&node).map(|settings| &**settings)
     }
 
     /// Whether a member's `settings` can be recorded and are not yet.
     pub(crate) fn lacks_settings(&self, settings: &wire::NodeSettings) -> bool {
-        self.format() >= FORMAT_ZONES
+        self.format() >= Feature::NodeSettings.format()
             && self.metadata_replica_of(settings.node).is_some()
             && self.node_settings(settings.node) != Some(&self.storable(settings.clone()))
     }
 
     /// Leaves out what an older node would drop.
     fn storable(&self, mut settings: wire::NodeSettings) -> wire::NodeSettings {
-        if self.format() < FORMAT_KAFKA {
+        if self.format() < Feature::Kafka.format() {
             settings.kafka_address.clear();
         }
         settings
@@ -75,7 +75,7 @@ impl MetadataState {
     pub(super) fn record_settings(&mut self, nodes: Vec<wire::NodeSettings>) -> Result<(), Error> {
         // A new cluster records its zones just before it takes the format, which places the internal topics.
         if !self.lease_keys.is_empty() {
-            self.require_format(FORMAT_ZONES)?;
+            self.require_feature(Feature::NodeSettings)?;
         }
         for settings in nodes {
             self.node_settings.insert(settings.node, self.storable(settings).into());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use arqon_proto::{
-    FORMAT_SCHEDULES, TopicClass, check_tenant, limits,
+    Feature, TopicClass, check_tenant, limits,
     wire::{Schedule, ScheduleCommand, schedule_command::Change},
 };
 use prost::Message;
@@ -22,7 +22,7 @@ impl MetadataState {
     }
 
     pub(super) fn change_schedule(&mut self, command: ScheduleCommand) -> Result<(), Error> {
-        self.require_format(FORMAT_SCHEDULES)?;
+        self.require_feature(Feature::Schedules)?;
         let ScheduleCommand { tenant, name, time_ms, topic, change } = command;
         let known = self.schedule(&tenant, &name).cloned();
         let known_topic = known.as_ref().map(|known| known.topic.clone());

@@ -1,6 +1,6 @@
 //! Operator stops. Lifted stops are kept up to a limit, so that a delayed copy of their command has no effect.
 
-use arqon_proto::{FORMAT_RIGS, check_tenant, limits::STOPPED_TYPE_COUNT_MAX, wire::OperatorStop};
+use arqon_proto::{Feature, check_tenant, limits::STOPPED_TYPE_COUNT_MAX, wire::OperatorStop};
 
 use super::MetadataState;
 use crate::error::{Error, invalid};
@@ -24,7 +24,7 @@ impl MetadataState {
     }
 
     pub(super) fn stop_operator(&mut self, mut stop: OperatorStop) -> Result<(), Error> {
-        self.require_format(FORMAT_RIGS)?;
+        self.require_feature(Feature::Rigs)?;
         check_tenant("tenant", &stop.tenant)?;
         check_tenant("operator_type", &stop.operator_type)?;
         let stops = &mut self.operator_stops;

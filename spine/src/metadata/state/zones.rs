@@ -145,7 +145,7 @@ impl MetadataState {
 
 #[cfg(test)]
 mod tests {
-    use arqon_proto::FORMAT_ZONES;
+    use arqon_proto::Feature;
     use wire::metadata_command::Command;
 
     use super::*;
@@ -170,7 +170,7 @@ mod tests {
         let nodes = (1..=zones.len() as u64).map(|node| wire::NodeInfo { node, ..Default::default() });
         state.form_cluster(nodes.collect()).unwrap();
         set_zones(&mut state, zones);
-        state.raise_format(FORMAT_ZONES).unwrap();
+        state.raise_format(Feature::NodeSettings.format()).unwrap();
         let (tenant, name) = ("acme".into(), "a".into());
         let config = wire::TopicConfig { tenant, name, partitions: 25, retention_ms: 1, ..Default::default() };
         state.create_topic(wire::CreateTopicCommand { config: Some(config), ..Default::default() }).unwrap();

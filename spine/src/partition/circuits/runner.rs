@@ -10,7 +10,7 @@ use std::{
 };
 
 use arqon_proto::{
-    Batch, DecodeError, FORMAT_OUTCOMES, Offset, RaftIndex, RecordCursor, TopicClass, decode_stamps, planted,
+    Batch, DecodeError, Feature, Offset, RaftIndex, RecordCursor, TopicClass, decode_stamps, planted,
     wire::{self, edge_command::Command},
 };
 use arqon_raft::{Applied, ProposeError, Readable};
@@ -317,7 +317,8 @@ impl Runner {
         // Nodes from before format 7 sort a few results into good and failed differently. During a rolling upgrade, the
         // outputs that such a leader has written are kept and the edge continues after them.
         let may_differ = || {
-            self.replica.class == TopicClass::Results && self.replica.machine.lock().state.format() < FORMAT_OUTCOMES
+            self.replica.class == TopicClass::Results
+                && self.replica.machine.lock().state.format() < Feature::Outcomes.format()
         };
         let response = match response {
             Ok(Derived::Rejected(OutOfSequence::Differs(next))) if may_differ() => {

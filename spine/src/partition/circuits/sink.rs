@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arqon_proto::{Batch, FORMAT_CIRCUITS, Offset, TopicClass, decode_stamps, wire, wire::Stamps};
+use arqon_proto::{Batch, Feature, Offset, TopicClass, decode_stamps, wire, wire::Stamps};
 use tokio::{
     sync::oneshot,
     time::{Duration, Instant, timeout_at},
@@ -120,7 +120,7 @@ impl EdgeSink {
         let stamps = stamps.filter(is_one_edge).ok_or_else(|| {
             invalid("stamps", "the stamps must come from one edge and one source partition, in order")
         })?;
-        if self.replica.machine.lock().state.format() < FORMAT_CIRCUITS {
+        if self.replica.machine.lock().state.format() < Feature::Circuits.format() {
             return Err(overloaded(format_args!(
                 "{} has not applied the cluster upgrade yet; retry shortly",
                 self.replica.name()

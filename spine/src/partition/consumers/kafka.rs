@@ -18,7 +18,7 @@ use arqon_kafka::{
     Code,
     messages::{JoinGroupResponse, MemberAssignment, SyncGroupResponse},
 };
-use arqon_proto::{FORMAT_KAFKA, Session, wire};
+use arqon_proto::{Feature, Session, wire};
 use tokio::time::Instant;
 
 use self::{
@@ -65,7 +65,7 @@ impl KafkaGroups {
 
     pub(super) async fn run(&self, leading: &Leading) {
         let coordinate = |requests| Coordinator::new(self.replica.clone()).run(leading, requests);
-        self.inbox.serve(&self.replica, leading, FORMAT_KAFKA, coordinate).await;
+        self.inbox.serve(&self.replica, leading, Feature::Kafka.format(), coordinate).await;
     }
 
     async fn call<T: Send + 'static>(

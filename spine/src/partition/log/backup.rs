@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use arqon_archive::extents;
 use arqon_proto::{
-    FORMAT_ARCHIVE,
+    Feature,
     wire::{self, BackupPart, read_backup_request::Step},
 };
 use bytes::{Bytes, BytesMut};
@@ -47,7 +47,7 @@ impl BackupSteps {
     ) -> Result<BackupPart, Error> {
         let leading = Leading::now(&self.replica, submissions).ok_or_else(|| self.replica.not_leader())?;
         // A new partition raises its format just after its first election, so the router waits as it does for that.
-        self.replica.require_format(FORMAT_ARCHIVE).map_err(|cause| match cause.kind {
+        self.replica.require_feature(Feature::Archive).map_err(|cause| match cause.kind {
             ErrorKind::Overloaded => Error { kind: ErrorKind::NotLeader(None), ..cause },
             _ => cause,
         })?;

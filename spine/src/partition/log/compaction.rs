@@ -18,7 +18,7 @@ use std::{sync::Arc, time::Duration};
 
 use arqon_archive::extents;
 use arqon_proto::{
-    FORMAT_COMPACTION,
+    Feature,
     wire::{self, LogStart, compaction_command::Command},
 };
 use arqon_storage::SpaceState;
@@ -117,7 +117,7 @@ impl Compactor {
         let mut readable = self.replica.group.readable();
         while self.replica.machine.lock().state.compacted().is_none() {
             let mark = wire::ControlRecord { compaction: Some(Default::default()), ..Default::default() };
-            if self.replica.require_format(FORMAT_COMPACTION).is_err() || leading.propose(mark).await.is_err() {
+            if self.replica.require_feature(Feature::Compaction).is_err() || leading.propose(mark).await.is_err() {
                 timeout(CHECK_INTERVAL, readable.changed()).await.ok();
             }
         }

@@ -2,13 +2,12 @@
 
 use super::Author;
 use arqon_proto::{
-    AFTER_HEADER, FORMAT_RETRIES, FORMAT_SCHEDULES, JOB_ID_HEADER, JoinedJobs, LARGE_PAYLOAD_HEADER,
-    LARGE_PAYLOAD_LABEL, NEEDS_HEADER, Need, RETRY_OF_HEADER, Session, labels_in, parse_retry_id, retried_run,
-    share_of, wire::ScheduleFiring,
+    AFTER_HEADER, Feature, JOB_ID_HEADER, JoinedJobs, LARGE_PAYLOAD_HEADER, LARGE_PAYLOAD_LABEL, NEEDS_HEADER, Need,
+    RETRY_OF_HEADER, Session, labels_in, parse_retry_id, retried_run, share_of, wire::ScheduleFiring,
 };
 use arqon_proto::{
-    ARTIFACTS_HEADER, ArtifactName, BadJobHeader, Batch, DecodeError, FORMAT_ARTIFACTS, FORMAT_JOBS, RecordRef,
-    TopicClass, check_each_record, job_stamp, limits, named_artifacts, records,
+    ARTIFACTS_HEADER, ArtifactName, BadJobHeader, Batch, DecodeError, RecordRef, TopicClass, check_each_record,
+    job_stamp, limits, named_artifacts, records,
     wire::{ArtifactHold, JobStamp, Stamps},
 };
 use prost::Message;
@@ -120,12 +119,14 @@ pub(super) fn check_batch(
 
 /// Checks the formats and limits that a batch with these stamps needs.
 fn check_stamps<'a>(replica: &Replica, jobs: impl Iterator<Item = &'a JobStamp> + Clone) -> Result<(), Error> {
-    let format = |job: &JobStamp| match job {
-        _ if job.retry_of.is_some() || !job.holds.is_empty() => FORMAT_RETRIES,
-        _ if job.artifacts_ms > 0 => FORMAT_ARTIFACTS,
-        _ => FORMAT_JOBS,
+    let feature = |job: &JobStamp| match job {
+        _ if job.retry_of.is_some() => Feature::RetryLinks,
+        _ if !job.holds.is_empty() => Feature::ArtifactHolds,
+        _ if job.artifacts_ms > 0 => Feature::Artifacts,
+        _ => Feature::JobOptions,
     };
-    replica.require_format(jobs.clone().map(format).max().unwrap_or(FORMAT_JOBS))?;
+    let newest = jobs.clone().map(feature).max_by_key(|feature| feature.format());
+    replica.require_feature(newest.unwrap_or(Feature::JobOptions))?;
     check_scheduled_count(replica, jobs.clone())?;
     check_routes_and_joins(replica, jobs)
 }
@@ -133,7 +134,7 @@ fn check_stamps<'a>(replica: &Replica, jobs: impl Iterator<Item = &'a JobStamp> 
 /// Stamps the job options and artifact references of an edge's outputs.
 pub(crate) fn stamp_outputs(replica: &Replica, batch: &mut Batch, stamps: &mut Stamps) -> Result<(), Error> {
     let times_ms = (replica.class == TopicClass::Jobs).then(|| replica.services.times_ms());
-    let has_artifacts = replica.settings().format >= FORMAT_ARTIFACTS;
+    let has_artifacts = replica.settings().format >= Feature::Artifacts.format();
     records(batch, |index, record| {
         let options = times_ms.map_or(Ok(None), |times_ms| parse_options(&record, times_ms)).map_err(Invalid::Job)?;
         stamps.stamps[index as usize].job = if has_artifacts { with_holds(replica, &record, options) } else { options };
@@ -153,8 +154,9 @@ fn retry_link(replica: &Replica, record: &RecordRef<'_>) -> Result<Option<u64>, 
     let is_retried = |(_, run): &(u32, u64)| replica.machine.lock().state.jobs().retry_of(*run).is_some();
     let by_id = record.header(JOB_ID_HEADER).and_then(parse_retry_id).filter(is_retried);
     let run = retried_run(&replica.topic.name, record.headers()).or(by_id);
-    let run =
-        run.filter(|(partition, _)| *partition == replica.partition.0 && replica.settings().format >= FORMAT_RETRIES);
+    let run = run.filter(|(partition, _)| {
+        *partition == replica.partition.0 && replica.settings().format >= Feature::RetryLinks.format()
+    });
     if run.is_some() && replica.machine.lock().state.jobs().retry_count() >= limits::RETRY_COUNT_MAX {
         let (name, max) = (replica.name(), limits::RETRY_COUNT_MAX);
         let problem = format!("is refused, because {name} retains {max} retries; trim it, or shorten its retention");
@@ -188,7 +190,7 @@ fn check_scheduled_count<'a>(replica: &Replica, mut jobs: impl Iterator<Item = &
     Ok(())
 }
 
-/// Checks the format and the limits of the options that came with [`FORMAT_SCHEDULES`].
+/// Checks the format and the limits of the options that came with [`Feature::Routing`].
 fn check_routes_and_joins<'a>(replica: &Replica, jobs: impl Iterator<Item = &'a JobStamp>) -> Result<(), Error> {
     let (mut needs, mut has_join, mut has_others) = (BTreeSet::new(), false, false);
     for job in jobs {
@@ -199,7 +201,7 @@ fn check_routes_and_joins<'a>(replica: &Replica, jobs: impl Iterator<Item = &'a 
     if needs.is_empty() && !has_join && !has_others {
         return Ok(());
     }
-    replica.require_format(FORMAT_SCHEDULES)?;
+    replica.require_feature(Feature::Routing)?;
     let shared = replica.machine.lock();
     let (routes, join_count) = (shared.state.jobs().lanes().routes(), shared.state.jobs().joins().len() as usize);
     needs.retain(|needs| !routes.contains_key(*needs));
@@ -259,7 +261,7 @@ fn with_holds(replica: &Replica, record: &RecordRef<'_>, stamp: Option<JobStamp>
     let names = named_artifacts(record.headers()).unwrap_or_default();
     let Some(artifacts_ms) = names.iter().map(|name| name.time_ms.max(1)).min() else { return stamp };
     let mut stamp = JobStamp { artifacts_ms, ..stamp.unwrap_or_default() };
-    if replica.settings().format < FORMAT_RETRIES {
+    if replica.settings().format < Feature::ArtifactHolds.format() {
         return is_of_queue(replica).then_some(stamp);
     }
     let payload = record.header(LARGE_PAYLOAD_HEADER).and_then(|name| name.parse::<ArtifactName>().ok());
@@ -293,7 +295,7 @@ fn check_artifact(replica: &Replica, name: &ArtifactName, session: Option<&Sessi
         Some(false) if session.is_some_and(|session| !Need::Read(topic).is_met_by(session)) => {
             return bad(format!("references {name} of another queue, which needs the permission read:{topic}"));
         }
-        Some(false) if replica.settings().format >= FORMAT_RETRIES => {}
+        Some(false) if replica.settings().format >= Feature::ArtifactHolds.format() => {}
         _ => {
             return bad(format!(
                 "references {name}, but {topic:?} is not the artifact topic of {:?}",

@@ -6,7 +6,7 @@ use std::{
 };
 
 use arqon_proto::{
-    Batch, FORMAT_IDENTITY, FORMAT_OUTCOMES, FORMAT_QUOTAS, LeaseKey, TopicClass,
+    Batch, Feature, LeaseKey, TopicClass,
     wire::{self, JobStamp, LeaseClaims, Outcome, StampSource, Stamps},
 };
 use bytes::Bytes;
@@ -47,10 +47,10 @@ pub(super) fn outcomes_to_stamp<'a>(
         return Err(invalid("outcomes", message));
     }
     // During a rolling upgrade old nodes would not see the outcome, so the payload decides for every reader.
-    if replica.settings().format < FORMAT_OUTCOMES {
+    if replica.settings().format < Feature::Outcomes.format() {
         return Ok(&[]);
     }
-    replica.require_format(FORMAT_OUTCOMES)?;
+    replica.require_feature(Feature::Outcomes)?;
     Ok(outcomes)
 }
 
@@ -88,7 +88,8 @@ pub(super) fn stamp(
         return Err(invalid("producer_id", "results are deduplicated by job, so they must not have a producer id"));
     }
     let grants = verify(replica, tokens)?;
-    let (has_format, now_ms) = (replica.machine.lock().state.format() >= FORMAT_QUOTAS, replica.services.now_ms());
+    let (has_format, now_ms) =
+        (replica.machine.lock().state.format() >= Feature::OperatorLifecycle.format(), replica.services.now_ms());
     let (mut jobs, mut outcomes, mut reported) = (jobs.into_iter(), outcomes.iter().copied(), request.run_us.iter());
     let mut floors = BTreeMap::new();
     for Grant { claims, .. } in &grants {
@@ -159,7 +160,7 @@ fn check_claims(replica: &Replica, claims: &LeaseClaims) -> Result<(), Error> {
         return Err(invalid("lease_tokens", message));
     }
     replica.services.check_claims(claims)?;
-    if !claims.topic_id.is_empty() && replica.machine.lock().state.format() < FORMAT_IDENTITY {
+    if !claims.topic_id.is_empty() && replica.machine.lock().state.format() < Feature::TopicIds.format() {
         return Err(overloaded(format_args!(
             "{} has not applied the cluster upgrade yet; retry shortly",
             replica.name()

@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
-use arqon_proto::{Batch, BatchKind, FORMAT_IDENTITY, Offset, Term, TopicClass, wire, wire::Stamps};
+use arqon_proto::{Batch, BatchKind, Feature, Offset, Term, TopicClass, wire, wire::Stamps};
 use arqon_raft::{Proposal, ProposeError};
 use futures_util::FutureExt;
 use prost::Message;
@@ -214,7 +214,7 @@ impl Proposer {
     /// Checks that a producer that partitioned by `partition_count` may write now. Events before the entry that records
     /// a new count are all partitioned by the old count, and events after it by the new one.
     fn check_partition_count(&self, partition_count: u32) -> Result<(), Error> {
-        if partition_count == 0 || self.replica.settings().format < FORMAT_IDENTITY {
+        if partition_count == 0 || self.replica.settings().format < Feature::PartitionLayouts.format() {
             return Ok(());
         }
         let shared = self.replica.machine.lock();

@@ -14,7 +14,7 @@ use arqon_archive::{
     extents::{self, OBJECT_SIZE},
 };
 use arqon_proto::{
-    FORMAT_ARCHIVE, RaftIndex,
+    Feature, RaftIndex,
     planted::{self, Bug},
     wire::{self, ArchiveIndex, archive_command::Command},
 };
@@ -125,7 +125,7 @@ impl Uploader {
         let mut log_start = replica.machine.log_start();
         let first_retained = extents::first_index(*log_start.borrow());
         let command = match state {
-            None if archive_id == 0 || format < FORMAT_ARCHIVE => return Ok(false),
+            None if archive_id == 0 || format < Feature::Archive.format() => return Ok(false),
             None => Command::Begin(wire::ArchiveBegin {
                 archive_id,
                 size: replica.group.log().size_from(replica.log_start()),

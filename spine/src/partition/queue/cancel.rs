@@ -13,7 +13,7 @@
 
 use std::collections::BTreeSet;
 
-use arqon_proto::{FORMAT_OUTCOMES, limits, wire, wire::queue_command::Command};
+use arqon_proto::{Feature, limits, wire, wire::queue_command::Command};
 use tokio::time::Instant;
 
 use super::{
@@ -131,7 +131,7 @@ impl<'a> Cancellations<'a> {
         let is_unstarted =
             timers.by_group.get(group).is_some_and(|group_timers| group_timers.started.is_unstarted(job.offset));
         let is_awaited = is_limited || queue.order().is_ordered(job.offset);
-        if shared.state.format() >= FORMAT_OUTCOMES && is_awaited && !is_unstarted {
+        if shared.state.format() >= Feature::CancellationHolds.format() && is_awaited && !is_unstarted {
             command.hold_ms = owner.lease_ms;
         }
         let recipient = Recipient { queue_id: queue.id(), group: group.to_owned(), worker: owner.worker.clone() };

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use arqon_proto::{
-    FORMAT_JOBS, Record, TopicClass, decode_stamps, is_kept_by_retries,
+    Feature, Record, TopicClass, decode_stamps, is_kept_by_retries,
     limits::DEAD_LETTER_COUNT_MAX,
     retry_headers,
     wire::{self, DeadLetters, HandleDeadLettersResponse, LeaseClaims, OffsetRange},
@@ -78,7 +78,7 @@ impl DeadLetterAdmin {
     ) -> Result<HandleDeadLettersResponse, Error> {
         let replica = &self.replica;
         let term = self.require_dead_letter_leader()?;
-        replica.require_format(FORMAT_JOBS)?;
+        replica.require_feature(Feature::QueueControl)?;
         if offsets.len() > DEAD_LETTER_COUNT_MAX {
             return Err(invalid(
                 "offsets",

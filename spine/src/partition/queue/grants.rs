@@ -16,7 +16,7 @@ use std::{
 };
 
 use arqon_proto::{
-    Batch, FORMAT_IDENTITY, FORMAT_JOBS, LeaseKey, Offset, limits,
+    Batch, Feature, LeaseKey, Offset, limits,
     wire::{self, LeaseClaims, OffsetRange, OrderedJob, QueueGrant, Withdrawal},
 };
 use arqon_raft::Readable;
@@ -432,8 +432,8 @@ impl<'a> Grants<'a> {
         self.new_group_count += 1;
         let format = shared.state.format();
         Some(Target {
-            queue_id: if format >= FORMAT_IDENTITY { self.new_queue_id() } else { 0 },
-            start: (format >= FORMAT_JOBS).then_some(log_start),
+            queue_id: if format >= Feature::TopicIds.format() { self.new_queue_id() } else { 0 },
+            start: (format >= Feature::JobOptions.format()).then_some(log_start),
             floor: log_start,
         })
     }
@@ -449,7 +449,7 @@ impl<'a> Grants<'a> {
         let limits = Limits::of(self.replica);
         let state = &self.replica.machine.lock().state;
         let is_needed = dispatch::is_needed(state.jobs(), state.queue(group), target.floor, &limits);
-        (is_needed && state.format() >= arqon_proto::FORMAT_SCHEDULES).then_some(limits)
+        (is_needed && state.format() >= Feature::Routing.format()).then_some(limits)
     }
 
     /// Loads the jobs without stamps that directly follow the applied ones, and returns the offset after them. Applying
@@ -619,7 +619,7 @@ impl<'a> Grants<'a> {
         }
         // All tokens of a grant lie in one buffer.
         let mut tokens = BytesMut::with_capacity(jobs.len() * (key.token_size(&claims) + OFFSET_GROWTH));
-        let reports_started = self.replica.machine.lock().state.format() >= FORMAT_IDENTITY;
+        let reports_started = self.replica.machine.lock().state.format() >= Feature::DeliveryHistory.format();
         let lease =
             |&(Candidate { offset, attempt, started, is_suspect, .. }, grant_stamp): &(Candidate, GrantStamp)| {
                 (claims.hops, claims.first) = (grant_stamp.hops, grant_stamp.first);

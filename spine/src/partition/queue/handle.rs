@@ -3,14 +3,14 @@
 use super::{JobQuery, ends, explain::WaitingJob, job_log, joins::Joins, requests::Labels};
 use crate::partition::log::records::read_record;
 use arqon_proto::{
-    FORMAT_SCHEDULES, key_hash,
+    Feature, key_hash,
     wire::{JobWait, WaitReason},
 };
 use roaring::RoaringTreemap;
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use arqon_proto::{
-    FORMAT_JOBS, FORMAT_OPEN_PULSES, FORMAT_QUOTAS, FORMAT_RIGS, TopicClass, WorkRequestId, check_tenant, limits,
+    TopicClass, WorkRequestId, check_tenant, limits,
     wire::{self, JobDescription, JobState, WorkReplays},
 };
 use tokio::{
@@ -80,7 +80,7 @@ impl QueueHandle {
     pub(crate) async fn lease(&self, request: wire::Work, operator: Option<Operator>) -> WorkReply {
         self.require_queue()?;
         if self.replica.topic.exclusive {
-            self.replica.require_format(FORMAT_RIGS)?;
+            self.replica.require_feature(Feature::Rigs)?;
         }
         check_tenant("group", &request.group).map_err(|cause| invalid("group", cause))?;
         check_tenant("worker", &request.worker).map_err(|cause| invalid("worker", cause))?;
@@ -95,7 +95,7 @@ impl QueueHandle {
         let replays = WorkReplays::try_from(request.replays).map_err(|_| invalid("replays", "unknown replay mode"))?;
         let kind = operator.as_ref().map(|operator| (operator.operator_type.clone(), operator.version.clone()));
         let is_approved = operator.as_ref().is_none_or(|operator| operator.is_approved);
-        let is_stored = || self.replica.machine.lock().state.format() >= FORMAT_QUOTAS;
+        let is_stored = || self.replica.machine.lock().state.format() >= Feature::OperatorLifecycle.format();
         let named = kind.as_ref().filter(|(kind, _)| !kind.is_empty() && is_stored());
         let named = named.map(|(kind, version)| format!("{kind}@{version}").into()).unwrap_or_default();
         let (operator_id, operator_version) =
@@ -218,7 +218,7 @@ impl QueueHandle {
         request: wire::SilenceRig,
         refusal: Option<Error>,
     ) -> Result<wire::RigState, Error> {
-        self.replica.require_format(FORMAT_OPEN_PULSES)?;
+        self.replica.require_feature(Feature::OpenPulses)?;
         check_tenant("worker", &request.worker)?;
         if request.claim == 0 {
             return Err(invalid("claim", "a claim needs an id"));
@@ -231,7 +231,7 @@ impl QueueHandle {
     /// # Errors
     /// UPGRADE_UNFINISHED, or as [`Self::report_pulse`].
     pub(crate) async fn acknowledge_pulses(&self, through: u64) -> Result<wire::RigState, Error> {
-        self.replica.require_format(FORMAT_OPEN_PULSES)?;
+        self.replica.require_feature(Feature::OpenPulses)?;
         self.call_rig(RigRequest::Acknowledge(through)).await
     }
 
@@ -272,7 +272,7 @@ impl QueueHandle {
             return Err(invalid("topic", message));
         }
         self.require_queue()?;
-        self.replica.require_format(FORMAT_RIGS)
+        self.replica.require_feature(Feature::Rigs)
     }
 
     /// Returns the status of the job published at an offset.
@@ -360,7 +360,7 @@ impl QueueHandle {
     /// LEASE_LOST; UPGRADE_UNFINISHED; otherwise as [`Self::ack`].
     pub(crate) async fn report(&self, request: Box<wire::ReportJob>) -> Result<wire::JobReported, Error> {
         self.require_queue()?;
-        self.replica.require_format(FORMAT_SCHEDULES)?;
+        self.replica.require_feature(Feature::JobReports)?;
         let (size, size_max) = (request.log.len(), limits::JOB_LOG_PART_SIZE_MAX);
         if size > size_max {
             return Err(invalid("log", format_args!("log has {size} bytes, the limit for one request is {size_max}")));
@@ -439,7 +439,7 @@ impl QueueHandle {
     /// exist yet; OVERLOADED; UNKNOWN_OUTCOME.
     pub(super) async fn end_job(&self, first: u64, end: wire::JobEnd) -> Result<bool, Error> {
         self.require_queue()?;
-        self.replica.require_format(FORMAT_JOBS)?;
+        self.replica.require_feature(Feature::QueueControl)?;
         let (reply, response) = oneshot::channel();
         self.send(Request::Cancel(Cancel { first, end, reply }))?;
         self.outcome(response).await
@@ -465,7 +465,7 @@ impl QueueHandle {
     /// NOT_LEADER; VALIDATION_ERROR if this is not a jobs topic; OVERLOADED; UNKNOWN_OUTCOME.
     pub(crate) async fn pause(&self, pause: &wire::QueuePause) -> Result<(), Error> {
         self.require_queue()?;
-        self.replica.require_format(FORMAT_JOBS)?;
+        self.replica.require_feature(Feature::QueueControl)?;
         let (reply, response) = oneshot::channel();
         self.send(Request::Pause(Pause { pause: pause.clone(), reply }))?;
         self.outcome(response).await

@@ -5,8 +5,8 @@
 use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{
-    BatchBuilder, Compression, EventType, FORMAT_SCHEDULES, NEEDS_HEADER, Record, SCHEDULE_HEADER,
-    SCHEDULE_TIME_HEADER, labels_in, limits,
+    BatchBuilder, Compression, EventType, Feature, NEEDS_HEADER, Record, SCHEDULE_HEADER, SCHEDULE_TIME_HEADER,
+    labels_in, limits,
     wire::{self, Schedule, ScheduleCatchUp, ScheduleFiring, ScheduleOverlap},
 };
 use futures_util::{StreamExt, stream};
@@ -175,7 +175,7 @@ impl ScheduleRunner {
     }
 
     async fn propose(&self, jobs: wire::JobsCommand) -> Result<(), Error> {
-        self.replica.require_format(FORMAT_SCHEDULES)?;
+        self.replica.require_feature(Feature::Schedules)?;
         let proposed = self.leading.propose(wire::ControlRecord { jobs: Some(jobs), ..Default::default() }).await;
         proposed.map(drop).map_err(|cause| self.replica.propose_error(&cause, true))
     }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use arqon_proto::{FORMAT_IDENTITY, wire, wire::queue_command::Command};
+use arqon_proto::{Feature, wire, wire::queue_command::Command};
 use tokio::time::Instant;
 
 use super::{
@@ -82,7 +82,7 @@ impl<'a> Settlements<'a> {
         let (keeps_reasons, ranges, lost);
         {
             let shared = self.replica.machine.lock();
-            keeps_reasons = shared.state.format() >= FORMAT_IDENTITY;
+            keeps_reasons = shared.state.format() >= Feature::DeliveryHistory.format();
             let queue = settle.queue(&shared.state);
             (ranges, lost) = settle.split(queue);
             if let (Some(queue), Some(group_timers)) = (queue, timers.by_group.get_mut(&settle.group)) {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use arqon_proto::{
-    FORMAT_IDENTITY, FORMAT_OUTCOMES, Offset,
+    Feature, Offset,
     wire::{self, LeaseRef, queue_command::Command},
 };
 use tokio::time::Instant;
@@ -109,8 +109,8 @@ impl<'a> Timers<'a> {
     /// Adds commands for the leases that have expired.
     pub(super) fn add_expired(&mut self, entry: &mut Entry, now: Instant) {
         let shared = self.replica.machine.lock();
-        let keeps_reasons = shared.state.format() >= FORMAT_IDENTITY;
-        let counts_crashes = shared.state.format() >= FORMAT_OUTCOMES;
+        let keeps_reasons = shared.state.format() >= Feature::DeliveryHistory.format();
+        let counts_crashes = shared.state.format() >= Feature::CrashIsolation.format();
         for (group, group_timers) in &mut self.by_group {
             if !entry.has_capacity() {
                 return;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use arqon_proto::{
-    FORMAT_OUTCOMES, TTL_HEADER, decode_stamps,
+    Feature, TTL_HEADER, decode_stamps,
     wire::{self, ErrorCode, Outcome},
 };
 use tokio::time::timeout;
@@ -70,7 +70,10 @@ async fn a_client_can_state_only_succeeded_or_failed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn outcomes_are_not_stored_before_the_upgrade_is_finished() {
     let cluster = Cluster::start(1).await;
-    cluster.leader(RESULTS).await.configure(&PartitionSpec { format: FORMAT_OUTCOMES - 1, ..facts(topic(RESULTS)) });
+    cluster
+        .leader(RESULTS)
+        .await
+        .configure(&PartitionSpec { format: Feature::Outcomes.format() - 1, ..facts(topic(RESULTS)) });
     answer(&cluster, "result", &[2]).await.unwrap();
     assert_eq!(stamped(&cluster).await, [(0, Outcome::Unspecified)]);
 }

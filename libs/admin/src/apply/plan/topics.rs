@@ -1,6 +1,6 @@
 //! Plans the creation and change of topics.
 
-use arqon_proto::{TopicClass, wire};
+use arqon_proto::{Feature, TopicClass, wire};
 
 use super::Planner;
 use crate::Error;
@@ -158,7 +158,7 @@ impl Planner<'_> {
             let groups = GroupsAtRisk::find(self.control, &id.name, &old.class).await;
             self.plan.warnings.extend(groups.warning("set `keep_key_order: true`").map(|text| format!("{id}: {text}")));
         }
-        if new.partitions > old.partitions && self.tenant.cluster.format >= arqon_proto::FORMAT_ZONES {
+        if new.partitions > old.partitions && self.tenant.cluster.format >= Feature::KeyOrder.format() {
             let paused = self.tenant.objects.circuits.values().filter_map(|it| paused_edge_warning(it, &id.name));
             self.plan.warnings.extend(paused.map(|text| format!("{id}: {text}")));
         }
@@ -197,7 +197,7 @@ impl Planner<'_> {
     fn strict_retention(&mut self, name: &str, wanted: Option<bool>) -> Result<(), Error> {
         let Some(topic) = self.topic(name).filter(|_| wanted.is_some()) else { return Ok(()) };
         let current = self.tenant.objects.topics.get(name).and_then(|topic| topic.strict_retention);
-        let current = current.or(Some(self.tenant.cluster.format >= arqon_proto::FORMAT_ZONES));
+        let current = current.or(Some(self.tenant.cluster.format >= Feature::StrictRetention.format()));
         let fields = |strict_retention| write::topic(&Topic { strict_retention, ..topic.clone() });
         let request =
             wire::AlterTopicRequest { topic: name.to_owned(), strict_retention: wanted, ..Default::default() };

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use arqon_archive::extents;
 use arqon_proto::{
-    FORMAT_COMPACTION, Term,
+    Feature, Term,
     planted::{self, Bug},
     wire::{self, Base, archive_command, compaction_command::Command},
 };
@@ -140,7 +140,7 @@ impl Retention {
     pub(super) async fn delete_before(&self, submissions: &SubmitQueue, term: Term, offset: u64) -> Result<(), Error> {
         let replica = &self.replica;
         if offset > replica.first_offset().0 {
-            replica.require_format(FORMAT_COMPACTION)?;
+            replica.require_feature(Feature::Compaction)?;
             let proposed = submissions.propose_control(term, record_of(Command::Start(offset)));
             proposed.await.map_err(|cause| replica.propose_error(&cause, true))?;
         }

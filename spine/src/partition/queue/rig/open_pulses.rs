@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use arqon_proto::{
-    FORMAT_OPEN_PULSES, limits,
+    Feature, limits,
     planted::{self, Bug},
     wire::{self, OpenPulse, RigHolder, SilenceStep, rig_command::Command},
 };
@@ -29,7 +29,7 @@ const LOST_PULSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether the partition's format has open pulses.
 pub(super) fn are_kept(state: &PartitionState) -> bool {
-    state.format() >= FORMAT_OPEN_PULSES
+    state.format() >= Feature::OpenPulses.format()
 }
 
 /// Whether a recovery or restore has yet to open its pulse. It may have to wait for the log's format to be raised.
@@ -39,7 +39,7 @@ pub(crate) fn is_lost_pulse_due(replica: &Replica) -> bool {
 }
 
 fn is_due(settings: &Settings, rig: &wire::RigState) -> bool {
-    settings.format >= FORMAT_OPEN_PULSES && settings.recoveries > rig.recoveries
+    settings.format >= Feature::OpenPulses.format() && settings.recoveries > rig.recoveries
 }
 
 fn lost_pulse(replica: &Replica, recoveries: u32) -> OpenPulse {
