@@ -4,7 +4,7 @@
 //! format, so a new feature gets [`FORMAT_NEWEST`] until that format is released. A released row never changes.
 
 /// The newest cluster format. `arqon cluster finish-upgrade` raises a cluster's format once every node supports it.
-pub const FORMAT_NEWEST: u32 = 17;
+pub const FORMAT_NEWEST: u32 = 18;
 
 macro_rules! features {
     ($($format:literal $name:ident $description:literal)*) => {

@@ -739,3 +739,13 @@ fn format_17_matches_its_fixture() {
     assert_eq!(bytes, state.encode());
     assert_eq!(MetadataState::decode(&bytes).unwrap().topic("acme", "table").unwrap().config.compaction, compaction);
 }
+
+#[test]
+fn format_18_matches_its_fixture() {
+    let mut state = state();
+    let raise = Command::RaiseFormat(wire::RaiseFormatCommand { format: 18 });
+    state.apply(wire::MetadataCommand { command: Some(raise) }).unwrap();
+    let bytes = state_fixture("metadata-state-v18.bin", &state.encode());
+    assert_eq!(bytes, state.encode());
+    assert_eq!(MetadataState::decode(&bytes).unwrap().format(), 18);
+}
