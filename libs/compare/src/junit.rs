@@ -28,10 +28,11 @@ enum Result {
     },
 }
 
-/// Renders a test case for the verdict, for each class, and for the first 50 differing and noisy paths. A class or path
-/// fails only if it is a reason for the verdict. Ignored paths and warnings are skipped tests.
+/// Renders the test cases `verdict`, `conclusive` and `complete`, one for each class, and one for each of the first 50
+/// differing and noisy paths. A class or path fails only if it is a reason for the verdict. Ignored paths and warnings
+/// are skipped tests.
 pub fn junit(summary: &Summary, about: &About) -> String {
-    let mut cases = vec![verdict_case(summary)];
+    let mut cases = vec![verdict_case(summary), conclusive_case(summary), complete_case(about)];
     cases.extend(Class::ALL.map(|class| class_case(summary, class)));
     cases.extend(summary.paths.iter().take(PATH_COUNT_MAX).map(|path| {
         let example = path.worst_example();
@@ -87,6 +88,24 @@ fn verdict_case(Summary { verdict, score, .. }: &Summary) -> Case {
         _ => Result::Failed { message: verdict.to_string(), details },
     };
     Case { group: "comparison", name: "verdict".to_owned(), result }
+}
+
+/// Fails for any reason that leaves a comparison inconclusive, even if another reason fails the verdict.
+fn conclusive_case(summary: &Summary) -> Case {
+    let reason = summary.verdict.reasons.iter().find(|reason| reason.kind.decision() == Decision::Inconclusive);
+    comparison_case("conclusive", reason.map(|reason| reason.message.clone()))
+}
+
+fn complete_case(about: &About) -> Case {
+    comparison_case("complete", about.incomplete.clone())
+}
+
+fn comparison_case(name: &str, failure: Option<String>) -> Case {
+    let result = match failure {
+        Some(message) => Result::Failed { message, details: String::new() },
+        None => Result::Passed(String::new()),
+    };
+    Case { group: "comparison", name: name.to_owned(), result }
 }
 
 fn class_case(summary: &Summary, class: Class) -> Case {

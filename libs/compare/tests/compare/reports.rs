@@ -206,10 +206,24 @@ fn junit_fails_only_on_regressions() {
     let same = (Some(succeeded("1")), Some(succeeded("1")), None);
     let fixed =
         compared("", &[(Some(failed("why")), Some(succeeded("1")), None), (None, Some(succeeded("1")), None), same]);
-    assert!(junit(&fixed, &About::default()).contains("tests=\"8\" failures=\"0\""));
+    assert!(junit(&fixed, &About::default()).contains("tests=\"10\" failures=\"0\""));
     let missing =
         compared("", &[(Some(succeeded("1")), None, None), (Some(succeeded("[1]")), Some(succeeded("[2]")), None)]);
-    assert!(junit(&missing, &About::default()).contains("tests=\"9\" failures=\"4\""));
+    assert!(junit(&missing, &About::default()).contains("tests=\"11\" failures=\"4\""));
+}
+
+#[test]
+fn junit_reports_whether_the_comparison_is_conclusive_and_complete() {
+    let equal = compared("", &[(Some(succeeded("1")), Some(succeeded("1")), None)]);
+    let both_failed = compared("", &[(Some(failed("why")), Some(failed("why")), None)]);
+    let trimmed = About { incomplete: Some("trimmed".to_owned()), ..About::default() };
+    let passing = junit(&equal, &About::default());
+    let failing = junit(&both_failed, &trimmed);
+    for (name, message) in [("conclusive", "no job succeeded"), ("complete", "trimmed")] {
+        let case = format!(r#"classname="replay.comparison" name="{name}""#);
+        assert!(passing.contains(&format!("{case}/>")), "{passing}");
+        assert!(failing.contains(&format!(r#"{case}><failure message="{message}"#)), "{failing}");
+    }
 }
 
 #[test]
