@@ -46,6 +46,7 @@ mod batch;
 mod batch_slice;
 mod compaction;
 mod compression;
+mod cron_steps;
 mod error;
 mod format;
 mod frame;
@@ -95,6 +96,7 @@ pub use artifact::{
 };
 pub use batch::{BATCH_HEADER_SIZE, Batch, BatchKind, Compression, FORMAT_VERSION, Header, chain_start};
 pub use compaction::{TOMBSTONE_EXTENSION, is_tombstone};
+pub use cron_steps::cron_step_warning;
 pub use error::{DecodeError, code_name};
 pub use format::{FORMAT_NEWEST, Feature, aliases::*};
 pub use frame::{decode_frame, encode_frame, encode_frame_of, frame_client, frame_size};

@@ -12,6 +12,8 @@ use serde::{
     de::{self, Unexpected, Visitor},
 };
 
+pub use crate::cron_steps::shorten_cron_steps;
+
 /// Unit multipliers, as in `dd` and `ls`: powers of 1000 with a plain `B` suffix, otherwise powers of 1024.
 const UNITS: [(&str, u64); 14] = [
     ("", 1),
@@ -112,24 +114,6 @@ impl<F: Fn(&str) -> Result<u64, String>> Visitor<'_> for QuantityVisitor<F> {
     fn visit_str<E: de::Error>(self, text: &str) -> Result<u64, E> {
         (self.parse)(text).map_err(E::custom)
     }
-}
-
-/// The cron expression with each step cut to the length of its field, such as `*/60` for `*/90` minutes, which matches the
-/// same times. `None` if no step is longer than its field.
-#[must_use]
-pub fn shorten_cron_steps(expression: &str) -> Option<String> {
-    let (mut fields, mut is_changed) = (expression.split_whitespace().map(str::to_owned).collect::<Vec<_>>(), false);
-    for (field, length) in fields.iter_mut().rev().zip([7, 12, 31, 24, 60, 60]) {
-        let shorten = |part: &str| match part.split_once('/') {
-            Some((range, step)) if step.parse::<u32>().is_ok_and(|step| step > length) => {
-                is_changed = true;
-                format!("{range}/{length}")
-            }
-            _ => part.to_owned(),
-        };
-        *field = field.split(',').map(shorten).collect::<Vec<_>>().join(",");
-    }
-    is_changed.then(|| fields.join(" "))
 }
 
 #[cfg(test)]

@@ -5,7 +5,6 @@
 
 use std::cmp::Ordering;
 
-use arqon_proto::quantity::shorten_cron_steps;
 use croner::{
     CivilDate, CivilDateTime, CivilTime, CronDateTime, CronError, Resolution, Weekday,
     parser::{CronParser, FixedTimeRule, Year},
@@ -43,15 +42,6 @@ impl Cron {
             return Err(invalid("zone", message));
         };
         Ok(Self { expression, zone })
-    }
-
-    /// Refuses a step that is longer than its field, such as `*/90` for minutes, which would match once an hour. This is
-    /// not part of parsing, because stored expressions may have one.
-    pub(crate) fn check_steps(expression: &str) -> Result<(), Error> {
-        let Some(same) = shorten_cron_steps(expression) else { return Ok(()) };
-        let problem =
-            format!("has a step that is longer than its field, and would mean {same:?}; list the times instead");
-        Err(invalid("cron", format_args!("cron {expression:?} {problem}")))
     }
 
     /// The matching times after `time_ms`, in order.
@@ -195,9 +185,13 @@ mod tests {
     }
 
     #[test]
-    fn a_step_beyond_its_field_is_refused_but_still_loads() {
-        assert!(Cron::parse("*/90 * * * *", "").is_ok());
-        assert!(Cron::check_steps("*/90 * * * *").unwrap_err().message.contains("*/60 * * * *"));
-        assert!(Cron::check_steps("0 0 5,*/36 * * *").is_err() && Cron::check_steps("*/60 */24 * * *").is_ok());
+    fn a_step_beyond_its_field_matches_only_the_start_of_its_range() {
+        use arqon_proto::cron_step_warning;
+
+        let times = |expression| Cron::parse(expression, "").unwrap().after(0).take(3).collect::<Vec<_>>();
+        assert_eq!(times("*/90 * * * *"), times("0 * * * *"));
+        assert!(cron_step_warning("*/90 * * * *").unwrap().contains("*/60 * * * *"));
+        assert!(cron_step_warning("0 0 5,*/36 * * *").is_some());
+        assert_eq!(cron_step_warning("*/60 */24 * * *"), None);
     }
 }

@@ -9,7 +9,6 @@ use wire::{metadata_command::Command, schedule_command::Change};
 
 use crate::{
     api::{check_schedule, job_options},
-    cron::Cron,
     error::Error,
     metadata::MetadataState,
 };
@@ -62,13 +61,9 @@ impl DryRun {
                     warnings.extend(job_options::warning(&self.0, &circuit.tenant, edge));
                 }
             }
-            Command::Schedule(wire::ScheduleCommand {
-                tenant, name, time_ms, change: Some(Change::Set(set)), ..
-            }) => {
+            Command::Schedule(wire::ScheduleCommand { time_ms, change: Some(Change::Set(set)), .. }) => {
                 check_schedule(set, *time_ms)?;
-                if self.0.schedule(tenant, name).is_none_or(|known| known.cron != set.cron) {
-                    Cron::check_steps(&set.cron)?;
-                }
+                warnings.extend(arqon_proto::cron_step_warning(&set.cron));
             }
             _ => {}
         }

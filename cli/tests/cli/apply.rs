@@ -323,6 +323,17 @@ fn an_export_has_queue_settings_and_schedules() {
 }
 
 #[test]
+fn a_cron_step_beyond_its_field_is_accepted_with_a_warning() {
+    let site = Site::start();
+    site.declare(&[("Topic", "a.jobs", "{schedules: [{name: s, cron: '*/90 * * * *'}]}")]);
+    let warning = "longer than its field";
+    assert!(succeed(&mut site.arqon("apply -f bus"), b"").contains(warning));
+    assert!(!succeed(&mut site.arqon("apply -f bus"), b"").contains("applied"));
+    let set = crate::running::run(site.arqon("schedule set other --topic a.jobs --cron").arg("*/90 * * * *"), b"");
+    assert!(set.status.success() && String::from_utf8_lossy(&set.stderr).contains(warning), "{set:?}");
+}
+
+#[test]
 fn queue_settings_and_schedules_are_checked_first_and_pruned_only_if_declared() {
     let site = Site::start();
     for (spec, problem) in [
@@ -330,7 +341,7 @@ fn queue_settings_and_schedules_are_checked_first_and_pruned_only_if_declared() 
         ("{queue: {rate: fast}}", "10/s"),
         ("{schedules: }", "[]"),
         ("{schedules: [{name: s}]}", "cron"),
-        ("{schedules: [{name: s, cron: '*/90 * * * *'}]}", "90"),
+        ("{schedules: [{name: s, cron: '90 * * * *'}]}", "90"),
         ("{schedules: [{name: s, cron: '@daily', zone: Mars}]}", "Mars"),
         ("{schedules: [{name: s, cron: '@daily', priority: 10}]}", "-9 to 9"),
         ("{schedules: [{name: s, cron: '@daily', delay: 1s}]}", "unknown field"),

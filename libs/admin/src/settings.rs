@@ -195,7 +195,7 @@ impl From<wire::Schedule> for Schedule {
             cron, zone, payload, schema, headers, paused, overlap: _, catch_up: _, name: _, topic: _, since_ms: _,
         } = schedule;
         let headers = headers.into_iter().map(|header| (header.name, header.value)).collect();
-        // 0.3.0 stored steps that a cluster no longer accepts.
+        // 0.4.0 refuses a step that is longer than its field.
         let cron = arqon_proto::quantity::shorten_cron_steps(&cron).unwrap_or(cron);
         Self { cron, zone, overlap, catch_up, payload, schema, headers, paused: Some(paused) }
     }

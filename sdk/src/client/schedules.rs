@@ -52,6 +52,9 @@ impl Client {
             return Err(Error::invalid("key", "cannot be set for the jobs of a schedule"));
         }
         require_feature(self.router(), &topic, Feature::Schedules, "a schedule").await?;
+        if let Some(warning) = arqon_proto::cron_step_warning(&cron) {
+            tracing::warn!("schedule {name}: {warning}");
+        }
         let schedule = wire::Schedule {
             topic,
             cron,

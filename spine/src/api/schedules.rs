@@ -55,14 +55,6 @@ impl ScheduleApi {
                 authorize(session, &Need::Topic(Verb::Publish, &schedule.topic))?;
                 let schedule = wire::Schedule { name: name.clone(), ..schedule };
                 check(&schedule, time_ms)?;
-                if metadata
-                    .published()
-                    .state
-                    .schedule(&session.tenant, &name)
-                    .is_none_or(|known| known.cron != schedule.cron)
-                {
-                    Cron::check_steps(&schedule.cron)?;
-                }
                 schedule_command::Change::Set(schedule)
             }
             _ if topic.is_none() => return Err(not_found("schedule", &name)),

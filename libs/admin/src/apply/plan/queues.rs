@@ -55,7 +55,9 @@ impl Planner<'_> {
                 }
                 let before = current.map(|current| fields(&current.topic, &current.clone().into()));
                 let paused = schedule.paused.or(current.map(|current| current.paused));
-                let after = fields(topic, &Schedule { paused, ..schedule.clone() });
+                // The current schedule has shortened steps too.
+                let cron = arqon_proto::quantity::shorten_cron_steps(&schedule.cron).unwrap_or(schedule.cron.clone());
+                let after = fields(topic, &Schedule { cron, paused, ..schedule.clone() });
                 let from = current.map_or(topic, |current| &current.topic).clone();
                 let action = Action::SetSchedule { name, topic: topic.clone(), from, schedule };
                 self.push_if_changed(Step::new(id, action, before, after))?;
