@@ -83,7 +83,7 @@ impl Event {
     /// Whether the payload is null, which in a compacted topic deletes the key. An empty payload is a value.
     #[must_use]
     pub fn is_tombstone(&self) -> bool {
-        self.payload.is_empty() && self.headers.contains_key(TOMBSTONE_HEADER)
+        has_tombstone_form(&self.payload, self.headers.iter())
     }
 
     /// The version of the operator that produced this result, if a registered operator did.
@@ -117,9 +117,16 @@ impl From<Event> for wire::Event {
 
 const TRACEPARENT: &str = "traceparent";
 
-/// Marks an [`Event`] or [`NewEvent`] with an empty payload as a tombstone, so a copy with the same headers is one too.
-/// It is stored as a null payload, never as a header.
+/// With the value `true` and an empty payload, marks an [`Event`] or [`NewEvent`] as a tombstone, so a copy with the same
+/// headers is one too. That form is stored as a null payload. In any other event this is an ordinary header.
 pub const TOMBSTONE_HEADER: &str = "arqonbus-tombstone";
+
+fn has_tombstone_form<'a>(payload: &[u8], mut headers: impl Iterator<Item = (&'a String, &'a String)> + Clone) -> bool {
+    payload.is_empty()
+        && headers.clone().any(|(name, value)| name == TOMBSTONE_HEADER && value == "true")
+        // A large payload is empty only in the record.
+        && headers.all(|(name, _)| name != LARGE_PAYLOAD_HEADER)
+}
 
 /// An event to be published.
 ///
@@ -160,6 +167,12 @@ impl NewEvent {
     /// An event with a null payload, which deletes `key` from a compacted topic.
     pub fn tombstone(key: impl Into<Bytes>) -> Self {
         Self::default().key(key).header(TOMBSTONE_HEADER, "true")
+    }
+
+    /// Whether the event will be stored with a null payload. See [`TOMBSTONE_HEADER`].
+    #[must_use]
+    pub fn is_tombstone(&self) -> bool {
+        has_tombstone_form(&self.payload, self.headers.iter().map(|(name, value)| (name, value)))
     }
 
     /// Sets the schema's name.
@@ -243,12 +256,10 @@ impl NewEvent {
             record.headers = &traced;
         }
         let stored: Vec<_>;
-        if record.headers.iter().any(|(name, _)| name == TOMBSTONE_HEADER) {
+        if self.is_tombstone() {
             stored = record.headers.iter().filter(|(name, _)| name != TOMBSTONE_HEADER).cloned().collect();
             record.headers = &stored;
-            if self.payload.is_empty() {
-                record.extension = TOMBSTONE_EXTENSION;
-            }
+            record.extension = TOMBSTONE_EXTENSION;
         }
         record.check().map_err(|error| invalid_event(error, record.headers))?;
         Ok(with(record))
@@ -379,12 +390,15 @@ impl Events {
         for (name, value) in record.headers() {
             if name == TRACEPARENT {
                 event.traceparent = value.to_owned();
-            } else if name != TOMBSTONE_HEADER {
+            } else {
                 event.headers.insert(name.to_owned(), value.to_owned());
             }
         }
         if record.is_tombstone() {
             event.headers.insert(TOMBSTONE_HEADER.to_owned(), "true".to_owned());
+        } else if event.is_tombstone() {
+            // Another client stored this header with an empty value. A copy of the event must not delete its key.
+            event.headers.remove(TOMBSTONE_HEADER);
         }
         Ok(event)
     }

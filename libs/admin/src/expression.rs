@@ -26,5 +26,5 @@ pub fn stored_headers(event: &Event) -> impl Iterator<Item = (&str, &str)> {
         .headers
         .iter()
         .map(|(name, value)| (&**name, &**value))
-        .filter(|(name, _)| *name != arqon_sdk::TOMBSTONE_HEADER)
+        .filter(|(name, _)| *name != arqon_sdk::TOMBSTONE_HEADER || !event.is_tombstone())
 }

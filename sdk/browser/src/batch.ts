@@ -8,7 +8,7 @@ import { decompress } from "fzstd";
 import { decompressBlock } from "lz4js";
 import { crc32 } from "./checksum.js";
 import { badData, invalid } from "./error.js";
-import { BusEvent, TOMBSTONE_HEADER, type Cause } from "./event.js";
+import { BusEvent, TOMBSTONE_HEADER, hasTombstoneForm, type Cause } from "./event.js";
 import {
   BATCH_RECORDS_SIZE_MAX,
   HEADER_COUNT_MAX,
@@ -48,8 +48,8 @@ export interface ProducerStamp {
 
 export function encodeRecord(record: NewRecord): Uint8Array {
   const schema = encoder.encode(record.schema);
-  const stored = record.headers.filter(([name]) => name !== TOMBSTONE_HEADER);
-  const isTombstone = stored.length < record.headers.length && record.payload.length === 0;
+  const isTombstone = hasTombstoneForm({ headers: Object.fromEntries(record.headers), payload: record.payload });
+  const stored = isTombstone ? record.headers.filter(([name]) => name !== TOMBSTONE_HEADER) : record.headers;
   const extension = isTombstone ? RecordExtension.encode({ nullPayload: true }).finish() : new Uint8Array();
   const headers = stored.map(([name, value]) => [name, encoder.encode(name), encoder.encode(value)] as const);
   atMost("payload", record.payload.length, PAYLOAD_SIZE_MAX);
@@ -213,12 +213,18 @@ function decodeRecord(records: Uint8Array, start: number): [RecordFields, number
     const sizes = at;
     take(6);
     const [name, value] = [text(view.getUint16(sizes, true)), text(view.getUint32(sizes + 2, true))];
-    if (name !== TOMBSTONE_HEADER) headers.push([name, value]);
+    headers.push([name, value]);
   }
   const extension = take(view.getUint32(start + 12, true));
-  if (at === end && hasNullPayload(extension)) headers.push([TOMBSTONE_HEADER, "true"]);
+  const content = { headers: Object.fromEntries(headers), payload: take(end - at) };
+  if (content.payload.length === 0 && hasNullPayload(extension)) {
+    content.headers[TOMBSTONE_HEADER] = "true";
+  } else if (hasTombstoneForm(content)) {
+    // Another client stored this header with an empty value. A copy of the event must not delete its key.
+    Reflect.deleteProperty(content.headers, TOMBSTONE_HEADER);
+  }
   const id = hex(records.subarray(start + 16, start + 32)).replace(/^(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-");
-  return [{ id, key, schema, headers: Object.fromEntries(headers), payload: take(end - at) }, end];
+  return [{ id, key, schema, ...content }, end];
 }
 
 /** As in the Spine, a malformed extension has no effect. */

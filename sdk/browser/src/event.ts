@@ -3,8 +3,13 @@ import { OUTCOMES, outcomeOf, payloadError, type Outcome } from "./outcome.js";
 
 const decoder = new TextDecoder();
 
-/** Marks a tombstone, so a copy with the same headers is one too. It is stored as a null payload. @internal */
+/** @internal */
 export const TOMBSTONE_HEADER = "arqonbus-tombstone";
+
+/** This form is stored as a null payload. In any other event the header is an ordinary one. @internal */
+export function hasTombstoneForm(event: Pick<BusEvent, "headers" | "payload">): boolean {
+  return event.headers[TOMBSTONE_HEADER] === "true" && !isLarge(event) && event.payload.length === 0;
+}
 
 /** The event that caused another one, and the operator that processed it. */
 export interface Cause {
@@ -56,7 +61,7 @@ export class BusEvent {
 
   /** Whether the payload is null, which in a compacted topic deletes the key. An empty payload is a value. */
   get isTombstone(): boolean {
-    return TOMBSTONE_HEADER in this.headers;
+    return hasTombstoneForm(this);
   }
 
   /** How the job ended, if this event is its result. */
@@ -90,7 +95,7 @@ export class BusEvent {
   }
 }
 
-function isLarge(event: BusEvent): boolean {
+function isLarge(event: Pick<BusEvent, "headers">): boolean {
   return "arqonbus-large-payload" in event.headers;
 }
 

@@ -110,8 +110,8 @@ impl NewEvent {
         match tombstone {
             Some(true) if !payload.is_empty() => return Err(error::invalid("payload", "must be empty in a tombstone")),
             Some(true) => event = event.header(TOMBSTONE_HEADER, "true"),
-            Some(false) => event.headers.retain(|(name, _)| name != TOMBSTONE_HEADER),
-            None => {}
+            Some(false) if event.is_tombstone() => event.headers.retain(|(name, _)| name != TOMBSTONE_HEADER),
+            _ => {}
         }
         if let Some(name) = outcome {
             let stated = Outcome::from_name(name).filter(|known| matches!(known, Outcome::Succeeded | Outcome::Failed));

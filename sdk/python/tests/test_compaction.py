@@ -32,3 +32,13 @@ def test_a_reader_that_a_pass_overtakes_misses_no_key(local_bus: LocalBus, bus: 
         bus.publish(table, "new", key="last")
         local_bus.run("topic", "compact", table)
         assert [event.offset for event in events] == [*range(8), 9]
+
+
+def test_only_the_exact_form_is_a_tombstone(bus: BusClient, jobs: str) -> None:
+    bus.configure_queue(jobs, large_payloads=True)
+    sent = [(b"value", "true"), (b"", "false"), (b"", ""), (bytes(1_100_000), "true")]
+    for payload, value in sent:
+        bus.publish(jobs, payload, key="a", headers={"arqonbus-tombstone": value})
+    events = list(bus.consume(jobs, stop_at_end=True))
+    assert [(event.payload, event.headers["arqonbus-tombstone"]) for event in events] == sent
+    assert not any(event.is_tombstone for event in bus.consume(jobs, stop_at_end=True, payload_references=True))
