@@ -80,6 +80,8 @@ enum Command {
     Quotas(quotas::QuotasArgs),
     /// Compare the Python SDK with the Rust SDK and nats-py
     Python(python::PythonArgs),
+    /// Deprecated: runs `backends` on 1, 100 and 1,000 partitions
+    Rounds(compare::RoundsArgs),
 }
 
 impl Command {
@@ -104,6 +106,7 @@ impl Command {
                 compaction::run(args).await.map(|table| if as_json { table.json() } else { table.table() })
             }
             Self::Comparison(comparison) => compare::run(comparison).await,
+            Self::Rounds(args) => compare::run(args.successor()).await,
             Self::Failover(args) => {
                 let as_json = args.json;
                 failover::run(args).await.map(|table| if as_json { table.json() } else { table.table() })

@@ -149,9 +149,12 @@ impl Side {
     ///
     /// # Errors
     /// A server fails to start, or refuses the topic.
-    pub async fn start(system: System, case: Case, dir: &Path, retention_size: u64) -> Result<Self, String> {
-        let payloads =
-            Arc::new(if case.json.is_some() { Payloads::events(1, case.size) } else { Payloads::new(1, case.size) });
+    pub async fn start(system: System, case: Case, dir: &Path, retention_size: u64, seed: u64) -> Result<Self, String> {
+        let payloads = Arc::new(if case.json.is_some() {
+            Payloads::events(seed, case.size)
+        } else {
+            Payloads::new(seed, case.size)
+        });
         let (dir, retention_size) = (dir.to_owned(), retention_size / u64::from(case.partitions));
         let prepare_kafka = |kafka: Kafka, sync: Sync| {
             let (file, mut samples) = (dir.join("payloads"), Vec::new());

@@ -101,7 +101,7 @@ impl Turn {
     async fn measure(&self, dir: &Path, cgroups: &[Cgroup]) -> Result<Vec<Round>, String> {
         let (args, first) = (&self.args, self.cases[0]);
         let retention_size = if first.is_queue() { QUEUE_RETENTION_SIZE } else { (args.memory_mib << 20) / 2 };
-        let side = Side::start(self.system.clone(), first, dir, retention_size).await?;
+        let side = Side::start(self.system.clone(), first, dir, retention_size, self.args.seed).await?;
         let pids = side.pids();
         for (cgroup, pid) in cgroups.iter().zip(&pids) {
             cgroup.add(*pid)?;
