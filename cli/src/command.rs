@@ -196,16 +196,22 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// For a replayed job without effects: refuses the command unless it only reads, or writes only through the SDK, which
-/// checks each write itself.
+/// For a replayed job without effects: refuses the command unless it only reads, or checks each write itself, as the
+/// SDK does.
 fn check_replayed_command() -> Result<(), arqon_sdk::Error> {
     let matches = Cli::command().get_matches();
-    let names = std::iter::successors(matches.subcommand(), |(_, inner)| inner.subcommand()).map(|(name, _)| name);
-    match &names.collect::<Vec<_>>()[..] {
-        ["artifact" | "job" | "log", _]
+    let path = || std::iter::successors(matches.subcommand(), |(_, inner)| inner.subcommand());
+    let has_flag = |flag| path().any(|(_, arguments)| matches!(arguments.try_get_one(flag), Ok(Some(true))));
+    match &path().map(|(name, _)| name).collect::<Vec<_>>()[..] {
+        ["artifact" | "job" | "log" | "schedule", _]
+        | ["apply"]
+        | ["circuit", "apply"]
+        | ["queue", "set"]
         | ["audit" | "completions" | "consume" | "doctor" | "export" | "health" | "token" | "trace"]
         | [_, "backtest" | "budget" | "check" | "describe" | "diff" | "graph" | "history"]
         | [_, "list" | "revoked" | "show" | "status" | "stop"] => Ok(()),
+        _ if has_flag("dry_run") => Ok(()),
+        ["archive", "verify"] if !has_flag("repair") => Ok(()),
         names => JobScope::require_effects(&format!("run `arqon {}`", names.join(" "))),
     }
 }

@@ -29,7 +29,8 @@ pub enum JobScope {
     /// A job of a replay that was started with `--allow-effects`.
     ReplayWithEffects,
     /// A job of another replay, or of a load test. It may store its result, log and artifacts, and stop an operator. Any
-    /// other change to the bus fails with [`Error::Invalid`].
+    /// other change to the bus fails with [`Error::Invalid`]. Creating a topic that exists, or repeating a current
+    /// setting, is no change.
     ReplayWithoutEffects,
 }
 

@@ -6,7 +6,8 @@
 
 pub(crate) mod batch_limit;
 pub(crate) mod connection;
-pub(crate) mod dispatch;
+mod dispatch;
+mod effects;
 pub(crate) mod fetch;
 mod framing;
 mod inbox;

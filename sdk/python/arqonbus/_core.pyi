@@ -29,6 +29,8 @@ class Pending(Generic[_T_co]):
 
         In the main thread, an exception from a signal handler ends the wait within 20 ms.
         """
+    def without_effects(self) -> Pending[_T_co]:
+        """The same operation for a replayed job: it fails if it would change the bus."""
     def start(self, mailbox: Mailbox, number: int) -> Outcome | None:
         """Starts in the background. An outcome that is not ready immediately goes to `mailbox` under `number`."""
 

@@ -5,9 +5,12 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from contextvars import ContextVar
+from typing import TypeVar
 
-from ._core import Event
+from ._core import Event, Pending
 from .errors import Invalid
+
+T = TypeVar("T")
 
 current_replay: ContextVar[tuple[str, str, bool] | None] = ContextVar("arqonbus_replay", default=None)
 """The replay whose job is handled in this context, as in `Replay`."""
@@ -30,9 +33,18 @@ def replay_of(client: object) -> tuple[str, str, bool] | None:
     return getattr(client, "_replay", None) or current_replay.get() or (loop[0] if loop and loop[1]() else None)
 
 
+def has_effects(client: object = None) -> bool:
+    replay = replay_of(client)
+    return _PROCESS_HAS_EFFECTS and (replay is None or replay[2])
+
+
+def guarded(change: Pending[T], client: object) -> Pending[T]:
+    """In a replay without effects, the returned operation succeeds only if the bus is in the wanted state already."""
+    return change if has_effects(client) else change.without_effects()
+
+
 def require_effects(action: str, client: object = None) -> None:
     """Raises `Invalid` in a replay without effects. `action` completes "the job cannot"."""
-    replay = replay_of(client)
-    if not _PROCESS_HAS_EFFECTS or (replay is not None and not replay[2]):
+    if not has_effects(client):
         remedy = "check job.has_effects first, or start the replay with --allow-effects"
         raise Invalid(f"replay allows no effects, so the job cannot {action}; {remedy}", "INVALID", field="replay")

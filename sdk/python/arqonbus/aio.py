@@ -15,7 +15,7 @@ from typing import Any, Generic, Literal, Self, Unpack, overload
 
 from . import _core, arrays, artifacts
 from ._core import Client, Event, NewEvent, Pending, Producer, Receipt, Topic
-from ._effects import loop_replay, require_effects
+from ._effects import guarded, loop_replay, require_effects
 from .artifacts import Content, read_in_thread
 from .client import compaction_of, retention_of
 from .connection import CLOSE_SECONDS, Compression, Connection, Token, connecting, logger
@@ -304,7 +304,6 @@ class AsyncBusClient(
         compaction_lag: Seconds | None = None,
         tombstone_retention: Seconds | None = None,
     ) -> Topic:
-        require_effects("create a topic", self)
         retention_seconds = retention_of(retention, compact)
         compaction = compaction_of(compact, compaction_delay, compaction_lag, tombstone_retention)
         local_seconds = None if local_retention is None else seconds(local_retention)
@@ -312,7 +311,7 @@ class AsyncBusClient(
         pending = self._core.create_topic(
             topic, partitions, replication, retention_seconds, retention_size, attempts_max, exclusive, results, *rest
         )
-        return await outcome(pending)
+        return await outcome(guarded(pending, self))
 
     async def describe_topic(self, topic: str) -> Topic:
         return await outcome(self._core.describe_topic(topic))
@@ -488,9 +487,7 @@ class AsyncBusClient(
         seconds: float | None = None,
         reset: bool = False,
     ) -> Budget:
-        if reset or (runs, joules, seconds) != (None, None, None):
-            require_effects("change a budget", self)
-        return budget_of(await outcome(_core.budget(self._core, topic, runs, joules, seconds, reset)))
+        return budget_of(await outcome(guarded(_core.budget(self._core, topic, runs, joules, seconds, reset), self)))
 
     async def acknowledge_pulses(self, topic: str, *, through: int, reason: str) -> Budget:
         require_effects("acknowledge pulses", self)

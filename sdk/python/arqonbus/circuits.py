@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Literal
 
 from ._admin import Admin
+from ._effects import has_effects
 from .errors import Invalid
 
 if TYPE_CHECKING:
@@ -44,6 +45,10 @@ class Circuits:
             text = manifest
         else:
             file = os.path.abspath(manifest)
+        if not dry_run and not has_effects():
+            plans = self.apply(manifest, dry_run=True)
+            if all(plan["revision_before"] is not None and not plan["changes"] for plan in plans):
+                return plans
         return list(self._admin.run("apply_circuits", file=file, text=text, dry_run=bool(dry_run), refire=bool(refire)))
 
     def list(self) -> builtins.list[dict[str, Any]]:

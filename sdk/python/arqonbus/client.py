@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
 
 from . import _core, arrays, artifacts
 from ._core import Client, Event, NewEvent, Producer, Receipt, Topic
-from ._effects import require_effects
+from ._effects import guarded, require_effects
 from .artifacts import Content, read_blocking
 from .connection import CLOSE_SECONDS, Compression, Connection, Token, connecting, logger, target_of
 from .consumer import Consumer, GroupConsumer, OnChange
@@ -162,14 +162,14 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         week. It is an error if the topic exists without compaction. A pass runs at least every `compaction_delay` (a
         day), skips events newer than `compaction_lag` (0), and keeps tombstones for `tombstone_retention` (a day).
         """
-        require_effects("create a topic", self)
         retention_seconds = retention_of(retention, compact)
         compaction = compaction_of(compact, compaction_delay, compaction_lag, tombstone_retention)
         local_seconds = None if local_retention is None else seconds(local_retention)
         rest = local_seconds, local_retention_size, keep_key_order, compression, partitioner, compaction
-        return self._core.create_topic(
+        pending = self._core.create_topic(
             topic, partitions, replication, retention_seconds, retention_size, attempts_max, exclusive, results, *rest
-        ).wait()
+        )
+        return guarded(pending, self).wait()
 
     def describe_topic(self, topic: str) -> Topic:
         return self._core.describe_topic(topic).wait()
@@ -425,9 +425,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
 
         `reset` forgets what was spent. Any change requires the `admin` permission on the topic.
         """
-        if reset or (runs, joules, seconds) != (None, None, None):
-            require_effects("change a budget", self)
-        return budget_of(_core.budget(self._core, topic, runs, joules, seconds, reset).wait())
+        return budget_of(guarded(_core.budget(self._core, topic, runs, joules, seconds, reset), self).wait())
 
     def acknowledge_pulses(self, topic: str, *, through: int, reason: str) -> Budget:
         """States that you have checked that the hardware is off, which closes the open pulses up to the id `through`.

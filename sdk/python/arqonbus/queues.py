@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, TypedDict, Unpack
 
 from . import _core
-from ._effects import require_effects
+from ._effects import guarded
 from .connection import Connection
 from .dispatcher import outcome
 from .errors import Invalid
@@ -102,8 +102,8 @@ class QueueMixin:
 
     def configure_queue(self, topic: str, **change: Unpack[QueueChange]) -> QueueSettings:
         """Changes the given settings (see `QueueChange`) and returns all. Requires `admin` on the topic, and a node."""
-        require_effects("change a queue", self)
-        return _settings_of(_core.configure_queue(self._connection.core, topic, _plain(change)).wait())
+        pending = _core.configure_queue(self._connection.core, topic, _plain(change))
+        return _settings_of(guarded(pending, self).wait())
 
     def resolve_payload(self, event: _core.Event) -> _core.Event:
         """Loads a large payload that was read with `payload_references=True`. Other events are returned unchanged."""
@@ -119,8 +119,8 @@ class AsyncQueueMixin:
         return _settings_of(await outcome(_core.queue_settings(self._connection.core, topic)))
 
     async def configure_queue(self, topic: str, **change: Unpack[QueueChange]) -> QueueSettings:
-        require_effects("change a queue", self)
-        return _settings_of(await outcome(_core.configure_queue(self._connection.core, topic, _plain(change))))
+        pending = _core.configure_queue(self._connection.core, topic, _plain(change))
+        return _settings_of(await outcome(guarded(pending, self)))
 
     async def resolve_payload(self, event: _core.Event) -> _core.Event:
         return await outcome(_core.resolve_payload(self._connection.core, event))

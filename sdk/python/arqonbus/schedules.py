@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from typing import Any, Literal, Unpack
 
 from . import _core
-from ._effects import require_effects
+from ._effects import guarded
 from .connection import Connection
 from .dispatcher import outcome
 from .event import JobOptions, Payload, new_event
@@ -68,9 +68,9 @@ class ScheduleMixin:
 
         The options may be `schema`, `headers`, `priority`, `ttl`, `hardware_profile`, `needs` and `fairness_key`.
         """
-        require_effects("change a schedule", self)
         core, job = self._connection.core, new_event(payload, **options)
-        return _schedule_of(_core.set_schedule(core, name, topic, job, cron, zone, overlap, catch_up).wait())
+        pending = _core.set_schedule(core, name, topic, job, cron, zone, overlap, catch_up)
+        return _schedule_of(guarded(pending, self).wait())
 
     def schedules(self) -> list[Schedule]:
         """Lists the schedules of the topics on which the token has a permission."""
@@ -78,17 +78,17 @@ class ScheduleMixin:
 
     def pause_schedule(self, name: str) -> Schedule:
         """Pauses a schedule. The firings that it misses are never made up."""
-        require_effects("change a schedule", self)
-        return _schedule_of(_core.pause_schedule(self._connection.core, name, True).wait())
+        pending = _core.pause_schedule(self._connection.core, name, True)
+        return _schedule_of(guarded(pending, self).wait())
 
     def resume_schedule(self, name: str) -> Schedule:
-        require_effects("change a schedule", self)
-        return _schedule_of(_core.pause_schedule(self._connection.core, name, False).wait())
+        pending = _core.pause_schedule(self._connection.core, name, False)
+        return _schedule_of(guarded(pending, self).wait())
 
     def delete_schedule(self, name: str) -> None:
         """Deletes a schedule. The jobs that it has submitted still run."""
-        require_effects("change a schedule", self)
-        _core.delete_schedule(self._connection.core, name).wait()
+        pending = _core.delete_schedule(self._connection.core, name)
+        guarded(pending, self).wait()
 
 
 class AsyncScheduleMixin:
@@ -108,21 +108,21 @@ class AsyncScheduleMixin:
         catch_up: CatchUp = "latest",
         **options: Unpack[JobOptions],
     ) -> Schedule:
-        require_effects("change a schedule", self)
         core, job = self._connection.core, new_event(payload, **options)
-        return _schedule_of(await outcome(_core.set_schedule(core, name, topic, job, cron, zone, overlap, catch_up)))
+        pending = _core.set_schedule(core, name, topic, job, cron, zone, overlap, catch_up)
+        return _schedule_of(await outcome(guarded(pending, self)))
 
     async def schedules(self) -> list[Schedule]:
         return [_schedule_of(fields) for fields in await outcome(_core.schedules(self._connection.core))]
 
     async def pause_schedule(self, name: str) -> Schedule:
-        require_effects("change a schedule", self)
-        return _schedule_of(await outcome(_core.pause_schedule(self._connection.core, name, True)))
+        pending = _core.pause_schedule(self._connection.core, name, True)
+        return _schedule_of(await outcome(guarded(pending, self)))
 
     async def resume_schedule(self, name: str) -> Schedule:
-        require_effects("change a schedule", self)
-        return _schedule_of(await outcome(_core.pause_schedule(self._connection.core, name, False)))
+        pending = _core.pause_schedule(self._connection.core, name, False)
+        return _schedule_of(await outcome(guarded(pending, self)))
 
     async def delete_schedule(self, name: str) -> None:
-        require_effects("change a schedule", self)
-        await outcome(_core.delete_schedule(self._connection.core, name))
+        pending = _core.delete_schedule(self._connection.core, name)
+        await outcome(guarded(pending, self))

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_sdk::Error;
+use arqon_sdk::{Error, JobScope};
 use futures_util::{
     FutureExt,
     future::{BoxFuture, Either, select},
@@ -86,6 +86,11 @@ impl Pending {
             Some(Err(failed)) => Err(error::exception_for(py, &failed)),
             None => Err(error::timed_out(py, timeout.unwrap_or_default())),
         }
+    }
+
+    fn without_effects(&self) -> PyResult<Self> {
+        let work = JobScope::ReplayWithoutEffects.run(self.take()?);
+        Ok(Self { work: Mutex::new(Some(ProcessLocal::new(work.boxed()))) })
     }
 
     fn start(&self, mailbox: &Mailbox, number: u64) -> PyResult<Option<Outcome>> {

@@ -89,6 +89,36 @@ def test_a_handler_cannot_write(bus: BusClient, jobs: str, topic: str, serve: Se
     assert len(list(bus.list_jobs(jobs))) == 1
 
 
+def test_a_handler_may_declare_what_exists(bus: BusClient, jobs: str, topic: str, serve: Serve) -> None:
+    rig = bus.create_topic(f"rig-{jobs}", exclusive=True).name
+    name = jobs.removesuffix(".jobs")
+
+    def declarations(client: BusClient, n: int) -> list[Callable[[], Any]]:
+        edge = {"name": "all", "from": topic, "to": jobs, "when": f"data.n == {n}"}
+        circuit = {"apiVersion": "arqonbus/v1", "kind": "Circuit", "metadata": {"name": name}, "spec": {"edges": [edge]}}
+        return [
+            lambda: client.create_topic(f"plain{n}-{topic}").name,
+            lambda: client.create_topic(f"table{n}-{topic}", compact=True).name,
+            lambda: client.configure_queue(jobs, concurrency=n, rate=None),
+            lambda: client.set_schedule(name, jobs, {"n": n}, cron="0 0 29 2 *").cron,
+            lambda: (client.pause_schedule if n == 1 else client.resume_schedule)(name).paused,
+            lambda: client.budget(rig, runs=n),
+            lambda: client.circuits.apply(circuit)[0]["revision"],
+        ]
+
+    def handler(own: BusClient, _: object) -> object:
+        for change in declarations(own, 2):
+            with pytest.raises(Invalid, match="allows no effects"):
+                change()
+        assert [declare() for declare in declarations(own, 1)] == live
+        return {}
+
+    live = [declare() for declare in declarations(bus, 1)]
+    bus.submit(jobs, {})
+    serve("2", handler)
+    assert results_of(bus, replay(bus, jobs)) == [{}]
+
+
 def test_an_async_handler_cannot_write(local_bus: LocalBus, bus: BusClient, jobs: str, topic: str) -> None:
     async def handler(own: AsyncBusClient, job: AsyncJobMessage) -> dict[str, Any]:
         for write in writes(own, jobs, topic):
@@ -153,8 +183,14 @@ def test_a_command_cannot_write(local_bus: LocalBus, bus: BusClient, jobs: str, 
     job = "/".join(map(str, bus.submit(jobs, {}).location))
     arqon = shlex.quote(find_program())
     refused = [f"publish {jobs}", f"topic delete {topic}", f"job cancel {job}", f"queue budget {jobs} --reset"]
+    manifest = "{{apiVersion: arqonbus/v1, kind: Topic, metadata: {{name: {}}}, spec: {{}}}}"
+    (tmp_path / "old.yaml").write_text(manifest.format(topic))
+    (tmp_path / "new.yaml").write_text(manifest.format(f"new-{topic}"))
+    refused += [f"queue set {jobs} --fair", f"apply -f {tmp_path}/new.yaml"]
+    unchanged = [f"queue set {jobs} --no-fair", f"apply -f {tmp_path}/old.yaml", f"apply -f {tmp_path} --dry-run"]
     steps = [f"{arqon} {command} 2>&1 | grep -q 'allows no effects'" for command in refused]
     steps += [f"{arqon} {command} >&2" for command in (f"job show {job}", f"artifact put {jobs} {tmp_path}/file")]
+    steps += [f"{arqon} {command} >&2" for command in unchanged]
     name = bus.replays.start(jobs, f"{jobs}@2")
     work = f"work {jobs} --group g --operator {jobs}@2 --replays only --replay-safe --pass-token --limit 1 --exec"
     local_bus.run(*work.split(), " && ".join([*steps, "echo 1 || echo 0"]), timeout=WAIT)

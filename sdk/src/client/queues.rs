@@ -11,9 +11,8 @@ use super::Client;
 use crate::{
     error::{Error, invalid_name},
     event::Event,
-    job_scope::JobScope,
     jobs::{dead_letters::DeadLetters, format::require_feature},
-    transport::{dispatch::effect_of, router::Target},
+    transport::router::Target,
 };
 
 impl Client {
@@ -181,7 +180,9 @@ impl Client {
     /// Sends an idempotent admin request to any node, which forwards it to the leaders.
     async fn admin_request(&self, topic: &str, request: Body) -> Result<Body, Error> {
         arqon_proto::check_topic(topic).map_err(invalid_name)?;
-        effect_of(&request).map_or(Ok(()), JobScope::require_effects)?;
+        if let Some(response) = self.router().check_effects(&request).await? {
+            return Ok(response);
+        }
         let what = format!("manage queue {topic}");
         Ok(self.router().request(&Target::Any, &request, &[], 0, &what).await?.0)
     }

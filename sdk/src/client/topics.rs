@@ -6,7 +6,6 @@ use wire::frame::Body;
 use super::Client;
 use crate::{
     error::{Error, invalid_name},
-    job_scope::JobScope,
     topic::{CompactedTopicOptions, QueueOptions, TopicOptions},
     transport::router::Target,
 };
@@ -77,22 +76,25 @@ impl Client {
     ) -> Result<wire::TopicDescription, Error> {
         arqon_proto::check_topic(topic).map_err(invalid_name)?;
         options.check()?;
-        JobScope::require_effects("create a topic")?;
         let (exclusive, results_topic) = (queue.exclusive, queue.results_topic.unwrap_or_default());
         let config = wire::TopicConfig { exclusive, results_topic, compaction, ..options.config(topic) };
         let create = Body::CreateTopic(wire::CreateTopic { config: Some(config) });
         let what = format!("create topic {topic}");
-        match self.router().request(&Target::Any, &create, &[], 0, &what).await? {
+        let response = match self.router().check_effects(&create).await? {
+            Some(existing) => existing,
+            None => self.router().request(&Target::Any, &create, &[], 0, &what).await?.0,
+        };
+        match response {
             // A node of an earlier version ignores the setting.
-            (Body::TopicDescription(created), _) if exclusive && !created.exclusive => {
+            Body::TopicDescription(created) if exclusive && !created.exclusive => {
                 let message = format!("{topic} exists and is not exclusive; delete it, or use another name");
                 Err(Error::server(wire::ErrorCode::AlreadyExists, message))
             }
-            (Body::TopicDescription(created), _) if compaction.is_some() && created.compaction.is_none() => {
+            Body::TopicDescription(created) if compaction.is_some() && created.compaction.is_none() => {
                 let message = format!("{topic} exists and is not compacted; delete it, or use another name");
                 Err(Error::server(wire::ErrorCode::AlreadyExists, message))
             }
-            (Body::TopicDescription(created), _) => {
+            Body::TopicDescription(created) => {
                 self.router().forget_topic(topic);
                 Ok(created)
             }

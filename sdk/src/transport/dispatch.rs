@@ -10,30 +10,18 @@ use super::{
     lease_request::PendingLeaseRequest,
     router::{Router, Target},
 };
-use crate::{error::Error, job_scope::JobScope, limits::STOP_WAIT_MS};
+use crate::{error::Error, limits::STOP_WAIT_MS};
 
 /// How long a node scans for one page of jobs or logs.
 const SCAN_WAIT_MS: u32 = 1_000;
-
-/// What the request changes, if a replayed job may not send it.
-pub(crate) fn effect_of(request: &Body) -> Option<&'static str> {
-    match request {
-        Body::CancelJob(_) => Some("cancel a job"),
-        Body::CreateTopic(_) => Some("create a topic"),
-        Body::PauseQueue(_) | Body::ConfigureQueue(_) => Some("change a queue"),
-        Body::HandleDeadLetters(_) => Some("retry or drop dead letters"),
-        Body::ChangeSchedule(_) => Some("change a schedule"),
-        Body::ChangeBudget(request) if request.change.is_some() => Some("change a budget"),
-        Body::AcknowledgePulses(_) => Some("acknowledge pulses"),
-        _ => None,
-    }
-}
 
 impl Router {
     /// Sends any request except `Produce` to the server that must answer it, with retries. Produce requests must stay in
     /// order, so they go through a producer or a lane.
     pub(crate) async fn dispatch(self: &Arc<Self>, mut body: Body, payload: &[Bytes]) -> Result<(Body, Bytes), Error> {
-        effect_of(&body).map_or(Ok(()), JobScope::require_effects)?;
+        if let Some(response) = self.check_effects(&body).await? {
+            return Ok((response, Bytes::new()));
+        }
         let leader = |topic: &str, partition| Target::Leader { topic: topic.to_owned(), partition };
         let replica = |topic: &str, partition| Target::Replica { topic: topic.to_owned(), partition };
         let (target, wait_ms, what) = match body {

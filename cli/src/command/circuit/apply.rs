@@ -38,6 +38,9 @@ pub async fn apply(args: ApplyArgs) -> Result<(), Failure> {
     }
     let mut control = args.connect.control().await?;
     let plans = files.plans(&mut control).await?;
+    if !args.dry_run && !plans.iter().all(|plan| plan.is_empty()) {
+        arqon_sdk::JobScope::require_effects("change a circuit")?;
+    }
     let refire = Refire { is_allowed: args.refire || args.dry_run, progress: &warn };
     refire.check_plans(&mut control, &plans).await?;
     for plan in plans {

@@ -120,6 +120,9 @@ impl Plan {
     /// # Errors
     /// A step fails. The error says how many were applied.
     pub async fn execute(&self, request: Request<'_>) -> Result<Vec<String>, Error> {
+        if !self.steps.is_empty() {
+            arqon_sdk::JobScope::require_effects("apply changes")?;
+        }
         let mut control = request.connector.control().await?;
         let mut remaining = VecDeque::from(self.steps.clone());
         let mut warnings = Vec::new();
