@@ -230,6 +230,14 @@ impl Consumer {
         self
     }
 
+    /// Returns an event with an empty payload and an [`Event::payload_reference`], instead of an error, if the token may
+    /// not read its large payload. Other large payloads are still loaded.
+    #[must_use]
+    pub fn with_references_if_denied(self) -> Self {
+        self.loader.iter().for_each(|loader| loader.pass_denied());
+        self
+    }
+
     /// Returns the next event, or `None` at the end (only with `stop_at_end`). Cancel-safe: dropping the future loses
     /// no event.
     ///

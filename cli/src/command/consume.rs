@@ -165,6 +165,8 @@ async fn open(
         None => client.consumer(&args.topic, options).await,
     };
     let consumer = opened.map_err(|error| with_advice(Stopped::Input(error), args))?;
+    // Only a JSON document can show that a payload is missing.
+    let consumer = if args.json { consumer.with_references_if_denied() } else { consumer };
     Ok(if args.payload_references { consumer.with_payload_references() } else { consumer })
 }
 

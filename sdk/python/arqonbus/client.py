@@ -270,6 +270,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         called when the partition assignment changes.
 
         Large payloads are loaded. With `payload_references` they stay empty until you call `resolve_payload`.
+        If the token may not read one, its event is returned, and raises an error when its payload is read.
         """
         if group is not None:
             require_effects("join a consumer group", self)

@@ -237,7 +237,7 @@ impl Client {
                 From::Start(from) => client.consumer(&topic, ConsumerOptions { from, ..options }).await,
                 From::Position(position) => client.consumer_from(&position, options).await,
             };
-            Ok(Consumer::new(if references { opened?.with_payload_references() } else { opened? }))
+            Ok(Consumer::new(opened?, references))
         }))
     }
 
@@ -259,7 +259,7 @@ impl Client {
         }
         Ok(Pending::new(async move {
             let opened = client.group_consumer(&topic, &group, options).await?;
-            Ok(GroupConsumer::new(if references { opened.with_payload_references() } else { opened }))
+            Ok(GroupConsumer::new(opened, references))
         }))
     }
 

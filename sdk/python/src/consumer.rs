@@ -19,6 +19,8 @@ use crate::{
 pub struct Consumer(ProcessLocal<Arc<Shared>>);
 
 struct Shared {
+    /// Whether large payloads are left unloaded.
+    references: bool,
     reading: PreemptibleLock<Reading>,
     saved_position: Arc<SavedPosition>,
 }
@@ -39,14 +41,16 @@ struct Reading {
 }
 
 impl Consumer {
-    pub fn new(consumer: arqon_sdk::Consumer) -> Self {
+    pub fn new(consumer: arqon_sdk::Consumer, references: bool) -> Self {
+        let consumer =
+            if references { consumer.with_payload_references() } else { consumer.with_references_if_denied() };
         let saved_position = Arc::default();
         let reading = PreemptibleLock::new(Reading {
             consumer: Some(consumer),
             next: None,
             saved_position: Arc::clone(&saved_position),
         });
-        Self(ProcessLocal::new(Arc::new(Shared { reading, saved_position })))
+        Self(ProcessLocal::new(Arc::new(Shared { references, reading, saved_position })))
     }
 }
 
@@ -67,7 +71,7 @@ impl Consumer {
         if next.is_some() {
             *locked(&shared.saved_position) = None;
         }
-        Ok(next.map(Event::from))
+        Ok(next.map(|event| Event::consumed(event, shared.references)))
     }
 
     #[pyo3(signature = (timeout = None))]

@@ -49,3 +49,7 @@ pub fn timed_out(py: Python<'_>, seconds: f64) -> PyErr {
 pub fn closed(py: Python<'_>) -> PyErr {
     exception_for(py, &Error::Closed)
 }
+
+pub fn denied(py: Python<'_>, message: &str) -> PyErr {
+    exception(py, message, "AUTHORIZATION_DENIED", false, "", None)
+}

@@ -192,7 +192,7 @@ impl NewEvent {
             headers: new.headers.into_iter().collect(),
             ..Default::default()
         };
-        Event::new(&event.encode_to_vec())
+        Event::new(&event.encode_to_vec(), false)
     }
 }
 
@@ -202,9 +202,31 @@ pub struct Event {
     event: arqon_sdk::Event,
     /// Created on first access.
     payload: PyOnceLock<Py<PyBytes>>,
+    /// Whether the payload is large and the token may not read it.
+    is_denied: bool,
 }
 
 impl Event {
+    /// An event from a reader. Unless it was asked for `references`, it returns one only if access is denied.
+    pub fn consumed(event: arqon_sdk::Event, references: bool) -> Self {
+        let is_denied = !references && event.payload_reference().is_some();
+        Self { is_denied, ..event.into() }
+    }
+
+    fn readable_payload(&self, py: Python<'_>) -> PyResult<&[u8]> {
+        let arqon_sdk::Event { topic, partition, offset, payload, .. } = &self.event;
+        if self.is_denied
+            && let Some(artifact) = self.event.payload_reference()
+        {
+            let message = format!(
+                "the token may not read the large payload of {topic}/{partition}/{offset}; it needs read access to the \
+                 topic of {artifact}"
+            );
+            return Err(error::denied(py, &message));
+        }
+        Ok(payload)
+    }
+
     pub fn inner(&self) -> &arqon_sdk::Event {
         &self.event
     }
@@ -212,7 +234,7 @@ impl Event {
 
 impl From<arqon_sdk::Event> for Event {
     fn from(event: arqon_sdk::Event) -> Self {
-        Self { event, payload: PyOnceLock::new() }
+        Self { event, payload: PyOnceLock::new(), is_denied: false }
     }
 }
 
@@ -220,10 +242,11 @@ impl From<arqon_sdk::Event> for Event {
 impl Event {
     /// For `pickle`, with `__getnewargs__`.
     #[new]
-    fn new(encoded: &[u8]) -> PyResult<Self> {
+    #[pyo3(signature = (encoded, is_denied = false))]
+    fn new(encoded: &[u8], is_denied: bool) -> PyResult<Self> {
         let invalid = || error::invalid("event", "cannot be decoded");
         let event = wire::Event::decode(encoded).map_err(|_| invalid())?;
-        Ok(Self::from(arqon_sdk::Event {
+        let event = arqon_sdk::Event {
             id: event.id[..].try_into().map_err(|_| invalid())?,
             r#type: event.r#type(),
             topic: event.topic.into(),
@@ -239,11 +262,12 @@ impl Event {
             cause: event.cause.map(Box::new),
             partition: event.partition,
             offset: event.offset,
-        }))
+        };
+        Ok(Self { is_denied, ..event.into() })
     }
 
-    fn __getnewargs__(&self) -> (Vec<u8>,) {
-        (wire::Event::from(self.event.clone()).encode_to_vec(),)
+    fn __getnewargs__(&self) -> (Vec<u8>, bool) {
+        (wire::Event::from(self.event.clone()).encode_to_vec(), self.is_denied)
     }
 
     #[getter]
@@ -282,8 +306,9 @@ impl Event {
     }
 
     #[getter]
-    fn payload(&self, py: Python<'_>) -> Py<PyBytes> {
-        self.payload.get_or_init(py, || PyBytes::new(py, &self.event.payload).unbind()).clone_ref(py)
+    fn payload(&self, py: Python<'_>) -> PyResult<Py<PyBytes>> {
+        let payload = self.readable_payload(py)?;
+        Ok(self.payload.get_or_init(py, || PyBytes::new(py, payload).unbind()).clone_ref(py))
     }
 
     #[getter]
@@ -374,7 +399,7 @@ impl Event {
     }
 
     fn text(&self, py: Python<'_>) -> PyResult<&str> {
-        let payload = &self.event.payload;
+        let payload = self.readable_payload(py)?;
         std::str::from_utf8(payload).map_err(|invalid| PyUnicodeDecodeError::new_err_from_utf8(py, payload, invalid))
     }
 
@@ -382,12 +407,12 @@ impl Event {
     fn json(&self, py: Python<'_>, kind: Option<&Bound<'_, PyAny>>) -> PyResult<Py<PyAny>> {
         static DECODE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
         call_python(|| {
-            DECODE.import(py, "arqonbus.typed", "decode")?.call1((self.payload(py), kind)).map(Bound::unbind)
+            DECODE.import(py, "arqonbus.typed", "decode")?.call1((self.payload(py)?, kind)).map(Bound::unbind)
         })
     }
 
     fn array<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        call_python(|| py.import("arqonbus.arrays")?.call_method1("decode", (self.payload(py), self.headers())))
+        call_python(|| py.import("arqonbus.arrays")?.call_method1("decode", (self.payload(py)?, self.headers())))
     }
 
     fn __repr__(&self) -> String {

@@ -79,14 +79,15 @@ pub fn pause_queue(client: &Client, topic: String, group: Option<String>, paused
 pub fn dead_letters(client: &Client, topic: String, limit: Option<usize>, references: bool) -> PyResult<Pending> {
     let client = client.inner()?.clone();
     Ok(Pending::new(async move {
-        let (mut letters, mut read) = (client.dead_letters(&topic).await?, Vec::new());
+        let mut letters = client.dead_letters(&topic).await?.with_references_if_denied();
+        let mut read = Vec::new();
         if references {
             letters = letters.with_payload_references();
         }
         while limit.is_none_or(|limit| read.len() < limit)
             && let Some(dead_letter) = letters.next().await?
         {
-            read.push(Event::from(dead_letter));
+            read.push(Event::consumed(dead_letter, references));
         }
         Ok(read)
     }))

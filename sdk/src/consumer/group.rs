@@ -297,6 +297,13 @@ impl GroupConsumer {
         self
     }
 
+    /// Like [`Consumer::with_references_if_denied`].
+    #[must_use]
+    pub fn with_references_if_denied(self) -> Self {
+        self.reader.loader.pass_denied();
+        self
+    }
+
     /// Returns the next event or assignment change. Cancel-safe: dropping the future loses no event. With auto-commit,
     /// this call marks the previous event as processed; otherwise use [`Self::commit`].
     ///

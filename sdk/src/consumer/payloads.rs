@@ -24,17 +24,23 @@ pub(crate) struct PayloadLoader {
     router: Arc<Router>,
     resolve: ResolvePayload,
     is_enabled: AtomicBool,
+    /// Whether an event is returned with its reference if the token may not read its payload.
+    passes_denied: AtomicBool,
     /// Locked from the start of a download until its event is returned, which bounds memory to one payload.
     memory: Arc<Mutex<()>>,
 }
 
 impl PayloadLoader {
     pub(crate) fn new(router: Arc<Router>, resolve: ResolvePayload) -> Arc<Self> {
-        Arc::new(Self { router, resolve, is_enabled: true.into(), memory: Arc::default() })
+        Arc::new(Self { router, resolve, is_enabled: true.into(), passes_denied: false.into(), memory: Arc::default() })
     }
 
     pub(crate) fn disable(&self) {
         self.is_enabled.store(false, Ordering::Relaxed);
+    }
+
+    pub(crate) fn pass_denied(&self) {
+        self.passes_denied.store(true, Ordering::Relaxed);
     }
 
     async fn download(self: Arc<Self>, event: Event, retries: bool) -> Result<(Event, OwnedMutexGuard<()>), Error> {
@@ -43,6 +49,10 @@ impl PayloadLoader {
             match (self.resolve)(self.router.clone(), event.clone()).await {
                 Err(error) if retries && error.is_transient() => {
                     tracing::warn!(topic = &*event.topic, %error, "cannot load a large payload; retrying");
+                }
+                Err(error) if error.is_denied() && self.passes_denied.load(Ordering::Relaxed) => {
+                    tracing::warn!(topic = &*event.topic, %error, "cannot load a large payload; returning its reference");
+                    return Ok((event, permit));
                 }
                 loaded => return Ok((loaded?, permit)),
             }

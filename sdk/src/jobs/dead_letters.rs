@@ -43,6 +43,13 @@ impl DeadLetters {
         self
     }
 
+    /// Like [`crate::Consumer::with_references_if_denied`].
+    #[must_use]
+    pub fn with_references_if_denied(self) -> Self {
+        self.loader.pass_denied();
+        self
+    }
+
     /// The total number of open dead letters, including those already read.
     #[must_use]
     pub fn count(&self) -> u64 {

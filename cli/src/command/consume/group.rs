@@ -21,6 +21,7 @@ pub(super) async fn consume(args: &ConsumeArgs, group: &str, signals: &mut StopS
         let options = GroupOptions { from: from.unwrap_or(From::Earliest), name: name.clone(), ..Default::default() };
         let client = args.connect.client().await?;
         let consumer = client.group_consumer(&args.topic, group, options).await?;
+        let consumer = if args.json { consumer.with_references_if_denied() } else { consumer };
         Ok(if args.payload_references { consumer.with_payload_references() } else { consumer })
     };
     let mut consumer = tokio::select! {
