@@ -92,3 +92,27 @@ test("a payload that JSON cannot represent is rejected", () => {
   assert.deepEqual(encodePayload({}), encodePayload("{}"));
   assert.deepEqual(encodePayload(new Uint16Array([258])), new Uint8Array([2, 1]));
 });
+
+test("only the exact form is a tombstone", () => {
+  const sent = [
+    { value: "true", size: 0, isTombstone: true },
+    { value: "true", size: 1, isTombstone: false },
+    { value: "false", size: 0, isTombstone: false },
+  ];
+  const records = sent.map(({ value, size }) =>
+    encodeRecord({
+      type: 0,
+      schema: "",
+      key: new Uint8Array(1),
+      headers: [["arqonbus-tombstone", value]],
+      payload: new Uint8Array(size),
+    }),
+  );
+  const [batch] = decodeBatches(encodeBatch(records, { id: new Uint8Array(16), epoch: 1, sequence: 0 }), "t", 0);
+  const read = batch.events().map(({ headers, payload, isTombstone }) => ({
+    value: headers["arqonbus-tombstone"],
+    size: payload.length,
+    isTombstone,
+  }));
+  assert.deepEqual(read, sent);
+});

@@ -350,10 +350,12 @@ class Event:
         """Whether the payload is null, which in a compacted topic deletes the key. An empty payload is a value."""
     def text(self) -> str: ...
     @overload
-    def json(self, kind: None = None, /) -> Any: ...
+    def json(self, kind: None = None, /, *, raw: bool = False) -> Any: ...
     @overload
-    def json(self, kind: type[_T], /) -> _T:
+    def json(self, kind: type[_T], /, *, raw: bool = False) -> _T:
         """Parses the payload; with `kind`, into that type, such as a dataclass or a list of them.
+
+        With `raw`, an object such as `{"$bytes": "AP8="}` stays a dict.
 
         Raises `Invalid`, naming the field, if the payload does not match the type.
         """

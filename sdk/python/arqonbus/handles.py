@@ -58,6 +58,10 @@ class JobState:
     wait_message: str | None
     """The same as a sentence."""
 
+    def __hash__(self) -> int:
+        # The generated hash would fail on the lists.
+        return hash((self.state, self.job_id, self.due_ms, self.attempt, self.worker))
+
     def __repr__(self) -> str:
         wait = f", wait_message={self.wait_message!r}" if self.wait_message else ""
         return f"JobState({self.state!r}, attempt={self.attempt}, reasons={self.reasons}{wait})"

@@ -13,7 +13,7 @@ from contextvars import ContextVar
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar, Unpack, cast, overload
 
-from . import _core, typed, values
+from . import _core, arrays, compat, typed, values
 from .connection import logger
 from .errors import EXCEPTION_HEADER, TRACEBACK_HEADER, BusError, Invalid, LeaseLost
 from .event import EventOptions, JobOptions, Payload, Seconds, new_event, result_event, seconds
@@ -93,12 +93,8 @@ def read(event: _core.Event, schema: str, is_exclusive: bool = False) -> dict[st
     try:
         content = event.payload
         encoding = "utf-8" if content[:2] == b'{"' else json.detect_encoding(content)
-        decoder = DECODER
-        if values.has_tags(content):
-            decoder = json.JSONDecoder(
-                parse_constant=_reject_constant, object_hook=_finite if is_exclusive else values.untagged
-            )
-        payload = decoder.decode(content.decode(encoding, "surrogatepass"))
+        text = content.decode(encoding, "surrogatepass")
+        payload = _with_tags(text, is_exclusive) if values.has_tags(content) else DECODER.decode(text)
     except (ValueError, RecursionError) as problem:
         reason = f"JSON: {problem}"
     else:
@@ -108,6 +104,13 @@ def read(event: _core.Event, schema: str, is_exclusive: bool = False) -> dict[st
     if "arqonbus-dtype" in event.headers:
         return {"array": event.array()}
     raise ValueError(f"the job's payload is not {reason}")
+
+
+def _with_tags(text: str, is_exclusive: bool) -> Any:
+    payload = json.loads(text, parse_constant=_reject_constant, object_hook=_finite if is_exclusive else values.untagged)
+    # The SDK writes no whole payload with these tags, so the object is the submitter's own.
+    is_own = isinstance(payload, bytes | float) or arrays.is_array(payload)
+    return DECODER.decode(text) if is_own or compat.IS_0_3 else payload
 
 
 def _reject_constant(name: str) -> None:
@@ -290,7 +293,7 @@ class Execution:
     def _result(self, returned: object) -> _core.NewEvent:
         if self.rejection:
             return self._failure(self.rejection)
-        if returned is None and (self._has_published or self.job.is_lost):
+        if returned is None and (self._has_published or self.job.is_lost or compat.IS_0_3):
             return self._failure("the handler returned nothing and published no result")
         try:
             if isinstance(returned, _core.NewEvent):
@@ -397,12 +400,14 @@ class MessageBase(Reporting):
         return message
 
     @overload
-    def json(self, /) -> Any: ...
+    def json(self, /, *, raw: bool = False) -> Any: ...
     @overload
-    def json(self, kind: type[T], /) -> T: ...
+    def json(self, kind: type[T], /, *, raw: bool = False) -> T: ...
 
-    def json(self, kind: Any = None, /) -> Any:
+    def json(self, kind: Any = None, /, *, raw: bool = False) -> Any:
         """Returns the payload; with `kind`, as that type, such as a dataclass. See `Event.json`."""
+        if raw:
+            return self.event.json(kind, raw=True)
         return self.payload if kind is None else typed.decode(values.dumps(self.payload, form="exact"), kind)
 
     def _recorded(self, name: str) -> OfflineJob:

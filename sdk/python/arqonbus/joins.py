@@ -59,15 +59,15 @@ class JoinedJob(Generic[Handle]):
     """`JobFailed` or `NoResult`, unless the job succeeded."""
 
     @overload
-    def json(self, /) -> Any: ...
+    def json(self, /, *, raw: bool = False) -> Any: ...
     @overload
-    def json(self, kind: type[T], /) -> T: ...
+    def json(self, kind: type[T], /, *, raw: bool = False) -> T: ...
 
-    def json(self, kind: Any = None, /) -> Any:
+    def json(self, kind: Any = None, /, *, raw: bool = False) -> Any:
         """Returns the result parsed as JSON, or into the type `kind`. Raises the job's error if it has one."""
         if self.error is not None:
             raise self.error
-        return None if self.result is None else self.result.json(kind)
+        return None if self.result is None else self.result.json(kind, raw=raw)
 
 
 def _joined_job(handle: Handle, ended: _core.Event | str | None) -> JoinedJob[Handle]:

@@ -385,7 +385,7 @@ class SweepBase(ABC):
         await self._wait(lambda: known(index) is not None)
         return known(index)
 
-    async def _rows(self, read: Callable[[_core.Event], Any] = values.value_of) -> list[dict[str, Any]]:
+    async def _rows(self, read: Callable[[_core.Event], Any] = values.cell_of) -> list[dict[str, Any]]:
         await self._wait(lambda: False)
         points = [point for point in self._points if point is not None]
         if len(self.operator_versions) > 1:

@@ -31,17 +31,17 @@ class SweepPoint:
         return None if self.result is None else self.result.operator_version
 
     @overload
-    def json(self, /) -> Any: ...
+    def json(self, /, *, raw: bool = False) -> Any: ...
     @overload
-    def json(self, kind: type[T], /) -> T: ...
+    def json(self, kind: type[T], /, *, raw: bool = False) -> T: ...
 
-    def json(self, kind: Any = None, /) -> Any:
+    def json(self, kind: Any = None, /, *, raw: bool = False) -> Any:
         """Returns the result parsed as JSON, or into the type `kind`. Raises the job's error if it failed."""
         if self.error is not None:
             raise self.error
-        return None if self.result is None else self.result.json(kind)
+        return None if self.result is None else self.result.json(kind, raw=raw)
 
-    def row(self, read: Callable[[_core.Event], Any] = values.value_of) -> dict[str, Any]:
+    def row(self, read: Callable[[_core.Event], Any] = values.cell_of) -> dict[str, Any]:
         """Returns the parameters, the result's fields and `error` as one dict. `read` decodes the result.
 
         A result field with the same name as a parameter gets the prefix `result_`.

@@ -8,41 +8,49 @@ import json
 import reprlib
 from collections import abc
 from contextlib import suppress
+from copy import copy
 from datetime import date, time
 from functools import lru_cache, partial
-from types import UnionType
-from typing import Annotated, Any, Literal, NewType, NotRequired, Required, Union, get_args, get_origin, get_type_hints
+from types import NoneType, UnionType
+from typing import Annotated, Any, Literal, NewType, NotRequired, Required, Union, get_args, get_origin
 
-from . import values
+from . import compat, hints, unions, values
 from .arrays import class_of
 from .errors import Invalid
+from .tags import TaggedPayload
 
 CONFIG: Any = {"strict": True, "arbitrary_types_allowed": True}
 
+Rules = Literal["default", "0.3", "pydantic"]
+"""With `0.3`, a union takes its first member that fits, and a TypedDict any object. `pydantic` leaves unions alone."""
 
-def decode(payload: bytes, kind: Any) -> Any:
+
+def decode(payload: bytes, kind: Any, raw: bool = False) -> Any:
     """Implements `Event.json`."""
+    raw = raw or compat.IS_0_3
     if kind is None:
-        return values.loads(payload)
+        return json.loads(payload) if raw else values.loads(payload)
     # `Literal[1] | str` equals `str | Literal[1]`, but the order decides.
-    return _cached_reader(kind, repr(kind)).read(payload)
+    return _cached_reader(kind, repr(kind), "0.3" if compat.IS_0_3 else "default").read(payload, raw=raw)
 
 
 @lru_cache(maxsize=256)
-def _cached_reader(kind: Any, _: str) -> Reader:
-    return Reader(kind, "payload")
+def _cached_reader(kind: Any, _: str, rules: Rules) -> Reader:
+    return Reader(kind, "payload", rules)
 
 
 class Reader:
     """Validates values of one type. It raises `Invalid`, whose `field` is the path of the mismatch below `root`."""
 
-    def __init__(self, kind: Any, root: str) -> None:
-        self._validator, self._root = _validator(kind), root
+    def __init__(self, kind: Any, root: str, rules: Rules = "default") -> None:
+        self._kind = kind
+        self._root = root
+        self._validator = _validator(kind, rules)
 
-    def read(self, payload: bytes) -> Any:
+    def read(self, payload: bytes, *, raw: bool = False) -> Any:
         """Reads JSON in pydantic's strict mode, in which a text is no number. A model keeps its own mode."""
-        if values.has_tags(payload):
-            return self.convert(values.loads(payload))
+        if not raw and values.has_tags(payload) and (tagged := TaggedPayload(payload, self._kind)).tag_count:
+            return self.convert(tagged.value)
         try:
             return self._validator.validate_json(payload, by_name=True)
         except ValueError as problem:
@@ -76,12 +84,12 @@ def _errors(problem: Any) -> list[dict[str, Any]]:
     return list(problem.errors(include_url=False))
 
 
-def _validator(kind: Any) -> Any:
+def _validator(kind: Any, rules: Rules) -> Any:
     from pydantic import PydanticUserError, TypeAdapter
 
     try:
         # `TypeAdapter` takes no configuration for a bare dataclass.
-        wrapped: Any = partial(NewType, "Value")(_supported(kind, ()))
+        wrapped: Any = partial(NewType, "Value")(_supported(kind, (), rules))
         adapter = TypeAdapter[Any](wrapped, config=CONFIG)
         adapter.rebuild()
     except (NameError, PydanticUserError) as problem:
@@ -98,45 +106,63 @@ def object_type(name: str, fields: dict[str, Any], required: abc.Container[str],
     return kind
 
 
-def _supported(kind: Any, enclosing: tuple[Any, ...]) -> Any:
+def _supported(kind: Any, enclosing: tuple[Any, ...], rules: Rules) -> Any:
     """Adds validators for the parts of a type that pydantic does not know, at any depth outside its own models."""
-    from pydantic import AfterValidator, PlainValidator
+    from pydantic import AfterValidator, Field, PlainValidator
 
     origin, arguments = get_origin(kind) or kind, get_args(kind)
     if origin in enclosing:
-        return Annotated[Any, PlainValidator(lambda value: _cached_reader(kind, "").convert(value))]
-    if hasattr(origin, "__value__") or hasattr(origin, "__supertype__"):
-        alias = getattr(origin, "__supertype__", None) or origin.__value__
-        return _supported(alias[arguments] if arguments else alias, (*enclosing, origin))
+        return Annotated[Any, PlainValidator(lambda value: _cached_reader(kind, "", rules).convert(value))]
+    if (target := hints.aliased(kind)) is not None:
+        return _supported(target, (*enclosing, origin), rules)
     if origin is Literal or hasattr(origin, "__pydantic_fields__") or hasattr(origin, "__get_pydantic_core_schema__"):
         return kind
     if (constructor := _constructor(origin, arguments)) is not None:
         return Annotated[Any, PlainValidator(partial(_construct, kind, constructor))]
-    if (is_dict := hasattr(origin, "__required_keys__")) or dataclasses.is_dataclass(origin):
-        hints = get_type_hints(origin, include_extras=True)
-        fields = {name: _supported(hint, (*enclosing, origin)) for name, hint in hints.items()}
-        if is_dict:
-            return _typed_dict(origin, hints, fields)
-        if fields == hints:
+    if rules == "0.3" and hints.is_typed_dict(kind):
+        return dict[str, Any]
+    if (declared := hints.fields_of(kind)) is not None:
+        fields = {name: _supported(hint, (*enclosing, origin), rules) for name, hint in declared.items()}
+        if hints.is_typed_dict(kind):
+            return _typed_dict(origin, declared, fields)
+        if fields == declared:
             return kind
+        if rules == "default" and _supported(kind, enclosing, "pydantic") is kind:
+            return _dataclass(origin, fields)
         given = [field for field in dataclasses.fields(origin) if field.init]
         required = {field.name for field in given if field.default is field.default_factory}
         members = object_type(origin.__name__, {field.name: fields[field.name] for field in given}, required)
         return Annotated[members, AfterValidator(lambda members: origin(**members))]
     if origin is Annotated:
-        return Annotated[(_supported(arguments[0], enclosing), *arguments[1:])]
-    parts = tuple(_supported(argument, enclosing) for argument in arguments)
+        inner = _supported(arguments[0], enclosing, rules)
+        # 0.3.0 ignored metadata.
+        return inner if rules == "0.3" else Annotated[(inner, *arguments[1:])]
+    is_union = origin in (Union, UnionType)
+    members = unions.disambiguated(arguments) if is_union and rules == "default" else arguments
+    parts = tuple(_supported(member, enclosing, rules) for member in members)
+    if is_union and rules == "0.3" and len(set(parts) - {NoneType}) > 1:
+        return Annotated[Union[parts], Field(union_mode="left_to_right")]  # noqa: UP007 - known only at run time
     if origin in (Required, NotRequired):
         return parts[0]
     if origin in (abc.Collection, abc.Iterable):
         return list.__class_getitem__(parts or Any)
-    return kind if parts == arguments else (Union if origin is UnionType else origin)[parts]
+    return kind if parts == arguments else (Union if is_union else origin)[parts]
 
 
-def _typed_dict(kind: Any, hints: dict[str, Any], fields: dict[str, Any]) -> Any:
+def _dataclass(kind: Any, fields: dict[str, Any]) -> Any:
+    """Reads a dataclass through a copy with other field types, which ranks the same in a union."""
+    from pydantic import AfterValidator
+
+    given = [(field.name, fields[field.name], copy(field)) for field in dataclasses.fields(kind) if field.init]
+    namespace = {"__pydantic_config__": kind.__pydantic_config__} if hasattr(kind, "__pydantic_config__") else {}
+    other = dataclasses.make_dataclass(kind.__name__, given, namespace=namespace)
+    return Annotated[other, AfterValidator(lambda read: kind(**values.fields_of(read)))]
+
+
+def _typed_dict(kind: Any, declared: dict[str, Any], fields: dict[str, Any]) -> Any:
     """A copy of a TypedDict that keeps unknown keys. pydantic refuses those of `typing` before Python 3.12."""
     # Python does not see these marks in annotations that are strings.
-    optional = {name for name, hint in hints.items() if get_origin(hint) is NotRequired}
+    optional = {name for name, hint in declared.items() if get_origin(hint) is NotRequired}
     config = getattr(kind, "__pydantic_config__", {"extra": "allow"})
     return object_type(kind.__name__, fields, kind.__required_keys__ - optional, **config)
 

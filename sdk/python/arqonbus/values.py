@@ -24,7 +24,7 @@ from enum import Enum
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, get_args, get_origin
 
-from . import arrays, tables
+from . import arrays, compat, tables
 from .arrays import class_of
 from .errors import Invalid
 
@@ -87,13 +87,15 @@ def dumps(value: object, *, form: Form = "plain", root: str = "payload") -> byte
 
 def _plain(value: Any, form: Form, root: str, path: str) -> Any:
     """Converts a value and all its parts to JSON's types."""
-    if isinstance(value, float):
-        return value if math.isfinite(value) else {"$float": json.dumps(value)}
-    if value is None or isinstance(value, int):
+    if value is None or isinstance(value, int) or (isinstance(value, float) and math.isfinite(value)):
         return value
     if isinstance(value, list | tuple):
         return [_plain(part, form, root, f"{path}[{index}]") for index, part in enumerate(value)]
     try:
+        if isinstance(value, float):
+            if form == "plain" and compat.IS_0_3:
+                raise ValueError("Out of range float values are not JSON compliant")
+            return {"$float": json.dumps(value)}
         if isinstance(value, str):
             return value.encode().decode()
         if not isinstance(value, dict):
@@ -152,6 +154,8 @@ def _simplified(form: Form, value: Any) -> Any:
 
 
 def _table(table: Any, is_tagged: bool) -> Any:
+    if not is_tagged and compat.IS_0_3 and isinstance(table, class_of("pandas", "Series")):
+        return table.tolist()
     if not is_tagged and (plain := tables.plain_series(table)) is not None:
         return plain
     for encode in tables.as_columns, tables.as_arrow:
@@ -192,7 +196,7 @@ def untagged(members: dict[str, Any]) -> Any:
     return members
 
 
-def value_of(event: Event) -> Any:
+def value_of(event: Event, *, raw: bool = False) -> Any:
     """An event's payload as an array, parsed JSON, text or bytes, whichever it is."""
     payload, headers = event.payload, event.headers
     if arrays.DTYPE_HEADER in headers:
@@ -203,7 +207,12 @@ def value_of(event: Event) -> Any:
     # Many handlers return JSON that they have encoded themselves.
     if content is None or payload.lstrip()[:1] in (b"{", b"["):
         with suppress(ValueError, RecursionError):
-            return loads(payload)
+            return json.loads(payload) if raw else loads(payload)
     with suppress(UnicodeDecodeError):
         return payload if content == "bytes" else payload.decode()
     return payload
+
+
+def cell_of(event: Event) -> Any:
+    """A handler's result in the table of a sweep."""
+    return value_of(event, raw=compat.IS_0_3)

@@ -47,13 +47,13 @@ class JobBase(Reporting):
         return self._core.event.payload
 
     @overload
-    def json(self, /) -> Any: ...
+    def json(self, /, *, raw: bool = False) -> Any: ...
     @overload
-    def json(self, kind: type[T], /) -> T: ...
+    def json(self, kind: type[T], /, *, raw: bool = False) -> T: ...
 
-    def json(self, kind: Any = None, /) -> Any:
+    def json(self, kind: Any = None, /, *, raw: bool = False) -> Any:
         """Parses the payload; with `kind`, into that type. See `Event.json`."""
-        return self._core.event.json(kind)
+        return self._core.event.json(kind, raw=raw)
 
     @property
     def job_id(self) -> str | None:

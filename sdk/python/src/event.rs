@@ -403,11 +403,11 @@ impl Event {
         std::str::from_utf8(payload).map_err(|invalid| PyUnicodeDecodeError::new_err_from_utf8(py, payload, invalid))
     }
 
-    #[pyo3(signature = (kind = None, /))]
-    fn json(&self, py: Python<'_>, kind: Option<&Bound<'_, PyAny>>) -> PyResult<Py<PyAny>> {
+    #[pyo3(signature = (kind = None, /, *, raw = false))]
+    fn json(&self, py: Python<'_>, kind: Option<&Bound<'_, PyAny>>, raw: bool) -> PyResult<Py<PyAny>> {
         static DECODE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
         call_python(|| {
-            DECODE.import(py, "arqonbus.typed", "decode")?.call1((self.payload(py)?, kind)).map(Bound::unbind)
+            DECODE.import(py, "arqonbus.typed", "decode")?.call1((self.payload(py)?, kind, raw)).map(Bound::unbind)
         })
     }
 

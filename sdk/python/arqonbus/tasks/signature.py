@@ -15,6 +15,7 @@ from typing import Any, Union, get_args, get_origin, get_type_hints
 from .. import _core, arrays, tables, values
 from ..errors import Invalid
 from ..event import new_event
+from ..tags import TaggedPayload
 from ..typed import Reader, object_type
 from .calls import Call
 from .equality import check_equal
@@ -51,7 +52,8 @@ class Signature:
         if self._variadic:
             kinds[self._variadic] = list.__class_getitem__(kinds[self._variadic])
         self._arguments = Reader(object_type(name, kinds, ()), "")
-        self._others = Reader(dict.__class_getitem__((str, hints.get(self._keywords or "", Any))), "")
+        self._others_kind = dict.__class_getitem__((str, hints.get(self._keywords or "", Any)))
+        self._others = Reader(self._others_kind, "")
         self._result = Reader(_final(hints.get("return", Any)), "result")
 
     # Arguments
@@ -142,6 +144,9 @@ class Signature:
         arguments: Arguments = self._arguments.convert(parsed) if payload is None else self._arguments.read(payload)
         if others := {name: value for name, value in parsed.items() if name not in self._parameters}:
             if self._keywords:
+                if payload is not None and values.has_tags(payload):
+                    tagged = TaggedPayload(payload, self._others_kind).value
+                    others = {name: tagged[name] for name in others}
                 arguments |= self._others.convert(others)
             # Any job may have this field.
             others.pop("job_id", None)
