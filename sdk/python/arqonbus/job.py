@@ -107,7 +107,9 @@ def read(event: _core.Event, schema: str, is_exclusive: bool = False) -> dict[st
 
 
 def _with_tags(text: str, is_exclusive: bool) -> Any:
-    payload = json.loads(text, parse_constant=_reject_constant, object_hook=_finite if is_exclusive else values.untagged)
+    payload = json.loads(
+        text, parse_constant=_reject_constant, object_hook=_finite if is_exclusive else values.untagged
+    )
     # The SDK writes no whole payload with these tags, so the object is the submitter's own.
     is_own = isinstance(payload, bytes | float) or arrays.is_array(payload)
     return DECODER.decode(text) if is_own or compat.IS_0_3 else payload

@@ -9,10 +9,13 @@ import reprlib
 from collections import abc
 from contextlib import suppress
 from copy import copy
-from datetime import date, time
+from datetime import date, time, timedelta
+from decimal import Decimal
 from functools import lru_cache, partial
+from pathlib import PurePath
 from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, NewType, NotRequired, Required, Union, get_args, get_origin
+from uuid import UUID
 
 from . import compat, hints, unions, values
 from .arrays import class_of
@@ -27,11 +30,15 @@ Rules = Literal["default", "0.3", "pydantic"]
 
 def decode(payload: bytes, kind: Any, raw: bool = False) -> Any:
     """Implements `Event.json`."""
-    raw = raw or compat.IS_0_3
     if kind is None:
-        return json.loads(payload) if raw else values.loads(payload)
+        return json.loads(payload) if raw or compat.IS_0_3 else values.loads(payload)
     # `Literal[1] | str` equals `str | Literal[1]`, but the order decides.
-    return _cached_reader(kind, repr(kind), "0.3" if compat.IS_0_3 else "default").read(payload, raw=raw)
+    reader = _cached_reader(kind, repr(kind), "0.3" if compat.IS_0_3 else "default")
+    if compat.IS_0_3 and values.has_tags(payload):
+        # Tags are restored only for a type that cannot be read without them, such as `bytes`.
+        with suppress(Invalid):
+            return reader.read(payload, raw=True)
+    return reader.read(payload, raw=raw)
 
 
 @lru_cache(maxsize=256)
@@ -108,8 +115,10 @@ def object_type(name: str, fields: dict[str, Any], required: abc.Container[str],
 
 def _supported(kind: Any, enclosing: tuple[Any, ...], rules: Rules) -> Any:
     """Adds validators for the parts of a type that pydantic does not know, at any depth outside its own models."""
-    from pydantic import AfterValidator, Field, PlainValidator
+    from pydantic import AfterValidator, Field, JsonValue, PlainValidator
 
+    if kind is JsonValue:
+        return kind
     origin, arguments = get_origin(kind) or kind, get_args(kind)
     if origin in enclosing:
         return Annotated[Any, PlainValidator(lambda value: _cached_reader(kind, "", rules).convert(value))]
@@ -141,6 +150,10 @@ def _supported(kind: Any, enclosing: tuple[Any, ...], rules: Rules) -> Any:
     members = unions.disambiguated(arguments) if is_union and rules == "default" else arguments
     parts = tuple(_supported(member, enclosing, rules) for member in members)
     if is_union and rules == "0.3" and len(set(parts) - {NoneType}) > 1:
+        # 0.3.0 could not read these types, and passed over them.
+        parts = tuple(
+            sorted(parts, key=lambda it: hints.is_subclass(it, bytes | Decimal | PurePath | timedelta | UUID))
+        )
         return Annotated[Union[parts], Field(union_mode="left_to_right")]  # noqa: UP007 - known only at run time
     if origin in (Required, NotRequired):
         return parts[0]

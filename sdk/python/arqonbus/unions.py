@@ -7,11 +7,13 @@ pydantic prefers the closest match, and takes a plain validator's as exact. Left
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from datetime import date, time
+from contextlib import suppress
+from datetime import date, datetime, time
 from enum import Enum
 from functools import partial
 from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, Union, get_args
+from uuid import UUID
 
 from . import hints
 
@@ -30,7 +32,11 @@ def _member(kind: Any, earlier: Sequence[Any], later: Sequence[Any]) -> Any:
         # The metadata keeps this union from being rewritten again.
         return Union[Annotated[kind, "fallback"], _validated(partial(_enum, kind, earlier))]  # noqa: UP007 - known only at run time
     if hints.is_subclass(kind, date | time) and str in earlier:
-        return _validated(partial(_time, kind))
+        return _validated(partial(_as_written, kind.fromisoformat, kind.isoformat))
+    if kind is UUID and str in earlier:
+        return _validated(partial(_as_written, UUID, str))
+    if kind is datetime and date in later:
+        return _validated(_datetime)
     if kind is bytes and str in later:
         return _validated(_bytes)
     origin = hints.origin_of(kind)
@@ -73,11 +79,19 @@ def _enum(kind: type[Enum], earlier: Sequence[Any], value: Any) -> Enum:
     raise ValueError(f"expected {kind.__name__}")
 
 
-def _time(kind: type[date | time], value: Any) -> date | time:
-    """A date or time, only as the SDK writes it."""
-    if isinstance(value, str) and (parsed := kind.fromisoformat(value)).isoformat() == value:
+def _as_written(parse: Callable[[str], Any], write: Callable[[Any], str], value: Any) -> Any:
+    """Parses a text only if it has the form that the SDK writes."""
+    if isinstance(value, str) and write(parsed := parse(value)) == value:
         return parsed
-    raise ValueError(f"expected {kind.__name__}")
+    raise ValueError("expected a text")
+
+
+def _datetime(value: Any) -> datetime:
+    """A datetime that was not written as a date."""
+    with suppress(TypeError, ValueError):
+        if (parsed := datetime.fromisoformat(value)).date().isoformat() != value:
+            return parsed
+    raise ValueError("expected datetime")
 
 
 def _bytes(value: Any) -> bytes:

@@ -418,7 +418,13 @@ impl Event {
     fn __repr__(&self) -> String {
         let arqon_sdk::Event { topic, partition, offset, schema, payload, .. } = &self.event;
         let schema = if schema.is_empty() { String::new() } else { format!(", schema={schema:?}") };
-        let content = if self.is_tombstone() { "tombstone".to_owned() } else { format!("{} bytes", payload.len()) };
+        let content = if self.is_tombstone() {
+            "tombstone".to_owned()
+        } else if self.event.payload_reference().is_some() {
+            "large payload".to_owned()
+        } else {
+            format!("{} bytes", payload.len())
+        };
         format!("Event({topic:?}, partition={partition}, offset={offset}{schema}, {content})")
     }
 }

@@ -3,16 +3,17 @@
 import math
 import pickle
 from dataclasses import dataclass
-from datetime import date, datetime, time
+from datetime import UTC, date, datetime, time
 from enum import Enum, IntEnum
 from importlib import import_module
 from itertools import islice
 from operator import attrgetter
 from pathlib import Path
 from typing import Any, Generic, TypedDict, TypeVar
+from uuid import UUID
 
 import pytest
-from pydantic import BaseModel
+from pydantic import BaseModel, JsonValue
 
 from arqonbus import AccessDenied, App, BusClient, Event, Invalid, JobFailed, JobMessage, LocalBus, compat, new_event
 
@@ -60,6 +61,9 @@ def event_of(value: Any) -> Event:
         (list[str | date], ["20261224", "2026-W52", date(2026, 12, 24)]),
         (list[str | datetime | time], ["2026-12-24", "12", time(12)]),
         (list[str] | list[date], ["20261224"]),
+        (list[str | UUID], ["d41d8cd98f00b204e9800998ecf8427e", UUID(int=1)]),
+        (list[datetime | date], [date(2026, 12, 24), datetime(2026, 12, 24, tzinfo=UTC)]),
+        (dict[str, JsonValue], {"a": [1], "b": OWN_BYTES}),
         (list[bytes | str], ["text"]),
         (Order[date], Order(Mode.OFF, "20261224", date(2026, 1, 1))),
         (Order[bytes], Order(Mode.OFF, "20261224", b"hi")),
@@ -123,7 +127,9 @@ def test_a_large_payload_without_access_fails_only_when_it_is_read(tmp_path: Pat
                 for read in attrgetter("payload"), Event.text, Event.json, Event.array:
                     with pytest.raises(AccessDenied, match="a.artifacts"):
                         read(pickle.loads(pickle.dumps(large)))
-        lines = local.run("consume", "a.jobs", "--from=earliest", "--stop-at-end", "--json", "--token", token)
+        token_file = tmp_path / "reader.token"
+        token_file.write_text(token)
+        lines = local.run("consume", "a.jobs", "--from=earliest", "--stop-at-end", "--json", "--token-file", token_file)
         assert ["payload_artifact" in line for line in lines.splitlines()] == [True, False]
 
 
@@ -133,6 +139,7 @@ def test_the_option_gives_the_values_of_0_3_0(monkeypatch: pytest.MonkeyPatch) -
     assert dict(event_of({"x": "text"}).json(Point)) == {"x": "text"}
     assert event_of(["2026-12-24", [1]]).json(list[str | date | tuple[int] | list[int]]) == ["2026-12-24", (1,)]
     assert event_of({"a": OWN_BYTES}).json() == JobMessage({"a": OWN_BYTES}).payload == {"a": OWN_BYTES}
+    assert event_of([b"hi"]).json(list[bytes]) == [b"hi"]
     with pytest.raises(Invalid, match=r"at a\[0\]"):
         new_event({"a": [math.nan]})
 
