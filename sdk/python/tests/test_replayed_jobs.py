@@ -95,12 +95,19 @@ def test_a_handler_may_declare_what_exists(bus: BusClient, jobs: str, topic: str
 
     def declarations(client: BusClient, n: int) -> list[Callable[[], Any]]:
         edge = {"name": "all", "from": topic, "to": jobs, "when": f"data.n == {n}"}
-        circuit = {"apiVersion": "arqonbus/v1", "kind": "Circuit", "metadata": {"name": name}, "spec": {"edges": [edge]}}
+        circuit = {
+            "apiVersion": "arqonbus/v1",
+            "kind": "Circuit",
+            "metadata": {"name": name},
+            "spec": {"edges": [edge]},
+        }
         return [
             lambda: client.create_topic(f"plain{n}-{topic}").name,
             lambda: client.create_topic(f"table{n}-{topic}", compact=True).name,
             lambda: client.configure_queue(jobs, concurrency=n, rate=None),
-            lambda: client.set_schedule(name, jobs, {"n": n}, cron="0 0 29 2 *").cron,
+            lambda: (
+                client.set_schedule(name, jobs, {"n": n}, cron="0 0 29 2 *", zone=None if client is bus else "UTC").cron
+            ),
             lambda: (client.pause_schedule if n == 1 else client.resume_schedule)(name).paused,
             lambda: client.budget(rig, runs=n),
             lambda: client.circuits.apply(circuit)[0]["revision"],

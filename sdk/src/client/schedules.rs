@@ -52,9 +52,7 @@ impl Client {
             return Err(Error::invalid("key", "cannot be set for the jobs of a schedule"));
         }
         require_feature(self.router(), &topic, Feature::Schedules, "a schedule").await?;
-        if let Some(warning) = arqon_proto::cron_step_warning(&cron) {
-            tracing::warn!("schedule {name}: {warning}");
-        }
+        let warning = arqon_proto::cron_step_warning(&cron);
         let schedule = wire::Schedule {
             topic,
             cron,
@@ -66,7 +64,11 @@ impl Client {
             headers: job.headers.into_iter().map(|(name, value)| wire::JobHeader { name, value }).collect(),
             ..Default::default()
         };
-        only(self.change_schedule(name, Change::Set(schedule)).await?)
+        let status = only(self.change_schedule(name, Change::Set(schedule)).await?)?;
+        if let Some(warning) = warning {
+            tracing::warn!("schedule {name}: {warning}");
+        }
+        Ok(status)
     }
 
     /// Lists the schedules of the topics on which the token has a permission, by name and without payloads and headers.

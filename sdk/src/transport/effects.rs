@@ -93,13 +93,20 @@ fn keeps_settings(change: &wire::QueueSettingsChange, current: &wire::QueueSetti
 
 fn keeps_schedule(request: &wire::ChangeSchedule, current: &wire::Schedule) -> bool {
     match &request.change {
-        Some(Change::Set(wanted)) => {
-            let name = request.name.clone();
-            *current == wire::Schedule { name, paused: current.paused, since_ms: current.since_ms, ..wanted.clone() }
-        }
+        Some(Change::Set(wanted)) => definition(wanted) == definition(current),
         Some(Change::Paused(paused)) => *paused == current.paused,
         Some(Change::Delete(_)) | None => false,
     }
+}
+
+/// What a caller sets of a schedule, in one spelling.
+fn definition(schedule: &wire::Schedule) -> wire::Schedule {
+    let mut definition = wire::Schedule { name: String::new(), paused: false, since_ms: 0, ..schedule.clone() };
+    definition.headers.sort_by(|one, other| one.name.cmp(&other.name));
+    if definition.zone == "UTC" {
+        definition.zone.clear();
+    }
+    definition
 }
 
 fn keeps_budget(wire::Budget { runs, microjoules, microseconds }: wire::Budget, current: wire::Budget) -> bool {
