@@ -1,9 +1,6 @@
 //! Checks that the topic and the replay named in a lease token still accept the job's result.
 
-use arqon_proto::{
-    Feature,
-    wire::{self, ReplayPhase},
-};
+use arqon_proto::wire::{self, ReplayPhase};
 
 use super::{ExpectedTopic, MetadataState, topic_identity::RETRY_AFTER_MS};
 use crate::error::{Error, ErrorKind, error};
