@@ -10,14 +10,7 @@ use serde_json::{Value, json};
 
 use crate::running::{Cluster, arqon, documents, fail, succeed};
 
-/// A transform that asks for a record and exits. A real policy takes most of a second to compile. One section a line.
-const MODULE: &[u8] = b"\0asm\x01\0\0\0\
-    \x01\x12\x02\x60\x0a\x7f\x7f\x7f\x7f\x7f\x7f\x7f\x7f\x7f\x7f\x01\x7f\x60\0\0\
-    \x02\x28\x01\x12redpanda_transform\x11read_batch_header\0\0\
-    \x03\x02\x01\x01\
-    \x05\x03\x01\0\x01\
-    \x07\x13\x02\x06memory\x02\0\x06_start\0\x01\
-    \x0a\x1b\x01\x19\0A\0A\0A\0A\0A\0A\0A\0A\0A\0A\0\x10\0\x1a\x0b";
+const MODULE: &[u8] = include_bytes!("../../../shield/overseer/tests/policies/minimal.wasm");
 const APPROVED: &str = "{stage: production, slo: {success: 99.9%, latency: 2s}, load_test: {topic: a.jobs, cluster: \
     staging, time: '2031-05-01T12:00:00.123Z', replayed: true, jobs: 100, failed: 0, duration: 1500ms, workers: 2, \
     latency_p50: 1234us, latency_p99: 20ms, latency_max: 1s}}";

@@ -14,5 +14,5 @@ fn the_binary_does_not_contain_the_variables_that_plant_bugs() {
 }
 
 fn contains(program: &[u8], text: &[u8]) -> bool {
-    program.windows(text.len()).any(|window| window == text)
+    memchr::memmem::find(program, text).is_some()
 }

@@ -64,7 +64,7 @@ fn counted_quotas_cover_every_path_and_only_cluster_administrators_set_them() {
     }
     refused("topic alter in --partitions 2", "it uses 5 and this would add 1");
     refused(&circuit(folder.path(), "first"), "partitions quota");
-    let module = Path::new(env!("CARGO_MANIFEST_DIR")).join("../shield/overseer/tests/policies/mask.wasm");
+    let module = Path::new(env!("CARGO_MANIFEST_DIR")).join("../shield/overseer/tests/policies/minimal.wasm");
     refused(&format!("artifact put a.jobs {}", module.display()), "partitions quota");
     refused(&format!("overseer add {}", module.display()), "policies quota");
     assert_eq!((used(&cluster, "partitions"), used(&cluster, "circuits")), (json!(5), json!(0)));

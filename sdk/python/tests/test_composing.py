@@ -9,7 +9,7 @@ import pytest
 
 from arqonbus import AsyncBusClient, BusClient, BusError, Invalid, JobMessage, LocalBus, QueueSettings, Retry
 
-POLICY = Path(__file__).parents[3] / "shield/overseer/tests/policies/pulse_limits.wasm"
+POLICY = Path(__file__).parents[3] / "shield/overseer/tests/policies/minimal.wasm"
 
 
 def test_a_retried_handler_starts_its_joins_once_on_its_own_queue(
@@ -131,6 +131,6 @@ def test_large_payloads_and_results_need_the_opt_in_and_no_policy(
             numpy.testing.assert_array_equal(point.result.array(), array + size, strict=True)
 
     local_bus.run("overseer", "add", POLICY, "--input", "payload")
-    local_bus.run("overseer", "bind", "pulse_limits", jobs)
+    local_bus.run("overseer", "bind", "minimal", jobs)
     with pytest.raises(BusError, match="large"):
         bus.submit(jobs, array)

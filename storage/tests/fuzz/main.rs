@@ -1,6 +1,5 @@
-//! Runs the fuzz targets of `testing/fuzz/` for a few seconds each, without a fuzzer: first the committed corpus, then
-//! seeded mutations of it. `FUZZ_SECONDS` (per target) and `FUZZ_SEED` override the duration and the fixed default
-//! seed.
+//! Runs the fuzz targets of `testing/fuzz/` without a fuzzer: first the committed corpus, then a fixed number of seeded
+//! mutations of it. `FUZZ_SECONDS` (per target) continues beyond that number, and `FUZZ_SEED` sets the seed.
 
 #[path = "../../../testing/fuzz/src/lib.rs"]
 mod targets;
@@ -13,6 +12,9 @@ use std::time::{Duration, Instant};
 const SIZE_MAX: usize = 4_096;
 /// Default for `FUZZ_SEED`. It is fixed, so that a run does not randomly hit a bug unrelated to the change under test.
 const SEED: u64 = 1;
+/// Mutations for a target that decodes bytes, and for one that opens a log.
+const DECODE_COUNT: u64 = 50_000;
+const OPEN_COUNT: u64 = 200;
 /// Boundary values for sizes and counts.
 const BOUNDARY_VALUES: [u64; 12] =
     [0, 1, 4, 127, 128, 4_096, 12_288, 1 << 16, (1 << 22) + 1, (1 << 31) - 1, u32::MAX as u64, u64::MAX];
@@ -87,7 +89,7 @@ fn corpus_of(name: &str) -> Vec<(PathBuf, Vec<u8>)> {
     paths.into_iter().map(|path| (path.clone(), std::fs::read(path).expect("the corpus file is readable"))).collect()
 }
 
-fn fuzz(name: &str) {
+fn fuzz(name: &str, count_min: u64) {
     let (_, target) = targets::TARGETS.into_iter().find(|(other, _)| *other == name).expect("a target of this name");
     let corpus = corpus_of(name);
     for (path, input) in &corpus {
@@ -98,8 +100,8 @@ fn fuzz(name: &str) {
 
     let seed = number_of("FUZZ_SEED").unwrap_or(SEED);
     let (mut random, mut count) = (Random(seed), 0_u64);
-    let end = Instant::now() + Duration::from_secs(number_of("FUZZ_SECONDS").unwrap_or(4));
-    while Instant::now() < end {
+    let end = Instant::now() + Duration::from_secs(number_of("FUZZ_SECONDS").unwrap_or(0));
+    while count < count_min || Instant::now() < end {
         let input = mutate(&mut random, &corpus);
         count += 1;
         if catch_unwind(|| target(&input)).is_err() {
@@ -116,30 +118,30 @@ fn fuzz(name: &str) {
 
 #[test]
 fn batches() {
-    fuzz("batch");
+    fuzz("batch", DECODE_COUNT);
 }
 
 #[test]
 fn records() {
-    fuzz("records");
+    fuzz("records", DECODE_COUNT);
 }
 
 #[test]
 fn stamps() {
-    fuzz("stamps");
+    fuzz("stamps", DECODE_COUNT);
 }
 
 #[test]
 fn frames() {
-    fuzz("frame");
+    fuzz("frame", DECODE_COUNT);
 }
 
 #[test]
 fn recovery() {
-    fuzz("recovery");
+    fuzz("recovery", OPEN_COUNT);
 }
 
 #[test]
 fn indexes() {
-    fuzz("index");
+    fuzz("index", OPEN_COUNT);
 }

@@ -5,8 +5,8 @@
 //! lose acknowledged data, and if it starts, it must keep working. Damage that a read reports must also be listed,
 //! since only listed damage is repaired.
 //!
-//! There are too many cases to run them all. The most informative ones always run, and the rest run in seeded order
-//! while time remains. `FLIP_SECONDS` (for all tests here together) and `FLIP_SEED` change how many and which.
+//! There are too many cases to run them all. The most informative ones always run, and then others in seeded order,
+//! up to a fixed number. `FLIP_SECONDS` (for all tests here together) continues beyond it, and `FLIP_SEED` sets the order.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -512,8 +512,6 @@ type Tally = BTreeMap<(&'static str, Outcome), usize>;
 
 /// Default for `FLIP_SEED`. It is fixed, so that a run does not randomly hit a bug unrelated to the change under test.
 const SEED: u64 = 1;
-/// Default for `FLIP_SECONDS`: the time for all tests here together, apart from the cases that always run.
-const SECONDS: u64 = 20;
 
 fn number_of(name: &str, otherwise: u64) -> u64 {
     std::env::var(name)
@@ -521,7 +519,7 @@ fn number_of(name: &str, otherwise: u64) -> u64 {
 }
 
 /// Minimum number of cases, however long they take.
-const CASE_COUNT_MIN: usize = 150;
+const CASE_COUNT_MIN: usize = 220;
 
 /// Selects a scenario's cases: the first ones always, the rest in seeded order while time remains.
 struct Search {
@@ -533,7 +531,8 @@ struct Search {
 impl Search {
     /// Starts a search with `percent` of the total time budget.
     fn begin(percent: u32) -> Self {
-        let (seed, seconds) = (number_of("FLIP_SEED", SEED), number_of("FLIP_SECONDS", SECONDS));
+        let seed = number_of("FLIP_SEED", SEED);
+        let seconds = number_of("FLIP_SECONDS", 0);
         Self { seed, seconds, until: Instant::now() + Duration::from_secs(seconds) * percent / 100 }
     }
 
