@@ -1,15 +1,22 @@
 //! Runs the `sh` blocks of the start page and the guides: each page as one script, against a new cluster.
+//!
+//! For `testing/releases/`, `ARQON_MANUAL_ROOT` names the tree of a release whose pages to run, and
+//! `ARQON_MANUAL_CLIENT` another `arqon` for their commands.
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
-use std::path::Path;
+use std::path::PathBuf;
 use std::process::Command;
 
 use tempfile::TempDir;
 
-use super::{pages_in, read, root};
+use super::{pages_in, root};
 use crate::replays::{CANDIDATE, pictures, worker};
 use crate::running::{Cluster, succeed};
+
+fn manual_root() -> PathBuf {
+    std::env::var_os("ARQON_MANUAL_ROOT").map_or(root().to_owned(), PathBuf::from)
+}
 
 /// A reader's working directory and cluster.
 struct Reader {
@@ -20,13 +27,14 @@ struct Reader {
 impl Reader {
     fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
-        symlink(root().join("examples"), folder.path().join("examples")).unwrap();
+        symlink(manual_root().join("examples"), folder.path().join("examples")).unwrap();
         Self { cluster: Cluster::start(1, &folder.path().join("data")), folder }
     }
 
     /// Runs `script` and returns what it printed. Stops the commands that it leaves in the background.
     fn shell(&self, script: &str) -> String {
-        let binary = Path::new(env!("CARGO_BIN_EXE_arqon"));
+        let binary =
+            PathBuf::from(std::env::var_os("ARQON_MANUAL_CLIENT").unwrap_or(env!("CARGO_BIN_EXE_arqon").into()));
         let path = format!("{}:{}", binary.parent().unwrap().display(), std::env::var("PATH").unwrap());
         let script = format!("trap 'jobs -p | xargs -r kill; wait' EXIT\n{script}");
         let mut shell = Command::new("bash");
@@ -43,7 +51,7 @@ impl Reader {
     /// Runs the page's `sh` blocks, and checks that they print each of `expected`. A block that follows a line such as
     /// "`orders.yaml`:" is saved under that name first.
     fn follow(&self, page: &str, expected: &[&str]) {
-        let text = read(page);
+        let text = fs::read_to_string(manual_root().join(page)).unwrap();
         let parts: Vec<_> = text.split("```").collect();
         let mut script = String::new();
         for pair in parts.chunks_exact(2) {

@@ -1,0 +1,44 @@
+"""The commands in each release's manual."""
+
+import os
+import re
+import subprocess
+from pathlib import Path
+
+PROGRAM = os.environ["ARQON_PROGRAM"]
+CLI_TESTS = os.environ["ARQON_CLI_TESTS"]
+"""The test binary of `cli/`, which can follow the guides of another tree."""
+
+
+def follow_guides(release, **variables):
+    source = (release.tree / "cli/tests/cli/manual/commands.rs").read_text()
+    tests = [f"manual::commands::{name}" for name in re.findall(r"#\[test\]\nfn (\w+)", source)]
+    ran = subprocess.run(
+        [CLI_TESTS, "--exact", *tests],
+        cwd=Path(__file__).parents[2] / "cli",
+        env=os.environ | {"ARQON_MANUAL_ROOT": str(release.tree)} | variables,
+        stdout=subprocess.PIPE,
+        text=True,
+        check=False,
+    )
+    assert f"test result: ok. {len(tests)} passed" in ran.stdout, ran.stdout
+
+
+def test_the_guides_with_the_current_cli(release):
+    follow_guides(release)
+
+
+def test_the_guides_with_the_released_cli(client):
+    follow_guides(client.release, ARQON_MANUAL_CLIENT=str(client.program))
+
+
+def test_every_command_still_has_its_options(release):
+    def options(text):
+        return set(re.findall(r"^ {2,6}(?:-\w, )?(--[\w-]+)", text, re.MULTILINE))
+
+    _, *sections = re.split(r"^#+ `?arqon", (release.tree / "docs/reference/cli.md").read_text(), flags=re.MULTILINE)
+    assert len(sections) > 100
+    for section in sections:
+        command = section.partition("\n")[0].strip("`").split()
+        current = subprocess.check_output([PROGRAM, *command, "--help"], text=True)
+        assert set() < options(section) <= options(current), command
