@@ -15,7 +15,7 @@ env:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
         with: {persist-credentials: false}
@@ -24,8 +24,11 @@ jobs:
       - uses: actions/setup-node@v4
         with: {node-version: "20"}
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      - uses: Swatinem/rust-cache@v2
       # Power cuts and network partitions need root.
-      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" ./test
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" "CARGO_TARGET_DIR=$PWD/target" .ci/run
+      # The cache is saved without root.
+      - run: sudo chown -R "$USER" target ~/.cargo
 
   dependencies:
     runs-on: ubuntu-24.04

@@ -17,7 +17,7 @@ fn project() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// `python3`, if it has the module. `./test` installs the modules that these tests need.
+/// `python3`, if it has the module. `./test --ci` installs the modules that these tests need.
 fn python(module: &str) -> Option<Command> {
     let found = Command::new("python3").args(["-c", &format!("import {module}")]).output();
     if found.is_ok_and(|output| output.status.success()) {

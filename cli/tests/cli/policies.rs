@@ -43,6 +43,11 @@ fn a_bound_policy_blocks_events_and_can_be_backtested() {
     let held = documents(&mut cluster.arqon(&["overseer", "backtest", "files", "--json"]), b"");
     assert_eq!(held[0]["verdicts"], json!({"ALLOW": 2, "BLOCK": 1}));
 
+    let shield = cluster.text("shield");
+    let error = fail(&mut cluster.arqon(&["publish", "files", "--server", &shield]), large, 1);
+    assert!(error.contains("POLICY_BLOCKED"), "{error}");
+    succeed(&mut cluster.arqon(&["publish", "files", "--server", &shield]), small);
+
     // A replacement keeps the previous input setting, and lines long after a blocked one are still published.
     succeed(&mut cluster.arqon(&["overseer", "add", STORAGE]), b"");
     let mut lines = vec![small; 20_000];

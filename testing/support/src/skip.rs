@@ -2,9 +2,10 @@
 
 use std::{env, fs::OpenOptions, io::Write};
 
-/// Fails under `./test --full`. Otherwise adds a line to the list that `./test` prints at its end, or to standard error.
+/// Fails in CI and under `./test --full`. Otherwise adds a line to the list that `./test` prints at its end,
+/// or to standard error.
 pub fn skip(what: &str) {
-    assert!(env::var_os("ARQON_TEST_FULL").is_none(), "a full run skips nothing: {what}");
+    assert!(env::var_os("ARQON_TEST_STRICT").is_none(), "this run skips nothing: {what}");
     let line = format!("skipped: {what}\n");
     match env::var_os("ARQON_TEST_SKIPPED") {
         Some(list) => OpenOptions::new().append(true).open(list).unwrap().write_all(line.as_bytes()).unwrap(),
