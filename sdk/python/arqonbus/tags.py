@@ -63,5 +63,9 @@ class TaggedPayload:
 
     def _fields_of(self, kind: Any) -> dict[str, Any] | None:
         if id(kind) not in self._fields:
-            self._fields[id(kind)] = kind, hints.fields_of(kind)
+            try:
+                self._fields[id(kind)] = kind, hints.fields_of(kind)
+            except NameError:
+                # Inside a model, pydantic also resolves local names, which are unknown here.
+                self._fields[id(kind)] = kind, None
         return self._fields[id(kind)][1]
