@@ -54,16 +54,16 @@ def run_case(case, cells, devices, directory, lease_factor=1):
 
 @pytest.fixture(scope="module")
 def runs(request, tmp_path_factory):
-    """Starts the selected cases side by side, since they mostly wait."""
+    """Runs the selected cases side by side, since they mostly wait."""
     selected = defaultdict(list)
     for cell in (item.callspec.params for item in request.session.items if item.function is test_cell):
         selected[cell["case"]].append((cell["kind"], cell["setup"]))
     with DeviceProcess(ctx=get_context("spawn")) as devices, ThreadPoolExecutor(CONCURRENT_CASE_COUNT) as pool:
-        yield {
+        # All cases end before the first test: pytest changes the environment for each test, which is not thread-safe.
+        return {
             case: pool.submit(run_case, case, cells, devices, tmp_path_factory.mktemp(case.__name__))
             for case, cells in selected.items()
         }
-        pool.shutdown(cancel_futures=True)
 
 
 @pytest.mark.parametrize(("case", "kind", "setup"), CELLS)

@@ -104,7 +104,7 @@ CELLS = {(path, kind): mark for path, marks in ROWS for kind, mark in zip(COLUMN
 
 @pytest.fixture(scope="module")
 def runs(request, tmp_path_factory):
-    """Starts the selected paths side by side, since they mostly wait. The kinds share a queue where they can."""
+    """Runs the selected paths side by side, since they mostly wait. The kinds share a queue where they can."""
 
     def follow(path, queue, directory):
         run = Run(f"{path.lower().replace(' ', '-')}-{queue}", queue, clusters, directory)
@@ -123,7 +123,8 @@ def runs(request, tmp_path_factory):
     selected |= dict.fromkeys((cell["path"], "state") for cell in states)
     with Clusters() as clusters, ThreadPoolExecutor(5) as pool:
         clusters.start(tmp_path_factory.mktemp("clusters"))
-        yield {key: pool.submit(follow, *key, tmp_path_factory.mktemp("run")) for key in selected}
+        # All paths end before the first test: pytest changes the environment for each test, which is not thread-safe.
+        return {key: pool.submit(follow, *key, tmp_path_factory.mktemp("run")) for key in selected}
 
 
 @pytest.mark.parametrize(("path", "kind"), CELLS)

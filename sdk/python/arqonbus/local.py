@@ -96,6 +96,7 @@ class LocalBus:
         self._errors = tempfile.TemporaryFile()  # noqa: SIM115 (closed by `_release`)
         self._process = subprocess.Popen(
             [self.program, "up", "--nodes", "1", "--json", *self._options],
+            env=_copy_environment(),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=self._errors,
@@ -124,7 +125,7 @@ class LocalBus:
     def environment(self) -> dict[str, str]:
         """This process's environment with the bus's address and token, for the `env` of a worker's subprocess."""
         other_bus = {"ARQON_CA", "ARQON_CONTROL", "ARQON_TOKEN_FILE"}
-        return {name: value for name, value in os.environ.items() if name not in other_bus} | {
+        return {name: value for name, value in _copy_environment().items() if name not in other_bus} | {
             "ARQON_SERVER": self.url,
             "ARQON_TOKEN": self.token,
             "ARQONBUS_URL": self.url,
@@ -203,12 +204,18 @@ class LocalBus:
         self.close()
 
 
+def _copy_environment() -> dict[str, str]:
+    """While another thread changes the environment, inheriting it can fail with EFAULT, and `copy` with `KeyError`."""
+    return {name: value for name in list(os.environ) if (value := os.environ.get(name)) is not None}
+
+
 def _watch(bus: int) -> subprocess.Popen[bytes]:
     pidfds = [os.pidfd_open(os.getpid()), os.pidfd_open(bus)]
     try:
         # As standard input and output, the descriptors are small enough for `select`.
         return subprocess.Popen(
             [sys.executable, "-I", "-S", "-c", _WATCHDOG],
+            env=_copy_environment(),
             stdin=pidfds[0],
             stdout=pidfds[1],
             stderr=subprocess.DEVNULL,
