@@ -136,6 +136,8 @@ enum PartitionState {
 struct Opened {
     progress: Arc<Progress>,
     consumer: Box<Consumer>,
+    /// The log start at which a new group began, until its first event. Retention may move it before the first fetch.
+    looked_up: Option<u64>,
 }
 
 impl Drop for Owned {
@@ -161,8 +163,17 @@ impl Owned {
                     let opened = ready!(Pin::new(task).poll(cx)).map_err(|_| Error::Closed)?;
                     self.state = PartitionState::Open(opened?);
                 }
-                PartitionState::Open(Opened { progress, consumer }) => {
-                    let event = ready!(pin!(consumer.next()).poll(cx))?;
+                PartitionState::Open(Opened { progress, consumer, looked_up }) => {
+                    let polled = pin!(consumer.next()).poll(cx)?;
+                    if let Some(start) = looked_up {
+                        let oldest = match &polled {
+                            Poll::Ready(Some(event)) => event.offset,
+                            _ => consumer.position().offset(progress.partition).unwrap_or(*start),
+                        };
+                        progress.skip(*start, oldest);
+                        *looked_up = polled.is_pending().then_some(oldest);
+                    }
+                    let event = ready!(polled);
                     return Poll::Ready(event.map(|event| (event, progress.clone())).ok_or(Error::Closed));
                 }
             }
@@ -220,7 +231,8 @@ impl PartitionReader {
         let is_at_oldest = !is_committed && seek.is_none() && !share.added && self.from.is_oldest();
         let consumer =
             Consumer::at(&self.router, &description, (partition, cursor), &self.options, is_at_oldest).await?;
-        Ok(Opened { progress, consumer: Box::new(consumer.with_loader(self.loader.clone())) })
+        let looked_up = is_at_oldest.then_some(cursor.offset);
+        Ok(Opened { progress, consumer: Box::new(consumer.with_loader(self.loader.clone())), looked_up })
     }
 }
 

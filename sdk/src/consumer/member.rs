@@ -53,6 +53,11 @@ impl Progress {
     pub(crate) fn set(&self, done: u64) {
         self.done.store(done, Relaxed);
     }
+
+    /// Moves past offsets that hold no event, unless the application has set another offset than `from`.
+    pub(crate) fn skip(&self, from: u64, to: u64) {
+        _ = self.done.compare_exchange(from, to, Relaxed, Relaxed);
+    }
 }
 
 /// The progress of every partition that is being read.
