@@ -157,17 +157,29 @@ enum Probe {
 impl Search<'_> {
     async fn run(self) -> Result<Option<Event>, Error> {
         let since = From::Time(self.cause.time_ms.saturating_sub(CLOCK_SKEW_MS));
-        let mut begin = self.client.list_offsets(self.topic, self.partition, since).await?;
-        let mut end = u64::MAX;
+        let start = self.client.list_offsets(self.topic, self.partition, since).await?;
+        let mut probe = self.search(start, u64::MAX).await?;
+        // After the clocks were set back, a derived event can have an earlier time than its cause.
+        if probe == Probe::NoMatch && *self.route != Route::Results {
+            let oldest = self.client.list_offsets(self.topic, self.partition, From::Earliest).await?;
+            probe = self.search(oldest, start).await?;
+        }
+        Ok(if let Probe::Found(event) = probe { Some(*event) } else { None })
+    }
+
+    /// Searches `begin..end`. Without the event, returns [`Probe::Later`] if it cannot be before `begin` either.
+    async fn search(&self, mut begin: u64, mut end: u64) -> Result<Probe, Error> {
+        let mut outcome = Probe::NoMatch;
         // How many offsets to skip ahead when probing.
         let mut stride = 0;
         while begin < end {
             let (batches, committed) = self.read(begin).await?;
-            let Some(next) = batches.last().map(|batch| batch.header.next_offset().0) else { return Ok(None) };
+            let Some(next) = batches.last().map(|batch| batch.header.next_offset().0) else { break };
             match self.inspect(&batches).await? {
-                Probe::Found(event) => return Ok(Some(*event)),
-                Probe::Earlier => return Ok(None),
-                Probe::Later | Probe::NoMatch => {}
+                found @ Probe::Found(_) => return Ok(found),
+                Probe::Earlier => break,
+                Probe::Later => outcome = Probe::Later,
+                Probe::NoMatch => {}
             }
             // Results are not in the order of their jobs, so they are scanned without skipping ahead.
             end = end.min(committed);
@@ -180,13 +192,16 @@ impl Search<'_> {
             let (batches, _) = self.read(begin + stride).await?;
             let Some(next) = batches.last().map(|batch| batch.header.next_offset().0) else { continue };
             match self.inspect(&batches).await? {
-                Probe::Found(event) => return Ok(Some(*event)),
-                Probe::Later => (begin, stride) = (next, stride.saturating_mul(2)),
+                found @ Probe::Found(_) => return Ok(found),
+                Probe::Later => {
+                    outcome = Probe::Later;
+                    (begin, stride) = (next, stride.saturating_mul(2));
+                }
                 Probe::Earlier => (end, stride) = (next, stride / 2),
                 Probe::NoMatch => stride = stride.saturating_mul(2),
             }
         }
-        Ok(None)
+        Ok(outcome)
     }
 
     async fn read(&self, offset: u64) -> Result<(Vec<Batch>, u64), Error> {

@@ -250,7 +250,10 @@ impl DeadLetterWriter<'_> {
             let first = shared.state.jobs().original_offset(job.offset);
             (queue.map_or(0, |queue| queue.floor()), started.unwrap_or(job.attempt), first, operator)
         };
-        let claims = claims(self.replica, &job.group, floor, job.offset, started, topic.to_owned());
+        let mut claims = claims(self.replica, &job.group, floor, job.offset, started, topic.to_owned());
+        if let Some(replay) = self.replay_of(&job.group) {
+            claims.log_time_ms = claims.log_time_ms.max(replay.state.created_ms);
+        }
         let claims =
             wire::LeaseClaims { first, operator, replay_id: replay_id.to_owned(), cancelled: cancels, ..claims };
         match write_leased(self.replica, &claims, self.replica.partition.0, record, outcome).await {

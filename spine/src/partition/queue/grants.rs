@@ -616,6 +616,8 @@ impl<'a> Grants<'a> {
         if let Some(replay) = replay {
             claims.replay_id.clone_from(&replay.id);
             claims.results_topic.clone_from(&replay.spec().results);
+            // A comparison searches the results from this time on.
+            claims.log_time_ms = claims.log_time_ms.max(replay.state.created_ms);
         }
         // All tokens of a grant lie in one buffer.
         let mut tokens = BytesMut::with_capacity(jobs.len() * (key.token_size(&claims) + OFFSET_GROWTH));
