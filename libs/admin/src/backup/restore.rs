@@ -31,6 +31,8 @@ use crate::{Control, Error, Progress, ProgressFn};
 
 /// The bytes that a log needs in addition to the events of a backup.
 const LOG_OVERHEAD: u64 = 1 << 20;
+/// The fewest replicas with which a topic survives the loss of a node.
+const REPLICATION_SAFE: usize = 3;
 
 /// How to restore a backup.
 #[derive(Clone, Debug, Default)]
@@ -156,6 +158,9 @@ impl Restore {
         create_topic(control, config).await?;
         let topic = client.describe_topic(name).await?;
         check_topic(&topic, manifest)?;
+        if self.options.replication.is_none() {
+            warn_of_low_replication(client, &topic, progress).await?;
+        }
         references.target.topic = topic.clone();
         let mut present = 0;
         for &Partition { partition, .. } in &manifest.partitions {
@@ -442,6 +447,23 @@ fn topic_config(manifest: &Manifest, name: &str, replication: Option<u32>) -> wi
         artifacts_of: String::new(),
         ..saved.clone()
     }
+}
+
+/// A backup from a smaller cluster must not leave a topic with few replicas unnoticed.
+async fn warn_of_low_replication(
+    client: &Client,
+    topic: &wire::TopicDescription,
+    progress: ProgressFn<'_>,
+) -> Result<(), Error> {
+    let usual = (client.welcome().await?.peer_addresses.len() + 1).min(REPLICATION_SAFE);
+    if (topic.replication as usize) < usual {
+        progress(Progress::Warning(format!(
+            "{} has replication {}, where a new topic gets {usual}; for that, delete it and restore it with --replication \
+             {usual}",
+            topic.topic, topic.replication
+        )));
+    }
+    Ok(())
 }
 
 async fn create_topic(control: &mut Control, config: wire::TopicConfig) -> Result<(), Error> {
