@@ -162,6 +162,8 @@ pub(crate) struct InFlight {
     waits_for_capacity: bool,
     backoff: Backoff,
     last_error: String,
+    /// The deadline of the last batch that a full topic or disk has refused.
+    refused_until: Option<Instant>,
     stall: Option<Stall>,
     /// The earliest deadline of any batch, because a rate quota has made them wait.
     throttled_deadline: Option<Instant>,
@@ -203,6 +205,7 @@ impl InFlight {
             phase: Phase::Idle,
             waits_for_capacity: false,
             last_error: "no response".to_owned(),
+            refused_until: None,
             stall: None,
             throttled_deadline: None,
             full_since: None,
@@ -356,12 +359,17 @@ impl InFlight {
     /// Stops sending until all responses are in, then backs off and looks up the leader again.
     fn retry(&mut self, error: &Error) {
         self.router.learn(&self.target, error);
-        self.last_error = error.to_string();
+        // A batch behind a refused one is out of order, which would hide the cause.
+        let is_consequence =
+            matches!(error.code(), Some(wire::ErrorCode::OutOfOrder | wire::ErrorCode::UnknownProducer));
+        if !is_consequence || self.stall.is_none() {
+            self.last_error = error.to_string();
+        }
         let stall = self.stall.get_or_insert_with(|| Stall { since: Instant::now(), was_reported: false });
         let is_throttled = error.is_quota_exceeded() && error.code() == Some(wire::ErrorCode::RateLimitExceeded);
         if !is_throttled && !stall.was_reported && stall.since.elapsed() >= STALL_LOG_DELAY {
             stall.was_reported = true;
-            tracing::warn!(what = %self.name, %error, "writes are stalled; retrying");
+            tracing::warn!(what = %self.name, error = %self.last_error, "writes are stalled; retrying");
         }
         match self.phase {
             // A round that fails as a whole counts once.

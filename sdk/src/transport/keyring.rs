@@ -200,8 +200,8 @@ impl Keyring {
         }
     }
 
-    /// Maps a rejection by all servers. A client with renewable credentials that was accepted before treats it as an
-    /// outage and waits for the next token.
+    /// Maps a revocation, or a rejection by all servers. A client with renewable credentials that was accepted before
+    /// treats it as an outage and waits for the next token.
     pub(crate) fn map_rejection(&self, servers: String, error: Error) -> Error {
         let mut state = self.state();
         if !self.renews() || state.accepted.is_none() || error.code() != Some(ErrorCode::AuthenticationFailed) {
@@ -246,7 +246,9 @@ impl Keyring {
         for (connection, results) in open.iter().zip(results) {
             match results {
                 Err(error) if error.is_transient() => {} // It is reopened with the newest token.
-                Err(error) if is_accepted => self.log_rejection(connection.address(), &error),
+                Err(error) if is_accepted && error.exact_code() != Some(ErrorCode::TokenRevoked) => {
+                    self.log_rejection(connection.address(), &error);
+                }
                 results => results?,
             }
         }

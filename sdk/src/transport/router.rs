@@ -87,6 +87,8 @@ pub(crate) struct Router {
     artifact_denial: Mutex<Option<(Instant, Error)>>,
     /// When a quota last failed an operation.
     quota_refused_at: Mutex<Option<Instant>>,
+    /// The server that has reported the token as revoked, until it gives another answer.
+    revoked_at: Mutex<Option<Address>>,
     /// Held by the worker of this client that runs a suspect job; see [`crate::worker`].
     pub(crate) suspect_slot: Arc<tokio::sync::Semaphore>,
 }
@@ -140,6 +142,7 @@ impl Router {
             tenant: Mutex::new("".into()),
             artifact_denial: Mutex::default(),
             quota_refused_at: Mutex::default(),
+            revoked_at: Mutex::default(),
             suspect_slot: Arc::new(tokio::sync::Semaphore::new(1)),
         }))
     }
@@ -184,6 +187,23 @@ impl Router {
 
     /// Returns the open connection to `address`, or connects. Concurrent callers share one attempt.
     pub(crate) async fn connection(&self, address: &Address) -> Result<Arc<Connection>, Error> {
+        self.check_revocation().await?;
+        self.shared_connection(address).await
+    }
+
+    /// After one server has reported the token as revoked, any other that accepts it has missed that. So the same server
+    /// is asked again, which notices a renewed or restored token.
+    async fn check_revocation(&self) -> Result<(), Error> {
+        let Some(server) = lock(&self.revoked_at).clone() else { return Ok(()) };
+        match timeout(limits::FALLBACK_CONNECT_TIMEOUT, Box::pin(self.shared_connection(&server))).await {
+            Ok(Err(error)) if is_revoked(&error) => return Err(error),
+            _ => *lock(&self.revoked_at) = None,
+        }
+        Ok(())
+    }
+
+    async fn shared_connection(&self, address: &Address) -> Result<Arc<Connection>, Error> {
+        let requested_at = Instant::now();
         loop {
             let cell = {
                 let mut connections = lock(&self.connections);
@@ -192,7 +212,7 @@ impl Router {
                 }
                 connections.entry(address.clone()).or_default().clone()
             };
-            let connection = cell.get_or_try_init(|| self.dial(address)).await?;
+            let connection = cell.get_or_try_init(|| self.dial(address, requested_at)).await?;
             if connection.is_alive() {
                 return Ok(connection.clone());
             }
@@ -203,9 +223,9 @@ impl Router {
         }
     }
 
-    async fn dial(&self, address: &Address) -> Result<Arc<Connection>, Error> {
+    async fn dial(&self, address: &Address, requested_at: Instant) -> Result<Arc<Connection>, Error> {
         if let Some(failure) = lock(&self.failures).get(address)
-            && Instant::now() < failure.until
+            && if is_revoked(&failure.error) { requested_at } else { Instant::now() } < failure.until
         {
             return Err(failure.error.clone());
         }
@@ -235,7 +255,13 @@ impl Router {
                     backoff: Backoff::new(&self.options),
                     error: error.clone(),
                 });
-                failure.until = Instant::now() + failure.backoff.doubling(&error);
+                failure.until = Instant::now();
+                if is_revoked(&error) {
+                    // Only the callers that are already waiting share this answer: the token may be restored at any time.
+                    *lock(&self.revoked_at) = Some(address.clone());
+                } else {
+                    failure.until += failure.backoff.doubling(&error);
+                }
                 failure.error = error.clone();
                 Err(error)
             }
@@ -320,6 +346,7 @@ impl Router {
     /// treated as unavailable, because another server may take over.
     async fn connect_to_required(&self, address: &Address) -> Result<Arc<Connection>, Error> {
         let rejected = match self.connection(address).await {
+            Err(error) if is_revoked(&error) => return Err(self.keyring.map_rejection(address.to_string(), error)),
             Err(error) if is_rejection(&error) => error,
             other => return other,
         };
@@ -346,7 +373,7 @@ impl Router {
                 .find_map(alive)
                 .or_else(|| connections.values().find_map(alive))
         };
-        match open {
+        match open.filter(|_| lock(&self.revoked_at).is_none()) {
             Some(connection) => Ok(connection),
             None => Box::pin(self.connect_to_any()).await,
         }
@@ -370,6 +397,7 @@ impl Router {
                     rejections.iter().for_each(|(server, rejected)| self.keyring.log_rejection(server, rejected));
                     return Ok(connection);
                 }
+                Err(error) if is_revoked(&error) => return Err(self.keyring.map_rejection(server.to_string(), error)),
                 Err(error) if is_rejection(&error) => rejections.push((server.clone(), error)),
                 Err(Error::Unreachable { servers, reason }) => reasons.push((servers, reason)),
                 Err(error @ Error::Invalid { .. }) => return Err(error),
@@ -427,6 +455,9 @@ impl Router {
                 while let Some((replica, connected)) = attempts.next().await {
                     match connected {
                         Ok(connection) => return Ok(connection),
+                        Err(error) if is_revoked(&error) => {
+                            return Err(self.keyring.map_rejection(replica.to_string(), error));
+                        }
                         Err(error) => reasons.push((replica.to_string(), error.to_string())),
                     }
                 }
@@ -503,6 +534,10 @@ impl Router {
 /// Whether a server rejected this client itself, rather than failing temporarily.
 fn is_rejection(error: &Error) -> bool {
     matches!(error, Error::Server { .. }) && classify(error) == RetryClass::Fatal
+}
+
+fn is_revoked(error: &Error) -> bool {
+    error.exact_code() == Some(ErrorCode::TokenRevoked)
 }
 
 fn unreachable(reasons: Vec<(String, String)>) -> Error {

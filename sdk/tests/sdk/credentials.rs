@@ -71,3 +71,22 @@ async fn single_rejecting_server_is_skipped() {
     let rejected = Client::connect(options).await.err().unwrap();
     assert_eq!(rejected.code(), Some(ErrorCode::AuthenticationFailed), "all nodes reject the token");
 }
+
+/// Node 0 has missed the revocation.
+#[tokio::test]
+async fn a_revoked_token_is_not_tried_on_other_nodes_and_works_once_restored() {
+    let bus = Bus::start(2).await;
+    bus.state().create("t", 1);
+    bus.lead("t", 0, 1);
+    bus.state().revoking.insert(1);
+    let client = Client::connect(Options::new([bus.address(0)], "token")).await.unwrap();
+    let publish = async || client.producer("t", ProducerOptions::default()).await?.publish(NewEvent::new("a")).await;
+    assert_eq!(publish().await.unwrap_err().exact_code(), Some(ErrorCode::TokenRevoked));
+
+    bus.lead("t", 0, 0);
+    assert_eq!(publish().await.unwrap_err().exact_code(), Some(ErrorCode::TokenRevoked));
+    assert!(bus.state().payloads("t", 0).is_empty());
+
+    bus.state().revoking.clear();
+    assert_eq!(publish().await.unwrap().offset, 0);
+}

@@ -207,6 +207,21 @@ async fn rejected_event_fails_alone_and_later_events_stay_in_order() {
 }
 
 #[tokio::test]
+async fn an_event_behind_one_that_a_limit_refuses_is_written_once_that_one_has_timed_out() {
+    let (bus, _) = bus("t", 1, 1).await;
+    let mut options = options(bus.servers());
+    options.request_timeout = Duration::from_secs(2);
+    let client = Client::connect(options).await.unwrap();
+    let producer = client.producer("t", ProducerOptions { batch_size: 1, ..Default::default() }).await.unwrap();
+    let refused = producer.send(NewEvent::new("over the limit")).await.unwrap();
+    let plain = producer.send(NewEvent::new("plain")).await.unwrap();
+    let refusal = refused.await.unwrap_err().to_string();
+    assert!(refusal.contains("too many scheduled jobs"), "{refusal}");
+    assert_eq!(plain.await.unwrap().offset, 0);
+    assert_eq!(bus.state().payloads("t", 0), ["plain"]);
+}
+
+#[tokio::test]
 async fn events_that_a_policy_blocks_fail_and_the_rest_of_their_batches_is_written_in_order() {
     some_are_blocked(Vec::new()).await;
 }

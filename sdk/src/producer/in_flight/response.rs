@@ -63,6 +63,10 @@ impl InFlight {
             Some(ErrorCode::OutOfOrder | ErrorCode::UnknownProducer) if !is_front => {
                 // The batch arrived too early: an earlier one is not written yet.
                 slot.state = State::Waiting;
+                // The limit does not apply to this batch, so it gets an attempt of its own if the earlier one times out.
+                if let Some(refused_until) = self.refused_until.filter(|_| is_sequenced) {
+                    slot.deadline = slot.deadline.max(refused_until + self.router.options.attempt_timeout);
+                }
                 self.retry(&error);
             }
             // A duplicate on the first send: another producer uses this clock-derived epoch.
@@ -140,6 +144,9 @@ impl InFlight {
             }
             RetryClass::NotApplied => {
                 (slot.state, slot.is_unresolvable) = (State::Waiting, false);
+                if matches!(error.code(), Some(ErrorCode::TopicFull | ErrorCode::StorageFull)) {
+                    self.refused_until = self.refused_until.max(Some(slot.deadline));
+                }
                 self.retry(error);
                 if error.is_quota_exceeded() {
                     self.on_quota_exceeded(index, error);

@@ -29,6 +29,8 @@ pub struct State {
     pub expired_tokens: BTreeSet<String>,
     /// Nodes that reject every client, as if they lacked the token's signing key.
     pub rejecting: BTreeSet<usize>,
+    /// The nodes that report every token as revoked.
+    pub revoking: BTreeSet<usize>,
     /// The cluster format version; 0 if not reported.
     pub format: u32,
     /// Requests seen, by the name of their body.
@@ -205,6 +207,10 @@ impl State {
                 *self.seen.entry("refused").or_default() += 1;
                 Err(error(ErrorCode::AuthenticationFailed, "the token has a wrong signature", ""))
             }
+            Body::Hello(_) if node.is_some_and(|node| self.revoking.contains(&node)) => {
+                let refusal = error(ErrorCode::AuthenticationFailed, "the token is revoked", "");
+                Err(wire::Error { exact: ErrorCode::TokenRevoked.into(), ..refusal })
+            }
             Body::Hello(_) => {
                 let mut welcome = wire::Welcome { version: 1, tenant: "acme".into(), ..Default::default() };
                 if let Some(node) = node.filter(|_| self.names_peers) {
@@ -324,6 +330,9 @@ impl State {
             if record.payload == b"blocked" {
                 let reasons = vec!["it says so".to_owned()];
                 blocked.push(wire::BlockedRecord { record: index, reasons, quarantined: false });
+            }
+            if record.payload == b"over the limit" {
+                rejected = Err(error(ErrorCode::TopicFull, "too many scheduled jobs", ""));
             }
             if record.payload == b"poison" {
                 rejected = Err(error(ErrorCode::PolicyBlocked, "poison is not allowed", "payload"));
