@@ -159,9 +159,14 @@ async fn a_sweep_deletes_only_what_no_backup_can_need() {
         archive.put_backup(&mut backup, number.to_string().into(), None, None).await.unwrap();
     }
     assert_eq!(archive.put_backup(&mut backup, "2".into(), None, None).await.unwrap_err().kind, ErrorKind::Exists);
-    assert_eq!(upkeep::sweep(&archive, Duration::from_secs(60).as_millis() as u64).await, Ok(0));
+    assert_eq!(upkeep::sweep(&archive, Duration::from_secs(60).as_millis() as u64, &|| true).await, Ok(0));
+    assert!(upkeep::sweep(&archive, 0, &|| false).await.is_err());
 
-    assert_eq!(upkeep::sweep(&archive, 0).await, Ok(10 + 3), "expired objects, two others, and the old metadata");
+    assert_eq!(
+        upkeep::sweep(&archive, 0, &|| true).await,
+        Ok(10 + 3),
+        "expired objects, two others, and the old metadata"
+    );
     for (name, is_kept) in [(abandoned, false), (uncommitted, true), (deleted_topic, false), (new_topic, true)] {
         assert_eq!(store.get(&name).await.is_ok(), is_kept, "{name}");
     }
@@ -171,7 +176,7 @@ async fn a_sweep_deletes_only_what_no_backup_can_need() {
 
     (backup.number, backup.partitions[0].stale) = (3, true);
     archive.put_backup(&mut backup, "3".into(), None, None).await.unwrap();
-    assert_eq!(upkeep::sweep(&archive, 0).await, Ok(0));
+    assert_eq!(upkeep::sweep(&archive, 0, &|| true).await, Ok(0));
     assert_eq!(archive.backups().await.unwrap().len(), 2, "the last consistent backup is kept");
 }
 

@@ -45,8 +45,18 @@ pub async fn retained_extents(archive: &Archive, partition: &PartitionBackup) ->
 /// partition supersedes nothing, so the last consistent one is always kept.
 ///
 /// # Errors
-/// The first failure. Other partitions are still swept.
-pub async fn sweep(archive: &Archive, retention_ms: u64) -> Result<usize, Error> {
+/// The first failure. Other partitions are still swept. `may_delete` is asked before each deletion, and can end the sweep.
+pub async fn sweep(
+    archive: &Archive,
+    retention_ms: u64,
+    may_delete: &(dyn Fn() -> bool + Sync),
+) -> Result<usize, Error> {
+    let permit = || match may_delete() {
+        true => Ok(()),
+        false => {
+            Err(Error::new(crate::ErrorKind::Unavailable, "no quorum has confirmed the cluster's archive settings"))
+        }
+    };
     let backups = archive.backups().await?;
     let Some(cutoff_ms) = backups.last().and_then(|newest| newest.modified_ms.checked_sub(retention_ms)) else {
         return Ok(0);
@@ -57,6 +67,7 @@ pub async fn sweep(archive: &Archive, retention_ms: u64) -> Result<usize, Error>
         return Ok(0);
     }
     for superseded in &backups[..position] {
+        permit()?;
         archive.delete_backup(superseded.number).await?;
     }
     let is_older = |object: &Listed| object.modified_ms < written_ms;
@@ -86,8 +97,15 @@ pub async fn sweep(archive: &Archive, retention_ms: u64) -> Result<usize, Error>
     }
     let deleted_topics = by_group.into_iter().filter(|(group, _)| *group < oldest.next_group);
     garbage.extend(deleted_topics.flat_map(|(_, objects)| objects).map(|(_, object)| object));
-    let deletions: Vec<_> = garbage.iter().map(|object| archive.store.delete(&object.name)).collect();
+    let deletions: Vec<_> = garbage
+        .iter()
+        .map(|object| async {
+            permit()?;
+            archive.store.delete(&object.name).await
+        })
+        .collect();
     stream::iter(deletions).buffer_unordered(DELETE_COUNT_MAX).try_collect::<()>().await?;
+    permit()?;
     archive.store.delete_partial_writes(written_ms).await?;
     failure.map_or(Ok(garbage.len()), Err)
 }

@@ -171,7 +171,8 @@ impl Call {
 
     pub(crate) fn unwrap_response<T>(&self, response: tonic::Response<T>) -> T {
         let stale = arqon_admin::is_stale(&response).then(|| arqon_admin::STALE_WARNING.to_owned());
-        stale.into_iter().chain(arqon_admin::warning_of(&response)).for_each(|warning| self.warnings.add(warning));
+        let warnings = [stale, arqon_admin::warning_of(&response), arqon_admin::unconfirmed_warning(&response)];
+        warnings.into_iter().flatten().for_each(|warning| self.warnings.add(warning));
         response.into_inner()
     }
 

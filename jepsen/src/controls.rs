@@ -104,11 +104,6 @@ const CONTROLS: &[Control] = &[
         ],
     ),
     bug(
-        "leader-restore",
-        "a leader that restarts within its lease resumes without an election",
-        &[runs("kill,power-cut-one,pause-leader", &["append"]), Attempt::Simulation(&[])],
-    ),
-    bug(
         "sequences-not-in-checkpoint",
         "checkpoints omit producer sequence numbers",
         &[runs("roll,kill", &["producers"]), Attempt::Simulation(&[])],
@@ -166,6 +161,11 @@ const CONTROLS: &[Control] = &[
         "trim-past-base",
         "a compacted log is trimmed past its surviving records",
         &[Attempt::Simulation(&["--compaction", "--basic"]), runs("kill,pause", &["compaction"])],
+    ),
+    bug(
+        "outdated-settings",
+        "a change is acknowledged for nodes that have missed it, and they keep serving",
+        &[Attempt::Simulation(&["--settings", "--basic"]), runs("partition-halves", &["append", "settings"])],
     ),
 ];
 

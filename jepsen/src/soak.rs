@@ -28,7 +28,7 @@ const WORKLOADS: [&[Kind]; 13] = [
     &[Kind::Kafka, Kind::Archive],
     &[Kind::Compaction, Kind::Archive],
     &[Kind::Producers, Kind::Shield],
-    &[Kind::Append, Kind::Metadata],
+    &[Kind::Append, Kind::Metadata, Kind::Settings],
     &[Kind::Circuit, Kind::Queue],
     &[Kind::Group, Kind::Queue],
     &[Kind::Tokens, Kind::Expiry],
@@ -38,7 +38,7 @@ const WORKLOADS: [&[Kind]; 13] = [
     &[Kind::Composed, Kind::Shield],
 ];
 /// Workloads that an earlier release may not support, and that therefore run without upgrades.
-const NOT_UPGRADED: [Kind; 4] = [Kind::Kafka, Kind::Compaction, Kind::Composed, Kind::Rig];
+const NOT_UPGRADED: [Kind; 5] = [Kind::Settings, Kind::Kafka, Kind::Compaction, Kind::Composed, Kind::Rig];
 /// The mix of all faults.
 const MIX: &str = "mix-all";
 /// Each run of a fault list counts for at least this share of its target, so that one that is never proven, or has no

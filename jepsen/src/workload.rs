@@ -110,11 +110,13 @@ pub enum Kind {
     Archive,
     /// Appends and leader reads through a Shield (the WebSocket gateway).
     Shield,
+    /// Changes of retention, tokens, policies and approvals, each of which must take effect.
+    Settings,
 }
 
 impl Kind {
     /// All workloads.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::Append,
         Self::Producers,
         Self::Queue,
@@ -131,6 +133,7 @@ impl Kind {
         Self::Compaction,
         Self::Archive,
         Self::Shield,
+        Self::Settings,
     ];
 
     /// The name used on the command line.
@@ -153,6 +156,7 @@ impl Kind {
             Self::Compaction => "compaction",
             Self::Shield => "shield",
             Self::Archive => "archive",
+            Self::Settings => "settings",
         }
     }
 
@@ -176,6 +180,7 @@ impl Kind {
             Self::Rig => "an exclusive queue with a budget, stops, and gateways that die in mid-pulse",
             Self::Kafka => "an idempotent Kafka producer and a consumer group; needs python3 with confluent-kafka",
             Self::Compaction => "a compacted topic with tombstones, frequent passes and a lagging reader",
+            Self::Settings => "changes of retention, tokens, policies and approvals, each of which must take effect",
             Self::Shield => "appends and leader reads through a Shield (the WebSocket gateway)",
             Self::Archive => "appends that are reread from the archive, which is on for all topics of the run",
         }
@@ -189,6 +194,7 @@ impl Kind {
             Self::Replay => Some(arqon_queue_checks::Kind::Replay),
             Self::Rig => Some(arqon_queue_checks::Kind::Rig),
             Self::Compaction => Some(arqon_queue_checks::Kind::Compaction),
+            Self::Settings => Some(arqon_queue_checks::Kind::Settings),
             _ => None,
         }
     }
@@ -275,6 +281,7 @@ impl Setup {
             Kind::Compaction => &[COMPACTED_TOPIC],
             Kind::Shield => &[SHIELD_TOPIC],
             Kind::Archive => &[ARCHIVE_TOPIC],
+            Kind::Settings => &["jepsen.settings.jobs"],
         };
         topics.iter().map(|topic| (*topic).to_owned()).collect()
     }
@@ -485,7 +492,7 @@ impl Workload {
     pub async fn start(kind: Kind, setup: Setup, history: Arc<Writer>) -> Result<Self, Error> {
         let control = Control::new(&setup);
         if let Some(shared_kind) = kind.shared() {
-            let partition_count = if kind == Kind::Rig { 1 } else { setup.partition_count };
+            let partition_count = if matches!(kind, Kind::Rig | Kind::Settings) { 1 } else { setup.partition_count };
             let shared = Shared::new(kind, Setup { partition_count, ..setup }, "", history);
             let consumers = Some(Consumers::Clients(jobs::start(&shared, kind, shared_kind).await?));
             return Ok(Self { kind, shared, tasks: JoinSet::new(), consumers });
@@ -511,7 +518,7 @@ impl Workload {
             Kind::Circuit => circuit::start(&shared, &control, &mut tasks).await?,
             Kind::Group => consumers = Some(Consumers::Members(group::start(&shared, &mut tasks)?)),
             Kind::Kafka => consumers = Some(Consumers::Kafka(kafka::start(&shared, &mut tasks).await?)),
-            Kind::Jobs | Kind::Composed | Kind::Replay | Kind::Rig | Kind::Compaction => {}
+            Kind::Jobs | Kind::Composed | Kind::Replay | Kind::Rig | Kind::Compaction | Kind::Settings => {}
         }
         Ok(Self { kind, shared, tasks, consumers })
     }
@@ -522,7 +529,7 @@ impl Workload {
         self.shared.healed.store(true, Ordering::Release);
         let deadline = Instant::now() + limit;
         let missing = || self.shared.acked_after_heal.iter().any(|count| count.load(Ordering::Relaxed) == 0);
-        while missing() && Instant::now() < deadline {
+        while self.kind != Kind::Settings && missing() && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
         }
     }

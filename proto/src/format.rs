@@ -74,6 +74,8 @@ features! {
     16  Kafka              "Kafka groups and listeners, the partitioner of a topic, and events topics under any name."
     16  RestoredEnd        "The end offset of a restored partition."
     17  Compaction         "Compacted topics."
+    18  ResumablePasses    "The plan of a compaction pass, so that it continues after an interruption."
+    18  KeptReplication    "New partitions, artifacts and replay results keep a replication factor above the node count."
 }
 
 /// The constants that releases up to 0.4.0 exported.

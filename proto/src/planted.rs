@@ -29,8 +29,6 @@ pub enum Bug {
     ReadWithoutChecksum,
     /// Directories are never fsynced, so new file names may not be durable.
     NoDirectorySync,
-    /// A leader that restarts inside its lease keeps leading without an election.
-    LeaderRestore,
     /// Checkpoints forget the producers' sequences.
     SequencesNotInCheckpoint,
     /// A linearizable read skips the quorum check.
@@ -63,6 +61,9 @@ pub enum Bug {
     TombstoneDroppedEarly,
     /// The log of a compacted partition is trimmed past the entries of its base.
     TrimPastBase,
+    /// A change of the settings is acknowledged for all nodes without asking them, and a node that has missed it keeps
+    /// serving and deleting.
+    OutdatedSettings,
 }
 
 impl Bug {
@@ -74,7 +75,6 @@ impl Bug {
         Self::VoteNotSaved,
         Self::ReadWithoutChecksum,
         Self::NoDirectorySync,
-        Self::LeaderRestore,
         Self::SequencesNotInCheckpoint,
         Self::StaleLeaderRead,
         Self::UnfencedLease,
@@ -91,6 +91,7 @@ impl Bug {
         Self::ForgetsOpenPulse,
         Self::TombstoneDroppedEarly,
         Self::TrimPastBase,
+        Self::OutdatedSettings,
     ];
 
     /// As it is written in [`BUG_VARIABLE`].
@@ -103,7 +104,6 @@ impl Bug {
             Self::VoteNotSaved => "vote-not-saved",
             Self::ReadWithoutChecksum => "read-without-checksum",
             Self::NoDirectorySync => "no-directory-sync",
-            Self::LeaderRestore => "leader-restore",
             Self::SequencesNotInCheckpoint => "sequences-not-in-checkpoint",
             Self::StaleLeaderRead => "stale-leader-read",
             Self::UnfencedLease => "unfenced-lease",
@@ -120,6 +120,7 @@ impl Bug {
             Self::ForgetsOpenPulse => "forgets-open-pulse",
             Self::TombstoneDroppedEarly => "tombstone-dropped-early",
             Self::TrimPastBase => "trim-past-base",
+            Self::OutdatedSettings => "outdated-settings",
         }
     }
 }

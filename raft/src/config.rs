@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use arqon_proto::planted::{self, Bug};
 use openraft::{Config, SnapshotPolicy};
 
 /// Heartbeat interval, in milliseconds.
@@ -22,10 +21,11 @@ pub(crate) fn raft_config(cluster: &str) -> Arc<Config> {
         heartbeat_min_interval: Some(HEARTBEAT_MS),
         election_timeout_min: ELECTION_MS_MIN,
         election_timeout_max: ELECTION_MS_MAX,
-        // Switched on by `heartbeat.rs` for groups that need an election.
+        // `heartbeat.rs` triggers heartbeats, and switches the election timer on for groups that need an election.
         enable_tick: false,
+        enable_elect: false,
         enable_pre_vote: Some(true),
-        enable_leader_restore: Some(planted::has(Bug::LeaderRestore)),
+        enable_leader_restore: Some(false),
         allow_log_reversion: Some(false),
         // Retention decides what is dropped, not the number of entries.
         snapshot_policy: SnapshotPolicy::Never,
@@ -45,10 +45,8 @@ pub(crate) fn raft_config(cluster: &str) -> Arc<Config> {
 
 /// Asserts the settings that tuning must never change.
 fn assert_safe(config: &Config) {
-    // A leader that replicated before its own fsync, crashed and came back inside its lease would
-    // reissue the same log ids with other payloads.
-    let is_restore_enabled = config.enable_leader_restore != Some(planted::has(Bug::LeaderRestore));
-    assert!(!is_restore_enabled, "a restarted leader must win an election again");
+    // A restarted leader would campaign without a pre-vote, and before its node has checked the metadata.
+    assert_eq!(config.enable_leader_restore, Some(false), "a restarted leader must start as a follower");
     // A replica whose log went backwards must be removed and re-added under a new id.
     assert_eq!(config.allow_log_reversion, Some(false), "a shorter log must never be accepted");
     assert_eq!(config.enable_pre_vote, Some(true), "an isolated node must not raise terms");
@@ -65,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "a restarted leader must win an election again")]
+    #[should_panic(expected = "a restarted leader must start as a follower")]
     fn enabling_leader_restore_panics() {
         let mut config = (*raft_config("lab")).clone();
         config.enable_leader_restore = Some(true);

@@ -12,7 +12,12 @@ use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 use arqon_proto::NodeId;
 use openraft::raft::TransferLeaderRequest;
 
-use crate::{group::Group, liveness::mix, types::TypeConfig};
+use crate::{
+    group::Group,
+    liveness::mix,
+    machine::Raft,
+    types::{TypeConfig, Vote},
+};
 
 pub(crate) type Metrics = openraft::metrics::RaftServerMetrics<TypeConfig>;
 
@@ -23,36 +28,49 @@ const ATTEMPT_COUNT: u64 = 2;
 
 /// One round for a follower or candidate. `exited` has the nodes whose process has exited, and when that was last seen.
 /// Returns whether openraft's timer should run.
-pub(crate) fn tick(group: &Group, metrics: &Metrics, exited: &BTreeMap<NodeId, u64>, now_ms: u64) -> bool {
-    let (liveness, membership) = (group.liveness(), metrics.membership_config.membership());
+pub(crate) fn tick(
+    group: &Group,
+    metrics: &Metrics,
+    exited: &BTreeMap<NodeId, u64>,
+    now_ms: u64,
+    may_campaign: bool,
+) -> bool {
+    let liveness = group.liveness();
+    let membership = metrics.membership_config.membership();
     if membership.voter_ids().eq([metrics.id]) {
         return true;
     }
     let Some(leader) = metrics.current_leader.filter(|leader| *leader != metrics.id) else {
-        return liveness.is_overdue(metrics.id, now_ms);
+        return may_campaign && liveness.is_overdue(metrics.id, now_ms);
     };
     if let Some(at_ms) = membership.get_node(&leader).and_then(|at| exited.get(&NodeId(at.node)))
         && liveness.record_leader_exit(*at_ms)
     {
-        // A transfer to another replica only ends openraft's lease, and only if the vote is still the same.
-        let (raft, request) = (group.raft().clone(), TransferLeaderRequest::new(metrics.vote, leader, None));
-        tokio::spawn(async move { raft.handle_transfer_leader(request).await.is_ok() });
+        tokio::spawn(end_lease(group.raft().clone(), metrics.vote));
     }
-    let Some(start_ms) = liveness.election_start_ms() else { return liveness.is_overdue(metrics.id, now_ms) };
+    let Some(start_ms) = liveness.election_start_ms() else {
+        return may_campaign && liveness.is_overdue(metrics.id, now_ms);
+    };
     let Some(elapsed_ms) = now_ms.checked_sub(start_ms) else { return false };
     let mut followers: Vec<u64> = membership.voter_ids().filter(|id| *id != leader).collect();
     // The order differs between groups, which spreads the new leaders over the nodes.
     followers.sort_by_key(|id| mix(id ^ mix(group.id().0)));
     let slot = elapsed_ms / SLOT_MS;
     if slot >= ATTEMPT_COUNT * followers.len() as u64 {
-        return true;
+        return may_campaign;
     }
     if followers[slot as usize % followers.len()] == metrics.id
-        && liveness.may_campaign.load(Relaxed)
+        && may_campaign
         && liveness.campaigned_ms.swap(now_ms, Relaxed) < start_ms + slot * SLOT_MS
     {
         let raft = group.raft().clone();
         tokio::spawn(async move { raft.trigger().elect(true).await.is_ok() });
     }
     false
+}
+
+/// Ends the lease of another replica that leads with `vote`, if this replica still follows it.
+pub(crate) async fn end_lease(raft: Raft, vote: Vote) {
+    // A transfer to another replica has no other effect. It fails only if this replica has stopped.
+    raft.handle_transfer_leader(TransferLeaderRequest::new(vote, vote.leader_id.voted_for, None)).await.ok();
 }

@@ -20,22 +20,18 @@ use openraft::{
     ReadPolicy, ServerState,
     async_runtime::watch::WatchReceiver as _,
     errors::{ClientWriteError, ForwardReason, ForwardToLeader},
+    metrics::RaftServerMetrics,
     raft::ClientWriteResult,
 };
-use tokio::{
-    sync::{Semaphore, oneshot, watch},
-    time::timeout,
-};
+use tokio::sync::{Semaphore, oneshot, watch};
 
 use crate::{
     apply_delay::ApplyDelay,
     blocking::run_blocking,
-    config::LEADER_LEASE_MS,
     damage::{REPAIR_TIMEOUT, Repairs},
     liveness::Liveness,
     machine::{Machine, Raft, Readable, Replay, StateMachine},
     panic_guard::HaltState,
-    read_rounds::Round,
     store::Appended,
     types::{Applied, CommittedLeaderId, Reply, TypeConfig, voter_nodes},
 };
@@ -419,15 +415,9 @@ impl Group {
         if planted::has(Bug::StaleLeaderRead) {
             return Ok(());
         }
-        let (raft, rounds) = (&self.inner.raft, &self.inner.liveness.read_rounds);
-        let number = rounds.begin();
-        if let Ok(read) = raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
-            let round = Round { term: read.committed_leader_id().term, number };
-            let members = raft.server_metrics().borrow_watched().membership_config.clone();
-            let confirmed = rounds.confirmed(round, self.replica().0, members.membership().get_joint_config());
-            if timeout(Duration::from_millis(LEADER_LEASE_MS), confirmed).await.is_ok() {
-                return Ok(());
-            }
+        let raft = &self.inner.raft;
+        if raft.ensure_linearizable(ReadPolicy::ReadIndex).await.is_ok() {
+            return Ok(());
         }
         match stopped(raft) {
             Some(reason) => Err(ProposeError::Stopped(reason)),
@@ -534,7 +524,6 @@ impl Group {
     /// Sets whether this replica starts elections when it does not hear from a leader. It always votes.
     pub fn set_elections_enabled(&self, is_enabled: bool) {
         self.inner.liveness.may_campaign.store(is_enabled, Relaxed);
-        self.inner.raft.runtime_config().elect(is_enabled);
     }
 
     /// Transfers leadership to the replica on `to`. Resolves when the transfer completes or times out.
@@ -600,7 +589,11 @@ async fn publish_status(
     out: watch::Sender<Status>,
 ) {
     let mut server = raft.server_metrics();
+    // On a follower, the metrics also change with each append.
+    let role_of =
+        |it: &RaftServerMetrics<TypeConfig>| (it.vote, it.state, it.current_leader, *it.membership_config.log_id());
     loop {
+        let role = role_of(&server.borrow_and_update());
         let status = read_status(&raft, &liveness, &halt, &log, *readable.borrow_and_update());
         let waits_for_noop = status.is_leader && !status.ready && !liveness.has_resigned(status.term.0);
         out.send_if_modified(|old| {
@@ -610,7 +603,7 @@ async fn publish_status(
             changed
         });
         let ended = tokio::select! {
-            changed = server.changed() => changed.is_err(),
+            changed = server.wait_until(|metrics| role_of(metrics) != role) => changed.is_err(),
             // Publish before openraft processes the transfer, which is slow on a slow disk.
             () = liveness.resigned() => false,
             // Every commit changes this: watched only until the leader's first entry is applied.

@@ -104,12 +104,15 @@ fn tick_groups(shared: &Shared, now_ms: u64, pause_ms: u64, mut beats: Option<&m
                 tick_leader(&shared.peers, group, &metrics, now_ms, beats.as_deref_mut());
                 false
             }
-            ServerState::Follower | ServerState::Candidate => election::tick(group, &metrics, &exited, now_ms),
+            ServerState::Follower | ServerState::Candidate => {
+                let may_campaign = liveness.may_campaign.load(Relaxed) && !shared.abstains_in(group.id());
+                election::tick(group, &metrics, &exited, now_ms, may_campaign)
+            }
             ServerState::Learner | ServerState::Shutdown => false,
         };
         drop(metrics);
         if liveness.is_ticking.swap(wants_tick, Relaxed) != wants_tick {
-            group.raft().runtime_config().tick(wants_tick);
+            group.raft().runtime_config().elect(wants_tick);
         }
     }
 }
@@ -174,6 +177,7 @@ async fn send(shared: Arc<Shared>, peer: Arc<Peer>, beats: wire::Beats, sent_ms:
     let was_paused = || shared.clock.now_ms() > sent_ms + HEARTBEAT_TIMEOUT_MS + HEARTBEAT_MS;
     match peer.control.call(frame, Body::EMPTY, Duration::from_millis(HEARTBEAT_TIMEOUT_MS)).await {
         Ok((Message::BeatsReply(reply), _)) => {
+            peer.set_linked(reply.linked);
             let groups = shared.groups.read();
             for group in reply.unknown {
                 if let Some(Replica::Running(group)) = groups.get(&GroupId(group)) {
@@ -194,6 +198,11 @@ async fn send(shared: Arc<Shared>, peer: Arc<Peer>, beats: wire::Beats, sent_ms:
 pub(crate) fn handle(shared: &Shared, group: GroupId, replica: u64, message: &Message) -> Option<Message> {
     match message {
         Message::Beats(beats) => Some(Message::BeatsReply(receive(shared, beats))),
+        // Candidates repeat their request after this error.
+        Message::Vote(_) | Message::PreVote(_) if shared.abstains_in(group) => Some(Message::Error(wire::PeerError {
+            code: wire::peer_error::Code::NoReplica.into(),
+            message: format!("node {} is starting, and does not vote yet", shared.node),
+        })),
         Message::Vote(request) | Message::PreVote(request) => reject_vote_during_lease(shared, group, replica, request),
         _ => None,
     }
@@ -214,7 +223,7 @@ fn receive(shared: &Shared, beats: &wire::Beats) -> wire::BeatsReply {
             _ => unknown.push(*group),
         }
     }
-    wire::BeatsReply { unknown }
+    wire::BeatsReply { unknown, linked: shared.peers.linked() }
 }
 
 fn follows(group: &Group, leader: &Vote) -> bool {

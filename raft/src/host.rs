@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
@@ -29,6 +29,7 @@ use crate::{
     catch_up::catch_up,
     config::raft_config,
     damage::{DamageSummary, RegisteredLog},
+    election,
     group::Group,
     group_table::Replica,
     heartbeat,
@@ -226,6 +227,23 @@ impl Host {
         self.shared.peers.is_reachable(node)
     }
 
+    /// Whether `node` is reachable, or soon will be through a relay.
+    #[must_use]
+    pub fn has_route(&self, node: NodeId) -> bool {
+        self.peer_reachable(node) || !self.shared.peers.relays_to(node).is_empty()
+    }
+
+    /// The nodes that this one reaches only through another node, each with that relay.
+    #[must_use]
+    pub fn relayed_peers(&self) -> Vec<(NodeId, NodeId)> {
+        self.shared.peers.relayed()
+    }
+
+    /// While a node abstains, its replicas neither vote nor campaign, except in the metadata group and as sole voters.
+    pub fn set_abstaining(&self, abstains: bool) {
+        self.shared.abstains.store(abstains, Relaxed);
+    }
+
     /// The nodes that have authenticated with the cluster name and secret on an incoming connection since startup,
     /// including nodes not passed to [`Host::set_peers`].
     #[must_use]
@@ -336,8 +354,16 @@ impl Host {
         catch_up(&mut machine, &store).await?;
         let voters = voter_nodes(machine.members());
         let is_sole_voter = !voters.is_empty() && voters.iter().all(|nodes| nodes.iter().eq([&self.shared.node]));
-        let store = store.starting(Start { next_index: machine.next_index(), is_sole_voter });
-        Raft::new(replica.0, raft_config(&self.inner.cluster), network, store, machine).await.map_err(io::Error::other)
+        let mut store = store.starting(Start { next_index: machine.next_index(), is_sole_voter });
+        let vote = store.read_vote().await?;
+        machine.read_deferred_from(store.clone());
+        let config = raft_config(&self.inner.cluster);
+        let raft = Raft::new(replica.0, config, network, store, machine).await.map_err(io::Error::other)?;
+        // openraft renews the last leader's lease at startup, which would only delay the election.
+        if let Some(vote) = vote.filter(|vote| vote.committed && vote.leader_id.voted_for != replica.0) {
+            election::end_lease(raft.clone(), vote).await;
+        }
+        Ok(raft)
     }
 
     /// Whether the replica failed to open, and will be quarantined if further attempts keep failing.

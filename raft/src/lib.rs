@@ -17,7 +17,7 @@
 //! | the node's entry point | `host`, `open_failures` |
 //! | node-wide tasks | `server`, `network`, `heartbeat`, `election`, `repair` |
 //! | node-wide state | `shared`, `group_table`, `peer` (with the peer table) |
-//! | one replica | `membership`, `group`, `offline`, `catch_up`, `machine`, `store`, `damage`, `liveness`, `read_rounds` |
+//! | one replica | `membership`, `group`, `offline`, `catch_up`, `machine`, `store`, `damage`, `liveness` |
 //! | batching | `commit_delay`, `apply_delay`, `coalesce` |
 //! | basics | `types`, `runtime`, `config`, `clock`, `blocking`, `supervisor`, `panic_guard` |
 //!
@@ -44,7 +44,6 @@ mod offline;
 mod open_failures;
 mod panic_guard;
 mod peer;
-mod read_rounds;
 mod repair;
 mod runtime;
 mod server;

@@ -7,7 +7,6 @@ use tokio::sync::Notify;
 use crate::{
     clock::Clock,
     config::{ELECTION_MS_MAX, ELECTION_MS_MIN, LEADER_LEASE_MS},
-    read_rounds::ReadRounds,
 };
 
 /// How long a newly opened replica waits for a leader if it is the preferred leader.
@@ -47,10 +46,8 @@ pub(crate) struct Liveness {
     resigned: Notify,
     /// A follower did not recognise the coalesced heartbeat.
     pub is_heartbeat_rejected: AtomicBool,
-    /// Whether openraft's timer is on.
+    /// Whether openraft's election timer is on.
     pub is_ticking: AtomicBool,
-    /// The replies that confirm this replica as the leader.
-    pub read_rounds: ReadRounds,
 }
 
 impl Liveness {
@@ -70,7 +67,6 @@ impl Liveness {
             resigned: Notify::new(),
             is_heartbeat_rejected: AtomicBool::default(),
             is_ticking: AtomicBool::default(),
-            read_rounds: ReadRounds::default(),
         }
     }
 

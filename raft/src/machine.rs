@@ -24,7 +24,7 @@ use tokio::sync::watch;
 
 use crate::{
     panic_guard::HaltState,
-    store::{Installed, InstalledSlot},
+    store::{Installed, InstalledSlot, LogStore, is_deferred},
     types::{
         Applied, Entry, LogId, Membership, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, from_wire_log_id,
         from_wire_membership, into_entry, log_id, position, wire_log_id, wire_membership,
@@ -98,6 +98,8 @@ pub(crate) struct Machine {
     /// In a mutex only because openraft asks for `Sync`; it is never contended.
     inner: Mutex<Box<dyn StateMachine>>,
     log: Log,
+    /// Reads deferred entries. Only a machine that openraft runs has it.
+    reader: Option<LogStore>,
     installed: InstalledSlot,
     readable: watch::Sender<Readable>,
     applied: Option<LogId>,
@@ -131,6 +133,7 @@ impl Machine {
             next_offset: Offset(0),
             halt: HaltState::new(log.group()),
             log,
+            reader: None,
             installed: InstalledSlot::default(),
             readable: watch::Sender::default(),
             applied: None,
@@ -175,6 +178,10 @@ impl Machine {
     ) -> io::Result<T> {
         let inner = self.inner.get_mut().unwrap_or_else(PoisonError::into_inner);
         self.halt.guard(activity, || work(inner.as_mut()))
+    }
+
+    pub(crate) fn read_deferred_from(&mut self, store: LogStore) {
+        self.reader = Some(store);
     }
 
     /// The last applied entry.
@@ -370,8 +377,18 @@ impl RaftStateMachine<TypeConfig> for Machine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + Send,
     {
+        let mut read_ahead = Vec::new().into_iter();
         while let Some(item) = entries.next().await {
-            let (entry, responder) = item?;
+            let (mut entry, responder) = item?;
+            let mut stored = read_ahead.next();
+            if is_deferred(&entry) {
+                let index = entry.log_id.index();
+                if let (None, Some(reader)) = (&stored, &self.reader) {
+                    read_ahead = reader.read_for_apply(index, 1 + entries.size_hint().0).await?.into_iter();
+                    stored = read_ahead.next();
+                }
+                entry = stored.ok_or_else(|| io::Error::other(format!("log has a hole at index {index}")))?;
+            }
             self.save_at_segment_end()?;
             let applied_entry = self.apply_entry(&entry).inspect_err(|error| {
                 tracing::error!(group = self.log.group().0, %error, "stopping the replica");

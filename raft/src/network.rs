@@ -22,8 +22,8 @@ use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable},
     network::{RPCOption, RaftNetworkFactory, v2::RaftNetworkV2},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 
@@ -33,7 +33,6 @@ use crate::{
     commit_delay::CommitDelay,
     liveness::Liveness,
     peer::{Failure, framed::Body, pipeline::Pipeline, table::Peer},
-    read_rounds::Round,
     repair,
     shared::Shared,
     types::{
@@ -179,7 +178,7 @@ impl Client {
         let request = wire::VoteRequest {
             vote: Some(wire_vote(&rpc.vote)),
             last: rpc.last_log_id.as_ref().map(wire_log_id),
-            leader_transfer: rpc.leadership_transfer,
+            leader_transfer: rpc.leadership_transfer_from.is_some(),
         };
         let message = if is_pre_vote { Message::PreVote(request) } else { Message::Vote(request) };
         let deadline = Instant::now() + CONTROL_TIMEOUT;
@@ -202,33 +201,19 @@ impl Client {
     async fn heartbeat(
         &self,
         mut input: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
-    ) -> Rpc<StreamAppendResult<TypeConfig>> {
+    ) -> Rpc<AppendResult<TypeConfig>> {
         let rpc = input.next().await.ok_or_else(|| unexpected("a stream without a heartbeat"))?;
         self.liveness.record_openraft_heartbeat();
-        let round = self.round(&rpc);
         let (message, _) = append_frame(rpc);
-        self.receive(round, self.control(message, RPCTypes::AppendEntries).await?)
-    }
-
-    fn round(&self, rpc: &AppendEntriesRequest<TypeConfig>) -> Round {
-        self.liveness.read_rounds.current(rpc.vote.leader_id.term)
-    }
-
-    /// Decodes the reply to an append that was sent in `round`.
-    fn receive(&self, round: Round, reply: Message) -> Rpc<StreamAppendResult<TypeConfig>> {
-        let result = stream_result(reply)?;
-        if let Ok(_) | Err(StreamAppendError::Conflict(_)) = result {
-            self.liveness.read_rounds.record(self.target, round);
-        }
-        Ok(result)
+        append_result(self.control(message, RPCTypes::AppendEntries).await?)
     }
 
     /// Detects a follower that has lost acknowledged entries, and sends it a heartbeat, from which it learns that.
     /// openraft would repeat the append forever, and sends no heartbeats to a follower that replies to appends.
-    fn check_progress(&self, vote: Vote, result: &StreamAppendResult<TypeConfig>) -> Rpc<()> {
+    fn check_progress(&self, vote: Vote, result: &AppendResult<TypeConfig>) -> Rpc<()> {
         match result {
             Ok(Some(matching)) => _ = self.acknowledged_end.fetch_max(matching.index() + 1, Relaxed),
-            Err(StreamAppendError::Conflict(lost)) if lost.index() < self.acknowledged_end.load(Relaxed) => {
+            Err(AppendError::Conflict { log_id: lost, .. }) if lost.index() < self.acknowledged_end.load(Relaxed) => {
                 let heartbeat =
                     AppendEntriesRequest { vote, prev_log_id: Some(*lost), entries: Vec::new(), leader_commit: None };
                 let (peer, frame) = (self.peer.clone(), self.frame(append_frame(heartbeat).0, 0));
@@ -247,29 +232,28 @@ fn unexpected(what: &'static str) -> RPCError<TypeConfig> {
 }
 
 fn append_frame(rpc: AppendEntriesRequest<TypeConfig>) -> (Message, Body) {
-    // openraft reads the commit index after it has checked that the stream's term is current. If a later term began in
-    // between, that index says nothing about these entries.
-    let leader_commit = rpc.leader_commit.filter(|id| id.committed_leader_id().term <= rpc.vote.leader_id.term);
     let append = wire::AppendEntries {
         vote: Some(wire_vote(&rpc.vote)),
         prev: rpc.prev_log_id.as_ref().map(wire_log_id),
-        leader_commit: leader_commit.as_ref().map(wire_log_id),
+        leader_commit: rpc.leader_commit.as_ref().map(wire_log_id),
         entry_count: rpc.entries.len() as u32,
     };
     (Message::Append(append), Body::Batches(rpc.entries.into_iter().map(into_batch).collect()))
 }
 
-fn stream_result(message: Message) -> Rpc<StreamAppendResult<TypeConfig>> {
+fn append_result(message: Message) -> Rpc<AppendResult<TypeConfig>> {
     let Message::AppendReply(reply) = message else {
         return Err(unexpected("an unexpected message instead of an append reply"));
     };
     match reply.result {
         Some(append_reply::Result::Matching(id)) => Ok(Ok(Some(from_wire_log_id(id)))),
         Some(append_reply::Result::MatchingNone(_)) => Ok(Ok(None)),
-        Some(append_reply::Result::Conflict(id)) => Ok(Err(StreamAppendError::Conflict(from_wire_log_id(id)))),
+        Some(append_reply::Result::Conflict(id)) => {
+            Ok(Err(AppendError::Conflict { log_id: from_wire_log_id(id), hint: None }))
+        }
         Some(append_reply::Result::HigherVote(vote)) => {
             let vote = from_wire_vote(&vote).ok_or_else(|| unexpected("a malformed vote"))?;
-            Ok(Err(StreamAppendError::HigherVote(vote)))
+            Ok(Err(AppendError::HigherVote(vote)))
         }
         None => Err(unexpected("an empty append reply")),
     }
@@ -282,27 +266,10 @@ impl RaftNetworkV2<TypeConfig> for Client {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
-        _option: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
-        let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
-        let (message, body) = append_frame(rpc);
-        let frame = self.frame(message, 0);
-        let answer = self.peer.control.call(frame, body, CONTROL_TIMEOUT).await;
-        let message = match answer {
-            Ok((message, _)) => message,
-            Err(failure) => {
-                if matches!(failure, Failure::TimedOut) {
-                    self.peer.control.reset();
-                }
-                return Err(self.rpc_error(&failure, RPCTypes::AppendEntries, CONTROL_TIMEOUT));
-            }
-        };
-        Ok(match stream_result(message)? {
-            Ok(matching) if matching == last => AppendEntriesResponse::Success,
-            Ok(matching) => AppendEntriesResponse::PartialSuccess(matching),
-            Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
-            Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
-        })
+        option: RPCOption,
+    ) -> Rpc<AppendResult<TypeConfig>> {
+        let mut results = self.stream_append(stream::iter([rpc]), option).await?;
+        results.next().await.unwrap_or_else(|| Err(unexpected("no reply to an append")))
     }
 
     /// Pipelines appends. They are sent in order on one connection, the follower processes a session in order, and
@@ -311,7 +278,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
@@ -322,14 +289,14 @@ impl RaftNetworkV2<TypeConfig> for Client {
         }
         let session = NEXT_SESSION.fetch_add(1, Relaxed);
         let sent = CommitDelay::new(input, this.commit_delay_max).then(move |rpc| {
-            let tag = (this.round(&rpc), rpc.vote);
+            let vote = rpc.vote;
             let (message, body) = append_frame(rpc);
-            this.peer.bulk.submit(this.frame(message, session), body).map(move |sent| (tag, sent))
+            this.peer.bulk.submit(this.frame(message, session), body).map(move |sent| (vote, sent))
         });
         let responses = Pipeline::new(Box::pin(sent), PIPELINE_DEPTH, APPEND_TIMEOUT)
-            .map(move |((round, vote), answer)| match answer {
+            .map(move |(vote, answer)| match answer {
                 Ok((message, _)) => {
-                    this.receive(round, message).and_then(|result| this.check_progress(vote, &result).map(|()| result))
+                    append_result(message).and_then(|result| this.check_progress(vote, &result).map(|()| result))
                 }
                 Err(failure) => {
                     if matches!(failure, Failure::TimedOut) {

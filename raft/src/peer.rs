@@ -6,7 +6,7 @@
 //!   outgoing.rs   control connection: votes, heartbeats, forwarded requests
 //!                 bulk connection:    appends (pipelined, per session), snapshots
 //!                 large (on demand):  forwarded requests with large bodies
-//!        │ TCP, after mutual authentication in handshake.rs
+//!        │ TCP, after mutual authentication in handshake.rs; route.rs: through a third node if the link is cut
 //!   server.rs ──► the group's Raft
 //! ```
 
@@ -14,6 +14,7 @@ pub(crate) mod framed;
 mod handshake;
 pub(crate) mod outgoing;
 pub(crate) mod pipeline;
+pub(crate) mod route;
 pub(crate) mod table;
 pub(crate) mod tls;
 

@@ -39,6 +39,8 @@ use crate::{
     shared::Shared,
 };
 
+/// The pause between attempts to mark a log as incomplete.
+const MARK_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Maximum number of logs repaired concurrently.
 const CONCURRENT_REPAIRS_MAX: usize = 4;
 /// Timeout of a request to one peer.
@@ -144,14 +146,27 @@ pub(crate) async fn abandon(shared: &Shared, group: GroupId, reason: String) {
 
 /// Abandons a replica that has lost acknowledged entries. Its log looks intact, so it is marked for the next start.
 pub(crate) async fn abandon_incomplete(shared: Arc<Shared>, running: Group, reason: String) {
-    let (store, group, replica) = (shared.store.clone(), running.id(), running.replica());
-    let marked = run_blocking(store.has_threads(), move || store.mark_incomplete(group, replica)).await;
-    if let Err(error) = marked.flatten() {
-        tracing::warn!(group = group.0, %error, "cannot mark the log as incomplete");
-    }
+    let group = running.id();
+    let replica = running.replica();
+    drop(running);
+    let mark = async || {
+        let store = shared.store.clone();
+        run_blocking(store.has_threads(), move || store.mark_incomplete(group, replica)).await.flatten()
+    };
+    let mut marked = mark().await;
     // An earlier heartbeat may have led to its replacement by now.
-    if matches!(shared.groups.read().get(&group), Some(Replica::Running(it)) if it.replica() == replica) {
-        abandon(&shared, group, reason).await;
+    if !matches!(shared.groups.read().get(&group), Some(Replica::Running(it)) if it.replica() == replica) {
+        return;
+    }
+    abandon(&shared, group, reason).await;
+    if let Err(error) = &marked {
+        tracing::warn!(group = group.0, %error, "cannot mark the log as incomplete; will retry");
+    }
+    let is_here =
+        || matches!(shared.groups.read().get(&group), Some(Replica::Quarantined { replica: it, .. }) if *it == replica);
+    while marked.is_err() && is_here() {
+        tokio::time::sleep(MARK_RETRY_DELAY).await;
+        marked = mark().await;
     }
 }
 

@@ -23,7 +23,7 @@ use crate::{
     peer::{
         Dialler,
         framed::{Body, FrameReader, FrameWriter},
-        tls,
+        route, tls,
     },
     repair,
     shared::Shared,
@@ -109,10 +109,22 @@ async fn serve(shared: Arc<Shared>, stream: TcpStream, from: IpAddr) -> io::Resu
                 connection.writer.flush().await?;
             }
             frame = reader.next(), if has_capacity => match frame? {
+                Some((PeerFrame { body: Some(Message::Relay(request)), .. }, _)) => {
+                    return relay(reader, connection, NodeId(request.node)).await;
+                }
                 Some((frame, body)) => connection.dispatch(frame, body)?,
                 None => return Ok(()),
             },
         }
+    }
+}
+
+/// Joins the connection to `target`, for as long as this node reaches that node.
+async fn relay(reader: FrameReader<tls::Reader>, connection: Connection, target: NodeId) -> io::Result<()> {
+    let (peer, address) = connection.shared.peers.direct(target).ok_or(io::ErrorKind::NotConnected)?;
+    tokio::select! {
+        end = route::relay(reader, connection.writer, &address) => end,
+        failure = peer.control.down() => Err(io::Error::other(failure)),
     }
 }
 

@@ -1,8 +1,11 @@
 //! The state that the host shares with its tasks: the peer server, heartbeats, repair and openraft's network.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{
+    Arc, PoisonError, RwLock,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
 
-use arqon_proto::NodeId;
+use arqon_proto::{GroupId, NodeId};
 use arqon_storage::Store;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -17,15 +20,16 @@ pub(crate) struct Shared {
     pub node: NodeId,
     pub clock: Clock,
     pub store: Store,
-    pub peers: PeerTable,
+    pub peers: Arc<PeerTable>,
     pub groups: GroupTable,
     pub repairs: Arc<Repairs>,
     pub stopping: watch::Sender<bool>,
+    pub abstains: AtomicBool,
     forward: RwLock<Option<ForwardHandler>>,
 }
 
 impl Shared {
-    pub(crate) fn new(node: NodeId, store: Store, peers: PeerTable) -> Self {
+    pub(crate) fn new(node: NodeId, store: Store, peers: Arc<PeerTable>) -> Self {
         Self {
             node,
             clock: Clock::start(),
@@ -34,8 +38,14 @@ impl Shared {
             groups: GroupTable::new(node),
             repairs: Arc::default(),
             stopping: watch::Sender::new(false),
+            abstains: AtomicBool::new(false),
             forward: RwLock::default(),
         }
+    }
+
+    /// See [`Host::set_abstaining`](crate::Host::set_abstaining).
+    pub(crate) fn abstains_in(&self, group: GroupId) -> bool {
+        group != GroupId::METADATA && self.abstains.load(Relaxed)
     }
 
     pub(crate) fn set_forward_handler(&self, handler: Option<ForwardHandler>) {

@@ -30,7 +30,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{Batch, BatchKind, Offset, RaftIndex, limits, wire};
+use arqon_proto::{Batch, BatchKind, Offset, RaftIndex, Term, limits, wire};
 use arqon_storage::{CheckpointKind, Log, LogPosition, ReadError};
 use bytes::Bytes;
 use futures_util::{Stream, stream};
@@ -43,6 +43,13 @@ use crate::damage::{REPAIR_TIMEOUT, Repairs};
 use crate::types::{
     Entry, LogId, TypeConfig, Vote, from_wire_vote, into_batch, into_entry, log_id, position, wire_vote,
 };
+
+const DEFERRED_TERM: Term = Term(u64::MAX);
+
+/// Whether `entry` has only its index, and must be read with [`LogStore::read_for_apply`].
+pub(crate) fn is_deferred(entry: &Entry) -> bool {
+    position(&entry.log_id).term == DEFERRED_TERM
+}
 
 /// A snapshot that the state machine has installed. The log must still advance to its position.
 pub(crate) struct Installed {
@@ -131,6 +138,12 @@ impl LogStore {
             Err(ReadError::Damaged { .. }) => Ok(Vec::new()),
             entries => entries.map_err(io::Error::other),
         }
+    }
+
+    /// Some of the `count` committed entries from `first` on. A repair has no timeout here: votes and appends continue,
+    /// but apply cannot proceed without the entry.
+    pub(crate) async fn read_for_apply(&self, first: u64, count: usize) -> io::Result<Vec<Entry>> {
+        self.read_repaired(RaftIndex(first)..RaftIndex(first + count as u64), None).await.map_err(io::Error::other)
     }
 
     /// How long to wait for a repair from peers.
@@ -312,50 +325,26 @@ impl RaftLogReader<TypeConfig> for LogStore {
             // An error would stop the group. openraft treats an empty result as a heartbeat and retries. The
             // follower waits, and this replica transfers leadership if it can.
             Err(ReadError::Damaged { .. }) => Ok(Vec::new()),
-            // openraft purges without waiting for the replication streams that it has closed.
-            Err(ReadError::Purged { .. }) => Ok(Vec::new()),
             Err(error) => Err(io::Error::other(error)),
         }
     }
 
-    /// Reads lazily, a bounded part at a time, so that applying a long log needs little memory.
+    /// openraft collects the whole stream before it applies any of it. So only the first part is read here, and the
+    /// state machine reads the rest (see [`is_deferred`]). That bounds memory, and a damaged entry delays no earlier one.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = Result<Entry, io::Error>> + Send
     where
         RB: RangeBounds<u64> + Clone + Debug + Send,
     {
-        let store = self.clone();
-        let mut entries = self.clamp(&range);
+        let mut indexes = self.clamp(&range);
         // Do not clamp the start, or apply would skip purged entries. The read rejects them instead.
-        entries.start = start_of(&range).map_or(entries.start, RaftIndex).min(entries.start);
-        let state = (entries, Vec::new().into_iter());
-        stream::unfold(state, move |(mut range, mut part)| {
-            let store = store.clone();
-            async move {
-                if let Some(entry) = part.next() {
-                    return Some((Ok(entry), (range, part)));
-                }
-                if range.is_empty() {
-                    return None;
-                }
-                // No timeout: votes and appends continue, but apply cannot proceed without this entry.
-                match store.read_repaired(range.clone(), None).await {
-                    Ok(entries) if entries.is_empty() => {
-                        let hole = io::Error::other(format!("log has a hole at index {}", range.start));
-                        range.end = range.start;
-                        Some((Err(hole), (range, part)))
-                    }
-                    Ok(entries) => {
-                        range.start = RaftIndex(range.start.0 + entries.len() as u64);
-                        part = entries.into_iter();
-                        part.next().map(|entry| (Ok(entry), (range, part)))
-                    }
-                    Err(error) => {
-                        range.end = range.start;
-                        Some((Err(io::Error::other(error)), (range, part)))
-                    }
-                }
-            }
-        })
+        indexes.start = start_of(&range).map_or(indexes.start, RaftIndex).min(indexes.start);
+        // The state machine repeats a failed read, and handles its error.
+        let first = self.read(indexes.clone(), limits::APPEND_SIZE_MAX).unwrap_or_default();
+        let deferred = (indexes.start.0 + first.len() as u64..indexes.end.0).map(|index| Entry {
+            log_id: log_id(LogPosition { term: DEFERRED_TERM, index: RaftIndex(index) }),
+            payload: EntryPayload::Blank,
+        });
+        stream::iter(first.into_iter().chain(deferred).map(Ok))
     }
 }
 
@@ -444,7 +433,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
-    use arqon_proto::{BatchBuilder, Compression, GroupId, NodeId, Record, ReplicaId, Term};
+    use arqon_proto::{BatchBuilder, Compression, GroupId, NodeId, Record, ReplicaId};
     use arqon_storage::{Identity, MemoryDisk, Options, Store};
     use openraft::{EntryPayload, async_runtime::oneshot::Oneshot};
 
@@ -531,12 +520,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_replication_stream_gets_nothing_if_its_next_entry_is_purged() {
+    async fn a_replication_stream_never_skips_purged_entries() {
         let (_guard, mut store) = open(&MemoryDisk::new());
         append(&mut store, (0..6).map(|index| entry(index, 10)).collect()).await.await.unwrap();
         store.purge(LogId::new(CommittedLeaderId::new(1), 2)).await.unwrap();
-        assert!(store.limited_get_log_entries(2, 6).await.unwrap().is_empty());
+        assert!(store.limited_get_log_entries(2, 6).await.is_err());
         assert_eq!(store.limited_get_log_entries(3, 6).await.unwrap().len(), 3);
+    }
+
+    #[tokio::test]
+    async fn a_long_apply_holds_only_its_first_part_in_memory() {
+        use futures_util::TryStreamExt;
+        let (_guard, mut store) = open(&MemoryDisk::new());
+        append(&mut store, (0..5).map(|index| entry(index, 400 << 10)).collect()).await.await.unwrap();
+        let entries: Vec<Entry> = store.entries_stream(0..5).await.try_collect().await.unwrap();
+        let found = Vec::from_iter(entries.iter().map(|entry| (entry.log_id.index(), is_deferred(entry))));
+        assert_eq!(found, [(0, false), (1, false), (2, true), (3, true), (4, true)]);
     }
 
     /// openraft refuses to start when the committed position lies past the log.

@@ -41,7 +41,9 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Batch, u64, ReplicaAt>;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, ReplicaAt>;
+    type Payload = EntryPayload<Batch, Membership>;
     type Entry = openraft::Entry<<Self::LeaderId as openraft::vote::RaftLeaderId>::Committed, Self::Payload>;
     type AsyncRuntime = crate::runtime::Runtime;
     type Responder<T>

@@ -169,12 +169,7 @@ impl Api {
                 operators,
                 health: health.clone(),
             },
-            policies: policies::PolicyApi {
-                router: router.clone(),
-                reports: reports.clone(),
-                health: health.clone(),
-                policies,
-            },
+            policies: policies::PolicyApi { router: router.clone(), health: health.clone(), policies },
             lifecycle: lifecycle::LifecycleApi {
                 router: router.clone(),
                 statuses: statuses.clone(),

@@ -26,7 +26,12 @@ use arqon_proto::{
 use tokio::time::{Instant, sleep, sleep_until};
 
 pub(crate) use self::round::snapshot;
-use crate::{archive::NodeArchive, cluster::Health, error::Error, routing::Router};
+use crate::{
+    archive::NodeArchive,
+    cluster::Health,
+    error::{Error, ErrorKind, error},
+    routing::Router,
+};
 
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
 /// After failures for this many intervals, a backup is completed without the partitions that do not respond. Until then
@@ -218,7 +223,14 @@ impl Backups {
     }
 
     async fn sweep(&self, id: u64) -> Result<(), Error> {
-        let count = upkeep::sweep(&self.node.writable(id).await?, self.node.config.backup_retention_ms).await?;
+        let metadata = &self.router.metadata;
+        let may_delete =
+            || metadata.is_confirmed() && metadata.published().state.archive().is_some_and(|it| it.id == id);
+        if !metadata.refresh().await {
+            return Err(error(ErrorKind::Overloaded, "the metadata has no quorum"));
+        }
+        let count =
+            upkeep::sweep(&self.node.writable(id).await?, self.node.config.backup_retention_ms, &may_delete).await?;
         tracing::debug!(objects = count, "archive swept");
         Ok(())
     }

@@ -11,6 +11,7 @@
 //!   slow_disk.rs       slow disk detection
 //!   token_keys.rs      detects token keys that other nodes have and this one lacks
 //!   members.rs         reconciles Raft membership with the metadata
+//!   shortfall.rs       missing replicas that need the administrator
 //!   balance.rs         chooses the preferred leaders, so that nodes lead evenly
 //!   leadership.rs      returns leadership to the preferred leaders
 //!   remote_leaders.rs  tracks the leaders of partitions that have no local replica
@@ -31,6 +32,7 @@ mod recover;
 mod remote_leaders;
 mod report;
 mod safe_stop;
+mod shortfall;
 mod slow_disk;
 mod token_keys;
 

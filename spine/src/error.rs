@@ -147,7 +147,7 @@ pub(crate) fn invalid(field: &str, problem: impl Display) -> Error {
 pub(crate) fn quota_exceeded(tenant: &str, quota: QuotaKind, used: impl Display, limit: u64) -> Error {
     let remedy = match quota {
         QuotaKind::Partitions => "delete unused topics",
-        QuotaKind::StoredBytes => "trim or delete topics",
+        QuotaKind::StoredBytes => "trim or delete topics, publish tombstones to compacted ones",
         QuotaKind::PublishEvents | QuotaKind::PublishBytes => "publish more slowly",
         QuotaKind::Connections => "close other clients",
         QuotaKind::RunningJobs => "wait for jobs to finish",

@@ -129,6 +129,7 @@ impl Identity {
                 (keys, revocations) = (keys_now.clone(), revocations_now.clone());
                 self.current.send_replace(Arc::new(self.settings.learn(&keys, &revocations)));
             }
+            metadata.verifier_progress().record(&now);
             if metadata.group().stopped().is_some() {
                 self.copy_from_leader(&metadata).await;
             }
@@ -138,7 +139,7 @@ impl Identity {
         }
     }
 
-    /// A node serves clients for minutes after its metadata replica has stopped, and must still learn of revocations.
+    /// A node whose metadata replica has stopped still serves emergency stops, and should not do so for revoked tokens.
     async fn copy_from_leader(&self, metadata: &MetadataGroup) {
         let mut others: Vec<_> = metadata.published().nodes.iter().map(|info| NodeId(info.node)).collect();
         others.retain(|node| *node != metadata.node());

@@ -13,6 +13,7 @@
 //!   quotas.rs     the limits of each tenant
 //!   replays.rs    commands for replays, and for promoting operator versions to live jobs
 //!   group.rs      the metadata Raft group on every node: submitting, watching, and the leader's duties
+//!   freshness.rs  whether this node's copy is recent enough to serve clients, and to delete data
 //! ```
 
 mod admission;
@@ -21,6 +22,7 @@ mod canaries;
 mod circuits;
 #[cfg(test)]
 mod fixtures;
+mod freshness;
 mod group;
 mod identity;
 pub(crate) mod lifecycle;
@@ -34,6 +36,7 @@ mod state;
 pub(crate) use canaries::CANARY_LIMITS_DEFAULT;
 pub(crate) use canaries::complete_limits;
 pub(crate) use circuits::{current, failed_topic, is_broker_edge};
+pub(crate) use freshness::Follower;
 pub(crate) use group::{LocalReplica, MetadataGroup, MetadataReader, Published};
 pub use members::{metadata_replica, replica_on, wanted_replicas};
 pub use policies::BoundPolicies;

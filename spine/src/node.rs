@@ -153,6 +153,7 @@ impl Node {
             let limit = capacity.replica_limit();
             tracing::info!("this node can hold {} partition replicas under {}", limit.count, limit.cause);
             let host = Host::start(options, store.clone());
+            host.set_abstaining(true);
             host.limit_incoming(capacity.peer_count_max());
             host.set_peers(nodes.iter().map(|info| (info.node.into(), info.peer_address.clone())));
             // The admin port also reports status while the node waits for its peers.

@@ -14,6 +14,7 @@
 //!   term.rs     leader-only tasks                        replay.rs         a replay's share of this partition
 //!   metrics.rs  counters and histograms                  backlog.rs        unfinished work (depths.rs: of queues)
 //!   spans.rs    trace spans of stored events             canary.rs         splits and counts the jobs of a canary
+//!   deletions.rs  orders deletions with changes of the settings
 //! ```
 //!
 //! [`Partition`] only creates the parts and forwards calls to them. Each part documents its own errors.
@@ -24,6 +25,7 @@ mod backlog;
 mod canary;
 mod circuits;
 mod consumers;
+mod deletions;
 mod depths;
 mod error;
 mod log;
@@ -65,12 +67,13 @@ pub(crate) use self::{
     circuits::{JobOptions, LANGUAGE},
     consumers::kafka::{GroupCaller, GroupView, KafkaGroups},
     depths::QueueDepth,
+    log::has_only_tombstones,
     metrics::{RUN_TIME_BOUNDS_MS, VersionCounters, VersionLabels},
     queue::{Clearance, JobQuery, WorkReply, held::HeldLeases, job_of},
 };
 pub use self::{
     circuits::Derived,
-    log::{ReadAhead, Submitted, TrimBefore},
+    log::{NodeCompaction, ReadAhead, Submitted, TrimBefore},
     metrics::PartitionMetrics,
     queue::{Operator, Receipt},
     replay::Replays,
@@ -185,6 +188,9 @@ impl Parts {
             replica.spawn("erasing expired events", retention.clone().erase(closed.clone())),
             replica.spawn("running circuits, consumer groups, schedules or replays", leader_tasks),
         ];
+        if replica.is_compacted() {
+            tasks.push(replica.spawn("tracking the space for compaction", replica.clone().track_space(closed.clone())));
+        }
         if replica.class == TopicClass::Jobs {
             let leader = queue::run(replica.clone(), submissions.downgrade(), requests, closed);
             tasks.push(replica.spawn("running the queue leader", leader));
@@ -235,6 +241,11 @@ impl Partition {
     /// Applies changed metadata. Retention runs immediately; a new attempt limit applies from each job's next failure.
     pub fn configure(&self, facts: &PartitionSpec) {
         self.replica().configure(facts);
+    }
+
+    /// Waits until no deletion under earlier settings can take effect any more.
+    pub(crate) async fn older_deletions_ended(&self) {
+        self.replica().older_deletions_ended().await;
     }
 
     /// Stops the replica's tasks. Pending requests fail with NOT_LEADER or UNKNOWN_OUTCOME. The Raft group keeps

@@ -18,7 +18,7 @@ mod replays;
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     panic::AssertUnwindSafe,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
     time::Duration,
 };
 
@@ -35,7 +35,7 @@ use tokio::{
 use self::{circuits::edges_by_topic, replays::replays_by_topic};
 use crate::{
     capacity::Capacity,
-    metadata::{MetadataGroup, MetadataState, Published, replica_on},
+    metadata::{Follower, MetadataGroup, MetadataState, Published, replica_on},
     partition::{Edges, Partition, PartitionMetrics, PartitionSpec, Replays, Services},
     peer::status::LostReplica,
 };
@@ -44,6 +44,8 @@ use crate::{
 const OPEN_COUNT_MAX: usize = 8;
 /// How long shutdown waits for queues to finish delivering in-flight jobs.
 const WITHHOLD_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a replaced log that cannot be removed keeps all replicas from voting.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// After this time a replica that did not open is tried again.
 const OPEN_RETRY_DELAY: Duration = Duration::from_secs(5);
 
@@ -102,7 +104,7 @@ pub(crate) struct Replicas {
     capacity: Arc<Capacity>,
     local: RwLock<HashMap<GroupId, LocalReplicaState>>,
     /// The metadata whose settings the open replicas have.
-    pub(crate) configured: watch::Sender<Weak<Published>>,
+    pub(crate) configured: Follower,
     /// Watermark: every replica assigned here with a lower id has had a log. `None` if its file was corrupt.
     placed: Mutex<Option<ReplicaId>>,
 }
@@ -135,7 +137,7 @@ impl Replicas {
             store,
             metrics,
             capacity,
-            configured: watch::Sender::default(),
+            configured: Follower::default(),
             local: RwLock::default(),
             placed: Mutex::new(placed),
         }
@@ -222,10 +224,16 @@ impl Replicas {
 
     /// One line for each replica here that does not work, except those that are halted or over the limit.
     pub(crate) fn problems(&self) -> Vec<String> {
+        self.problems_except(&[])
+    }
+
+    /// As [`Self::problems`], without the replicas of `groups`.
+    pub(crate) fn problems_except(&self, groups: &[GroupId]) -> Vec<String> {
         let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
         let untrusted: HashMap<GroupId, String> = self.host.quarantined().into_iter().collect();
         let mut problems: Vec<_> = local
             .iter()
+            .filter(|(group, _)| !groups.contains(group))
             .filter_map(|(group, local)| match local {
                 LocalReplicaState::Failed { reason, .. } => Some(reason.clone()),
                 local => {
@@ -253,7 +261,7 @@ impl Replicas {
 
     /// Whether every replica that `state` assigns here is open or known to have lost its log permanently. A lost
     /// replica is never re-created under the same id, regardless of the `placed` watermark.
-    fn settled(&self, state: &MetadataState) -> bool {
+    pub(crate) fn settled(&self, state: &MetadataState) -> bool {
         self.all_placed(state, |local| match local {
             Some(LocalReplicaState::Open(_) | LocalReplicaState::Halted { .. }) => true,
             Some(LocalReplicaState::Failed { quarantined, .. }) => *quarantined,
@@ -300,6 +308,7 @@ impl Replicas {
                     keeps_unworked: topic.keeps_unworked,
                     strict_retention: topic.strict_retention,
                     is_held_by_restore: state.is_held_by_restore(topic),
+                    restored_end: placement.restored_end.filter(|_| placement.restores > 0).unwrap_or(0),
                     format: state.format(),
                     archive_id: if topic.config.name == OPERATOR_TOPIC { 0 } else { archive_id },
                     queue: topic.queue,
@@ -338,6 +347,25 @@ impl Replicas {
         }
     }
 
+    /// Lets the replicas vote once this node has checked its metadata, and has removed those that were replaced while it
+    /// was down. Such a replica may have lost acknowledged entries, on a disk that could not record that.
+    pub(crate) async fn end_abstention(self: Arc<Self>, metadata: MetadataGroup) {
+        metadata.checked().await;
+        let has_no_replaced_log = || {
+            let wanted = self.wanted(&metadata.published().state);
+            let mut logs = self.store.logs().into_iter().flatten();
+            logs.all(|(group, replica)| wanted.get(&group).is_none_or(|wanted| wanted.spec.replica == replica))
+        };
+        timeout(REMOVAL_TIMEOUT, self.configured.wait_until(has_no_replaced_log)).await.ok();
+        self.host.set_abstaining(false);
+    }
+
+    /// Whether the local replica of `group` is quarantined.
+    pub(crate) fn is_quarantined(&self, group: GroupId) -> bool {
+        let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
+        matches!(local.get(&group), Some(LocalReplicaState::Failed { quarantined: true, .. }))
+    }
+
     fn retry_wanted(&self) -> bool {
         let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
         local.values().any(|local| matches!(local, LocalReplicaState::Failed { quarantined: false, .. }))
@@ -363,7 +391,7 @@ impl Replicas {
                 Some(LocalReplicaState::OverLimit { .. }) | None => true,
             });
         }
-        self.configured.send_replace(Arc::downgrade(published));
+        self.configured.record(published);
         if caught_up {
             // What was placed before the file was damaged may have had a log.
             let placed = *self.lock_placed().get_or_insert(next_replica);

@@ -10,6 +10,7 @@ pub(crate) mod forward;
 pub(crate) mod growth;
 pub(crate) mod halted;
 pub(crate) mod leader_requests;
+mod propagation;
 pub(crate) mod statuses;
 
 use std::{
@@ -21,7 +22,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{GroupId, NodeId, OPERATOR_TOPIC, SYSTEM_TENANT, Session, wire};
+use arqon_proto::{GroupId, NodeId, OPERATOR_TOPIC, SYSTEM_TENANT, Session, TokenError, wire};
 use arqon_raft::Host;
 use tokio::{
     sync::Notify,
@@ -34,12 +35,10 @@ use crate::{
     metadata::{ExpectedTopic, MetadataGroup, Topic},
     panics::catch_panic,
     partition::Partition,
-    peer::{call, call_all, requests::RefreshMetadata, rpc_error},
+    peer::{call, rpc_error},
     replicas::Replicas,
 };
 
-/// How long a metadata change waits for the other nodes to apply it.
-const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for finding a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -210,6 +209,21 @@ impl Router {
         !is_majority(self.nodes().iter().map(|info| NodeId(info.node)), |node| self.host.peer_reachable(node))
     }
 
+    /// Whether clients should prefer another node, because this one's view of the cluster may be stale.
+    pub(crate) fn may_be_stale(&self) -> bool {
+        self.is_isolated() || self.metadata.is_outdated()
+    }
+
+    /// The error for a rejected token. Clients try no other node after the exact code TOKEN_REVOKED, so a node leaves it
+    /// out if it may have missed that the token was restored.
+    pub(crate) fn token_error(&self, cause: TokenError) -> wire::Error {
+        // With a stopped replica, the revocations come from the metadata leader.
+        let is_behind = || self.metadata.is_outdated() && self.metadata.group().stopped().is_none();
+        let is_doubtful = cause == TokenError::Revoked && (self.is_isolated() || is_behind());
+        let error = wire::Error::from(cause);
+        if is_doubtful { wire::Error { exact: 0, ..error } } else { error }
+    }
+
     /// `host:port` of a node's client port.
     pub(crate) fn client_address(&self, node: NodeId) -> Option<String> {
         self.nodes().iter().find(|info| info.node == node.0).map(|info| info.client_address.clone())
@@ -269,22 +283,6 @@ impl Router {
                 response => return response,
             }
         }
-    }
-
-    /// Waits until this node, and for a limited time the others, have applied the metadata that is committed now.
-    pub(crate) async fn propagate_metadata(&self) {
-        self.refresh_replicas().await;
-        call_all::<RefreshMetadata>(PROPAGATION_TIMEOUT, &self.host, self.others(), &()).await;
-    }
-
-    /// Catches up with the metadata, and waits briefly until the local replicas act on it. Returns whether it
-    /// has caught up.
-    pub(crate) async fn refresh_replicas(&self) -> bool {
-        let is_refreshed = self.metadata.refresh().await;
-        let mut configured = self.replicas.configured.subscribe();
-        let is_current = configured.wait_for(|known| known.as_ptr() == Arc::as_ptr(&self.metadata.published()));
-        tokio::time::timeout(PROPAGATION_TIMEOUT, is_current).await.map(drop).ok();
-        is_refreshed
     }
 
     /// Executes a request on the local replica of its partition.

@@ -268,6 +268,15 @@ impl Store {
         Ok((Log { core, _store: Arc::clone(&self.handle) }, Recovery { created, ..recovery }))
     }
 
+    /// The free bytes above the reserve, or the shortfall. Spare files count as free, because they are removed in time.
+    #[must_use]
+    pub fn headroom(&self) -> i64 {
+        let space = self.space();
+        let free_size =
+            space.free_size.saturating_add(self.metrics().pool_size.load(std::sync::atomic::Ordering::Relaxed));
+        i64::try_from(free_size).unwrap_or(i64::MAX).saturating_sub_unsigned(space.reserve_size)
+    }
+
     /// Records that a log has lost acknowledged entries, so that it is quarantined when it is next opened. Durable on
     /// return.
     ///
@@ -276,7 +285,10 @@ impl Store {
     pub fn mark_incomplete(&self, group: GroupId, replica: ReplicaId) -> io::Result<()> {
         let _change = self.begin_change()?;
         let (disk, dir) = (self.handle.engine.disk.as_ref(), log_dir(group, replica));
-        disk.create(&join(&dir, INCOMPLETE_FILE))?.sync()?;
+        if let Err(error) = disk.create(&join(&dir, INCOMPLETE_FILE)).and_then(|file| file.sync()) {
+            // This needs no space, and a log without its vote is quarantined too.
+            disk.remove(&join(&dir, VOTE_FILE)).or(Err(error))?;
+        }
         disk.sync_dir(&dir)
     }
 

@@ -139,3 +139,35 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} keeps rejecting requests because it is overloaded
           runbook_url: docs/operating/runbook.md#arqonbackpressure
+
+      - alert: ArqonMetadataOutdated
+        expr: arqon_metadata_outdated == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Node {{ $labels.instance }} has outdated metadata, and serves no clients
+          runbook_url: docs/operating/runbook.md#arqonmetadataoutdated
+
+      - alert: ArqonDeletionsPaused
+        expr: arqon_metadata_unconfirmed_seconds > 60
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Retention and compaction are paused on node {{ $labels.instance }}
+          runbook_url: docs/operating/runbook.md#arqondeletionspaused
+
+      - alert: ArqonLinkCut
+        expr: arqon_peers_relayed > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.instance }} reaches a peer only through another node
+          runbook_url: docs/operating/runbook.md#arqonlinkcut
+
+      - alert: ArqonReplicasMissing
+        expr: arqon_replicas_unplaced > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: Topics have fewer replicas than their replication factor
+          runbook_url: docs/operating/runbook.md#arqonreplicasmissing

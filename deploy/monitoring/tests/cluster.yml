@@ -368,3 +368,79 @@ tests:
               runbook_url: docs/operating/runbook.md#arqonpodsunavailable
       - {alertname: ArqonPodsUnavailable, eval_time: 5m, exp_alerts: []}
       - {alertname: ArqonPodsUnavailable, eval_time: 30m, exp_alerts: []}
+
+  - name: ArqonMetadataOutdated fires
+    interval: 1m
+    input_series:
+      - {series: 'arqon_metadata_outdated{instance="a"}', values: 1x60}
+    alert_rule_test:
+      - alertname: ArqonMetadataOutdated
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a}
+            exp_annotations:
+              summary: Node a has outdated metadata, and serves no clients
+              runbook_url: docs/operating/runbook.md#arqonmetadataoutdated
+  - name: ArqonMetadataOutdated is quiet when healthy
+    interval: 1m
+    input_series:
+      - {series: 'arqon_metadata_outdated{instance="a"}', values: 0x60}
+    alert_rule_test:
+      - {alertname: ArqonMetadataOutdated, eval_time: 40m, exp_alerts: []}
+
+  - name: ArqonDeletionsPaused fires
+    interval: 1m
+    input_series:
+      - {series: 'arqon_metadata_unconfirmed_seconds{instance="a"}', values: 300x60}
+    alert_rule_test:
+      - alertname: ArqonDeletionsPaused
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: Retention and compaction are paused on node a
+              runbook_url: docs/operating/runbook.md#arqondeletionspaused
+  - name: ArqonDeletionsPaused is quiet when healthy
+    interval: 1m
+    input_series:
+      - {series: 'arqon_metadata_unconfirmed_seconds{instance="a"}', values: 1x60}
+    alert_rule_test:
+      - {alertname: ArqonDeletionsPaused, eval_time: 40m, exp_alerts: []}
+
+  - name: ArqonLinkCut fires
+    interval: 1m
+    input_series:
+      - {series: 'arqon_peers_relayed{instance="a"}', values: 1x60}
+    alert_rule_test:
+      - alertname: ArqonLinkCut
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: Node a reaches a peer only through another node
+              runbook_url: docs/operating/runbook.md#arqonlinkcut
+  - name: ArqonLinkCut is quiet when healthy
+    interval: 1m
+    input_series:
+      - {series: 'arqon_peers_relayed{instance="a"}', values: 0x60}
+    alert_rule_test:
+      - {alertname: ArqonLinkCut, eval_time: 40m, exp_alerts: []}
+
+  - name: ArqonReplicasMissing fires
+    interval: 1m
+    input_series:
+      - {series: 'arqon_replicas_unplaced{instance="a"}', values: 2x60}
+    alert_rule_test:
+      - alertname: ArqonReplicasMissing
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: Topics have fewer replicas than their replication factor
+              runbook_url: docs/operating/runbook.md#arqonreplicasmissing
+  - name: ArqonReplicasMissing is quiet when healthy
+    interval: 1m
+    input_series:
+      - {series: 'arqon_replicas_unplaced{instance="a"}', values: 0x60}
+    alert_rule_test:
+      - {alertname: ArqonReplicasMissing, eval_time: 40m, exp_alerts: []}

@@ -1,7 +1,7 @@
 //! The name and meaning of every anomaly.
 
 /// Names and meanings, as shown by `list` and on the results page.
-pub const ANOMALIES: [(&str, &str); 84] = [
+pub const ANOMALIES: [(&str, &str); 85] = [
     ("lost-write", "an acknowledged or previously read value, at or below the highest offset read, is missing"),
     ("unseen", "an acknowledged value lies past the end of the final read"),
     ("lost-on-node-prefix", "one replica is missing a value at the start of its log"),
@@ -77,6 +77,7 @@ pub const ANOMALIES: [(&str, &str); 84] = [
     ("topic-moved-back", "an acknowledged replica move is not in effect 60 s after the last fault"),
     ("created-twice", "two requests to create the same topic both succeeded"),
     ("metadata-differs", "nodes list different topics at the end of the run"),
+    ("setting-ignored", "a node acted on old settings after it had confirmed their change"),
     ("token-accepted", "an invalid token was accepted"),
     ("token-refused", "a valid token was rejected"),
     ("no-progress", "a partition acknowledged no write within 10 s after the last fault"),

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use arqon_queue_checks::{Event, Fact, check_with_clock_jump, cut_pulse_count};
+use arqon_queue_checks::{Event, Fact, check_with_clock_jump, cut_pulse_count, unproven_settings};
 
 use super::Anomaly;
 use crate::history::{History, Outcome};
@@ -26,12 +26,15 @@ pub(super) fn check(history: &History) -> Vec<Anomaly> {
 }
 
 /// An exclusive queue, which is the only kind with a budget, is tested only if some pulse was cut short.
+/// The settings workload needs each kind of change to have had an effect.
 pub(super) fn inconclusive_reasons(history: &History) -> impl Iterator<Item = String> + '_ {
     let is_untested = |events: &[Event]| {
         events.iter().any(|event| matches!(event.fact, Fact::Budgets { .. })) && cut_pulse_count(events) == 0
     };
     let untested = history.queues.iter().filter(move |(_, events)| is_untested(events));
-    untested.map(|(topic, _)| format!("no pulse of {topic} was interrupted or orphaned"))
+    let pulses = untested.map(|(topic, _)| format!("no pulse of {topic} was interrupted or orphaned"));
+    let settings = history.queues.values().flat_map(|events| unproven_settings(events));
+    pulses.chain(settings.map(|setting| format!("no {setting:?} change was seen in effect")))
 }
 
 /// The partition, send time and outcome of each published job.

@@ -1,5 +1,5 @@
-//! The `jobs`, `replay`, `rig` and `compaction` workloads. Their clients and checker are shared with the simulation,
-//! and their facts are recorded in the history.
+//! The `jobs`, `replay`, `rig`, `compaction` and `settings` workloads. Their clients and checker are shared with the
+//! simulation, and their facts are recorded in the history.
 
 use std::{
     sync::{
@@ -62,6 +62,7 @@ pub(super) async fn start(
         options: given.options("promises", &given.token),
         controls: endpoints.collect::<Result<_, _>>().map_err(|error| Error(error.to_string()))?,
         bearer: format!("Bearer {}", given.token),
+        mint: Arc::new(super::tokens::minter(shared)?),
         seed: given.seed,
         pace: if kind == Kind::Rig { RIG_PACE } else { PACE },
         timeout: Duration::from_secs(CONVERGE_SECONDS_MAX),

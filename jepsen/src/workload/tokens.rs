@@ -62,6 +62,12 @@ fn failed(error: impl std::fmt::Display) -> super::Error {
     super::Error(format!("workload tokens: {error}"))
 }
 
+/// Signs tokens with full access and a given id.
+pub(super) fn minter(shared: &Shared) -> Result<impl Fn(&str) -> String + use<>, super::Error> {
+    let factory = TokenFactory::new(shared)?;
+    Ok(move |id: &str| factory.signer.mint_with_id(&factory.claims(), id).expect("the key and the claims are valid"))
+}
+
 impl TokenFactory {
     fn new(shared: &Shared) -> Result<Self, super::Error> {
         let path = &shared.setup.token_key;

@@ -31,6 +31,18 @@ const SILENCE_TIMEOUT: Duration = Duration::from_millis(1_600);
 /// Extends that timeout, because on a slow link a probe queues behind the request.
 const UPLOAD_BYTES_PER_MS_MIN: u64 = 32;
 
+/// Lists the nodes that have not confirmed a change.
+pub(crate) const UNCONFIRMED_HEADER: &str = "arqonbus-unconfirmed";
+
+pub(crate) fn describe_unconfirmed(ids: &str) -> String {
+    let nodes = if ids.contains(',') { "nodes" } else { "node" };
+    format!(
+        "the change is stored, but {nodes} {} did not confirm it, and may use the old settings until in contact with the \
+         others; see `arqon cluster status`",
+        ids.replace(',', ", ")
+    )
+}
+
 /// The control planes of a cluster's nodes. Each is connected when it is first needed.
 #[derive(Debug)]
 pub struct ControlNodes {
@@ -95,6 +107,13 @@ impl ControlNodes {
                     break;
                 }
                 Probed::Isolated => search.found = search.found.or(Some(index)),
+                // Any node that accepts this token has missed the revocation.
+                Probed::Rejected(status)
+                    if status.metadata().get("arqonbus-code").is_some_and(|code| code == "TOKEN_REVOKED") =>
+                {
+                    self.current.store(index, Relaxed);
+                    return NodeSearch { rejections: vec![(address.clone(), status)], ..NodeSearch::default() };
+                }
                 Probed::Rejected(status) => search.rejections.push((address.clone(), status)),
                 Probed::Unreachable(reason) => search.problems.push(format!("{address} ({reason})")),
             }
@@ -175,12 +194,19 @@ impl FailoverChannel {
             if is_read(request.uri().path()) {
                 return self.read(node, request).await;
             }
-            node = self.nodes.search(&self.authorization).await.found.unwrap_or(node);
+            node =
+                self.nodes.search(&self.authorization).await.found.unwrap_or_else(|| self.nodes.current.load(Relaxed));
         }
         if is_read(request.uri().path()) || is_download(request.uri().path()) {
             return self.nodes.send(node, request).await;
         }
-        self.change(node, request).await
+        let response = self.change(node, request).await?;
+        if let Some(Ok(ids)) = response.headers().get(UNCONFIRMED_HEADER).map(http::HeaderValue::to_str)
+            && !ids.is_empty()
+        {
+            tracing::warn!("{}", describe_unconfirmed(ids));
+        }
+        Ok(response)
     }
 
     async fn change(&self, node: usize, request: http::Request<Bytes>) -> Response {
@@ -227,7 +253,11 @@ impl FailoverChannel {
             tokio::select! {
                 biased;
                 Some(response) = calls.next() => match response {
-                    Ok(response) => return Ok(response),
+                    Ok(response) if !response.headers().contains_key("arqonbus-isolated") => return Ok(response),
+                    Ok(refusal) => match self.nodes.search(&self.authorization).await.found {
+                        Some(other) if !tried.contains(&other) => node = other,
+                        _ => return Ok(refusal),
+                    },
                     Err(_) if !calls.is_empty() => {}
                     Err(error) => match self.nodes.search(&self.authorization).await.found {
                         Some(other) if !tried.contains(&other) => node = other,

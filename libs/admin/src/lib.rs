@@ -36,7 +36,7 @@ pub mod trace;
 
 pub use compaction::event_count;
 pub use connect::{CONTROL_STEP, Connector, control_addresses, endpoint};
-pub use control::{Control, STALE_WARNING, is_stale, warning_of};
+pub use control::{Control, STALE_WARNING, is_stale, unconfirmed_nodes, unconfirmed_warning, warning_of};
 pub use error::{Error, ErrorKind};
 pub use expression::{expression_input, stored_headers};
 pub use failover::{ControlNodes, FailoverChannel, NodeSearch, root_cause};

@@ -1862,6 +1862,8 @@ pub struct ListJobs {
     pub cursor: ::core::option::Option<u64>,
     #[prost(bool, tag = "13")]
     pub unlinked_retries: bool,
+    #[prost(uint64, optional, tag = "14")]
+    pub end: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct JobList {
@@ -1871,6 +1873,10 @@ pub struct JobList {
     pub cursor: ::core::option::Option<u64>,
     #[prost(string, tag = "3")]
     pub filter_error: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub end: u64,
+    #[prost(uint64, repeated, tag = "5")]
+    pub positions: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JobSummary {

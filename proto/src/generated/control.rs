@@ -647,6 +647,21 @@ pub struct BasePart {
     pub last_time_ms: u64,
     #[prost(uint64, tag = "5")]
     pub record_count: u64,
+    #[prost(message, optional, tag = "6")]
+    pub plan: ::core::option::Option<PassPlan>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PassPlan {
+    #[prost(message, optional, tag = "1")]
+    pub cut: ::core::option::Option<LogStart>,
+    #[prost(uint64, tag = "2")]
+    pub start: u64,
+    #[prost(uint64, tag = "3")]
+    pub started_ms: u64,
+    #[prost(uint64, tag = "4")]
+    pub tombstones_start: u64,
+    #[prost(message, optional, tag = "5")]
+    pub settings: ::core::option::Option<Compaction>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InstallBase {
@@ -7709,7 +7724,7 @@ pub struct PeerFrame {
     pub session: u64,
     #[prost(
         oneof = "peer_frame::Body",
-        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 21, 22, 23, 24"
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 21, 22, 23, 24, 25"
     )]
     pub body: ::core::option::Option<peer_frame::Body>,
 }
@@ -7757,6 +7772,8 @@ pub mod peer_frame {
         Entries(super::EntriesRequest),
         #[prost(message, tag = "24")]
         EntriesReply(super::EntriesReply),
+        #[prost(message, tag = "25")]
+        Relay(super::RelayRequest),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7952,6 +7969,13 @@ pub struct Beats {
 pub struct BeatsReply {
     #[prost(uint64, repeated, tag = "1")]
     pub unknown: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "2")]
+    pub linked: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RelayRequest {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EntriesRequest {

@@ -40,6 +40,11 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Self { stream, buffer: FrameBuffer::default() }
     }
 
+    /// The stream. The peer must have sent nothing after the last frame.
+    pub(crate) fn into_inner(self) -> R {
+        self.stream
+    }
+
     /// The next frame; `None` when the peer closed between two frames.
     pub(crate) async fn next(&mut self) -> io::Result<Option<(PeerFrame, Bytes)>> {
         loop {
@@ -63,6 +68,11 @@ pub(crate) struct FrameWriter<W> {
 impl<W: AsyncWrite + Unpin> FrameWriter<W> {
     pub(crate) fn new(stream: W) -> Self {
         Self { stream, gather: Gather::default() }
+    }
+
+    /// The stream, after a flush.
+    pub(crate) fn into_inner(self) -> W {
+        self.stream
     }
 
     /// Queues a frame for the next flush.

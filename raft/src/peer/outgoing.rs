@@ -2,24 +2,24 @@
 
 use std::{
     collections::HashMap,
+    io,
     pin::Pin,
     sync::{Arc, Mutex, PoisonError, atomic::AtomicU64, atomic::Ordering::Relaxed},
     task::{Context, Poll},
     time::Duration,
 };
 
-use arqon_proto::{NodeId, limits, wire::PeerFrame, wire::peer_frame::Body as Message};
+use arqon_proto::{limits, wire::PeerFrame, wire::peer_frame::Body as Message};
 use bytes::Bytes;
-use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::{
-    net::TcpStream,
     sync::{Notify, Semaphore, mpsc, oneshot, watch},
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use super::{
-    Failure, PeerTls, Secret,
-    framed::{Body, FrameReader, FrameWriter},
+    Failure,
+    framed::Body,
+    route::{Link, Target},
     tls,
 };
 use crate::{coalesce::Coalescer, supervisor::Supervisor};
@@ -38,16 +38,6 @@ struct Request {
     frame: PeerFrame,
     body: Body,
     reply: oneshot::Sender<Response>,
-}
-
-/// The peer to connect to, and this node's credentials.
-pub(crate) struct Target {
-    pub node: NodeId,
-    pub bulk: bool,
-    pub own_node: NodeId,
-    pub secret: Secret,
-    pub tls: watch::Receiver<Option<PeerTls>>,
-    pub address: watch::Receiver<String>,
 }
 
 enum State {
@@ -157,92 +147,91 @@ impl Outgoing {
     }
 }
 
-async fn run(
-    mut target: Target,
-    mut requests: mpsc::Receiver<Request>,
-    state: watch::Sender<State>,
-    reset: Arc<Notify>,
-) {
-    let mut backoff_ms = BACKOFF_MS_MIN;
-    let mut last_reason = String::new();
-    let mut was_connected = false;
+async fn run(target: Target, requests: mpsc::Receiver<Request>, state: watch::Sender<State>, reset: Arc<Notify>) {
+    let mut redial = Redial { target: &target, requests, state, last_reason: String::new() };
+    let mut lost = None;
     loop {
-        let handshake_timeout = Duration::from_millis(limits::HANDSHAKE_MS_MAX);
-        let mut is_rejection = false;
-        let (dialled_at, mut is_refused) = (Instant::now(), false);
-        let reason = match timeout(handshake_timeout, dial(&target)).await {
-            Ok(Ok(link)) => {
-                tracing::debug!(node = target.node.0, bulk = target.bulk, version = link.version, "peer connected");
-                backoff_ms = BACKOFF_MS_MIN;
-                last_reason.clear();
-                was_connected = true;
-                state.send_replace(State::Connected);
-                match run_connection(link, &mut requests, &reset).await {
-                    Some(reason) => reason,
-                    None => return,
-                }
-            }
-            Ok(Err(error)) => {
-                is_rejection = tls::is_rejection(&error);
-                is_refused = error.kind() == std::io::ErrorKind::ConnectionRefused;
-                error.to_string()
-            }
-            Err(_) => "handshake timed out".into(),
+        let link = tokio::select! {
+            biased;
+            link = redial.until_connected(lost) => link,
+            link = target.dial_any_relay() => Some(link),
         };
-        let refused_at = (was_connected && is_refused).then_some(dialled_at);
-        state.send_replace(State::Down { reason: reason.clone(), refused_at });
-        if reason != last_reason {
-            let (node, bulk, address) = (target.node.0, target.bulk, target.address.borrow().clone());
-            match is_rejection {
-                true => tracing::warn!(node, bulk, %address, %reason, "peer handshake rejected"),
-                false => tracing::info!(node, bulk, %reason, "peer not connected"),
-            }
-            last_reason.clone_from(&reason);
-        }
-        // Fail fast while the peer is down: an error is more useful than a queued request.
-        let wake = Instant::now() + Duration::from_millis(backoff_ms);
-        backoff_ms = (backoff_ms * 2).min(limits::REDIAL_MS_MAX);
-        loop {
+        let Some(mut link) = link else { return };
+        redial.last_reason.clear();
+        lost = loop {
+            tracing::debug!(node = target.node.0, bulk = target.bulk, version = link.version, "peer connected");
+            let relay = link.relay.clone();
+            target.record_route(relay.as_ref());
+            redial.state.send_replace(State::Connected);
             tokio::select! {
-                request = requests.recv() => match request {
-                    Some(request) => drop(request.reply.send(Err(Failure::Unreachable(reason.clone())))),
-                    None => return,
+                biased;
+                reason = run_connection(link, &mut redial.requests, &reset) => break reason,
+                next = target.reroute(relay) => match next {
+                    Ok(next) => link = next,
+                    Err(reason) => break Some(reason.to_string()),
                 },
-                () = tokio::time::sleep_until(wake) => break,
-                changed = target.address.changed() => if changed.is_ok() { break } else { return },
             }
+        };
+        if lost.is_none() {
+            return;
         }
     }
 }
 
-struct Link {
-    version: u32,
-    reader: FrameReader<tls::Reader>,
-    writer: FrameWriter<tls::Writer>,
+/// The state of a connection's task while it has no connection.
+struct Redial<'a> {
+    target: &'a Target,
+    requests: mpsc::Receiver<Request>,
+    state: watch::Sender<State>,
+    last_reason: String,
 }
 
-async fn dial(target: &Target) -> std::io::Result<Link> {
-    let address = target.address.borrow().clone();
-    if address.is_empty() {
-        return Err(std::io::Error::other("peer address is unknown"));
+impl Redial<'_> {
+    /// `lost` is why the previous connection ended, if there was one. Returns `None` if all handles are gone.
+    async fn until_connected(&mut self, lost: Option<String>) -> Option<Link> {
+        let was_connected = lost.is_some();
+        let mut address = self.target.address.clone();
+        let mut failure = lost.map(|reason| (io::Error::other(reason), None));
+        let mut backoff_ms = BACKOFF_MS_MIN;
+        address.mark_unchanged();
+        loop {
+            if let Some((error, refused_at)) = failure {
+                self.record_failure(&error, refused_at);
+                tokio::select! {
+                    () = self.fail_requests() => return None,
+                    () = sleep(Duration::from_millis(backoff_ms)) => {}
+                    changed = address.changed() => changed.ok()?,
+                }
+                backoff_ms = (backoff_ms * 2).min(limits::REDIAL_MS_MAX);
+            }
+            let dialled_at = Instant::now();
+            let error = match self.target.dial().await {
+                Ok(link) => return Some(link),
+                Err(error) => error,
+            };
+            let has_exited = was_connected && error.kind() == io::ErrorKind::ConnectionRefused;
+            failure = Some((error, has_exited.then_some(dialled_at)));
+        }
     }
-    let stream = hedged(|| TcpStream::connect(address.clone())).await?;
-    let tls = target.tls.borrow().clone();
-    let (reader, writer) = tls::connect(stream, &address, tls.as_ref()).await?;
-    let mut reader = FrameReader::new(reader);
-    let mut writer = FrameWriter::new(writer);
-    let version = target.secret.dial(&mut reader, &mut writer, target.own_node, target.node, target.bulk).await?;
-    Ok(Link { version, reader, writer })
-}
 
-/// Starts attempts at intervals until one ends. The kernel repeats a lost SYN only after one or two seconds, which would
-/// delay the recovery from a network partition. Earlier attempts continue, so that a slow link still connects.
-async fn hedged<F: Future>(mut attempt: impl FnMut() -> F) -> F::Output {
-    let mut attempts = FuturesUnordered::new();
-    loop {
-        attempts.push(attempt());
-        if let Ok(Some(outcome)) = timeout(Duration::from_millis(limits::REDIAL_MS_MAX), attempts.next()).await {
-            return outcome;
+    fn record_failure(&mut self, error: &io::Error, refused_at: Option<Instant>) {
+        let reason = error.to_string();
+        self.state.send_replace(State::Down { reason: reason.clone(), refused_at });
+        if reason != self.last_reason {
+            let Target { node, bulk, address, .. } = self.target;
+            let address = address.borrow().clone();
+            match tls::is_rejection(error) {
+                true => tracing::warn!(node = node.0, bulk, %address, %reason, "peer handshake rejected"),
+                false => tracing::info!(node = node.0, bulk, %reason, "peer not connected"),
+            }
+            self.last_reason = reason;
+        }
+    }
+
+    /// While the peer is down, an error is more useful than a queued request. Returns when all handles are gone.
+    async fn fail_requests(&mut self) {
+        while let Some(request) = self.requests.recv().await {
+            drop(request.reply.send(Err(Failure::Unreachable(self.last_reason.clone()))));
         }
     }
 }
@@ -320,20 +309,4 @@ fn complete_request(waiting: &Waiting, frame: PeerFrame, body: Bytes) {
         None => Err(Failure::Protocol("an empty frame")),
     };
     drop(reply.send(answer));
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_slow_dial_is_repeated_but_not_cancelled() {
-        for (durations_ms, winner_ms) in [([3_000, 10], 10), ([700, 3_000], 700)] {
-            let mut attempts = durations_ms.into_iter().map(|ms| async move {
-                tokio::time::sleep(Duration::from_millis(ms)).await;
-                ms
-            });
-            assert_eq!(hedged(|| attempts.next().unwrap()).await, winner_ms);
-        }
-    }
 }

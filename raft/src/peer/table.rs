@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, LazyLock, PoisonError, RwLock, atomic::AtomicU64},
+    sync::{Arc, LazyLock, PoisonError, RwLock, Weak, atomic::AtomicU64},
 };
 
 use arqon_proto::{NodeId, limits};
@@ -10,7 +10,8 @@ use tokio::sync::watch;
 
 use super::{
     PeerTls, Secret,
-    outgoing::{Outgoing, Target},
+    outgoing::Outgoing,
+    route::{Relay, Target},
 };
 use crate::{clock::Clock, supervisor::Supervisor};
 
@@ -22,6 +23,23 @@ pub(crate) struct Peer {
     pub large: LazyLock<Outgoing, Box<dyn FnOnce() -> Outgoing + Send>>,
     /// Send time of the last heartbeats that the node acknowledged, on the host's clock.
     pub acknowledged_ms: AtomicU64,
+    route: watch::Receiver<Option<Relay>>,
+    /// The nodes that it last reported as directly connected.
+    linked: RwLock<Vec<u64>>,
+}
+
+impl Peer {
+    pub(crate) fn set_linked(&self, nodes: Vec<u64>) {
+        *self.linked.write().unwrap_or_else(PoisonError::into_inner) = nodes;
+    }
+
+    fn is_direct(&self) -> bool {
+        self.control.is_connected() && self.route.borrow().is_none()
+    }
+
+    fn can_relay_to(&self, node: NodeId) -> bool {
+        self.is_direct() && self.linked.read().unwrap_or_else(PoisonError::into_inner).contains(&node.0)
+    }
 }
 
 struct PeerEntry {
@@ -37,12 +55,21 @@ pub(crate) struct PeerTable {
     peers: RwLock<BTreeMap<NodeId, PeerEntry>>,
     diallers: RwLock<BTreeSet<NodeId>>,
     supervisor: Supervisor,
+    this: Weak<Self>,
 }
 
 impl PeerTable {
-    pub(crate) fn new(node: NodeId, secret: Secret, tls: Option<PeerTls>, supervisor: Supervisor) -> Self {
+    pub(crate) fn new(node: NodeId, secret: Secret, tls: Option<PeerTls>, supervisor: Supervisor) -> Arc<Self> {
         let tls = watch::Sender::new(tls);
-        Self { node, secret, tls, peers: RwLock::default(), diallers: RwLock::default(), supervisor }
+        Arc::new_cyclic(|this| Self {
+            node,
+            secret,
+            tls,
+            peers: RwLock::default(),
+            diallers: RwLock::default(),
+            supervisor,
+            this: this.clone(),
+        })
     }
 
     /// The connections to a node, created on first use.
@@ -56,6 +83,9 @@ impl PeerTable {
 
     fn connect(&self, node: NodeId) -> PeerEntry {
         let (address, watched) = watch::channel(String::new());
+        let route = watch::Sender::new(None);
+        let table = self.this.clone();
+        let relays = Arc::new(move || table.upgrade().map(|table| table.relays_to(node)).unwrap_or_default());
         let target = |bulk| Target {
             node,
             bulk,
@@ -63,6 +93,8 @@ impl PeerTable {
             secret: self.secret.clone(),
             tls: self.tls.subscribe(),
             address: watched.clone(),
+            route: route.clone(),
+            relays: relays.clone(),
         };
         let peer = Peer {
             control: Outgoing::start(target(false), &self.supervisor),
@@ -72,6 +104,8 @@ impl PeerTable {
                 move || Outgoing::start(target, &supervisor)
             })),
             acknowledged_ms: AtomicU64::new(0),
+            route: route.subscribe(),
+            linked: RwLock::default(),
         };
         PeerEntry { address, peer: Arc::new(peer) }
     }
@@ -95,6 +129,32 @@ impl PeerTable {
     pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
         let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
         node == self.node || peers.get(&node).is_some_and(|entry| entry.peer.control.is_connected())
+    }
+
+    /// The nodes that are connected without a relay.
+    pub(crate) fn linked(&self) -> Vec<u64> {
+        let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
+        peers.iter().filter(|(_, entry)| entry.peer.is_direct()).map(|(node, _)| node.0).collect()
+    }
+
+    /// The connections to `node` and its address, if it is connected without a relay.
+    pub(crate) fn direct(&self, node: NodeId) -> Option<(Arc<Peer>, String)> {
+        let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
+        let entry = peers.get(&node).filter(|entry| entry.peer.is_direct())?;
+        Some((entry.peer.clone(), entry.address.borrow().clone()))
+    }
+
+    pub(crate) fn relays_to(&self, target: NodeId) -> Vec<Relay> {
+        let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
+        let relays = peers.iter().filter(|(_, entry)| entry.peer.can_relay_to(target));
+        relays.map(|(node, entry)| Relay { node: *node, address: entry.address.borrow().clone() }).collect()
+    }
+
+    /// The nodes that are connected through a relay, each with that relay.
+    pub(crate) fn relayed(&self) -> Vec<(NodeId, NodeId)> {
+        let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
+        let connected = peers.iter().filter(|(_, entry)| entry.peer.control.is_connected());
+        connected.filter_map(|(node, entry)| Some((*node, entry.peer.route.borrow().as_ref()?.node))).collect()
     }
 
     /// The nodes whose process has exited, and when that was last seen.

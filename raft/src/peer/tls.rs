@@ -27,13 +27,22 @@ pub struct PeerTls {
 pub(crate) type Reader = Box<dyn AsyncRead + Send + Unpin>;
 pub(crate) type Writer = Box<dyn AsyncWrite + Send + Unpin>;
 
-/// The read and write halves of a new connection to `address` (`host:port`).
-///
 /// Dropping the connection discards unsent data, because its requests have been abandoned and may have been retried.
-pub(crate) async fn connect(stream: TcpStream, address: &str, tls: Option<&PeerTls>) -> io::Result<(Reader, Writer)> {
+pub(crate) async fn connect_tcp(address: &str) -> io::Result<(Reader, Writer)> {
+    let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     stream.set_zero_linger()?;
-    let Some(tls) = tls else { return Ok(plain(stream)) };
+    Ok(plain(stream))
+}
+
+/// Starts TLS, if it is configured, on a stream that ends at `address` (`host:port`).
+pub(crate) async fn secure(
+    (reader, writer): (Reader, Writer),
+    address: &str,
+    tls: Option<&PeerTls>,
+) -> io::Result<(Reader, Writer)> {
+    let Some(tls) = tls else { return Ok((reader, writer)) };
+    let stream = tokio::io::join(reader, writer);
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
     let stream = TlsConnector::from(tls.client.clone()).connect(name, stream).await?;

@@ -2,7 +2,10 @@
 
 use arqon_proto::wire::{self, peer_frame::Body as Message};
 use bytes::Bytes;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest};
+use openraft::{
+    async_runtime::watch::WatchReceiver as _,
+    raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest},
+};
 
 use crate::{
     group::Group,
@@ -26,27 +29,26 @@ pub(crate) async fn append(
     withheld: Option<LogId>,
 ) -> Response {
     use wire::append_reply::Result as Reply;
-    let prev = request.prev_log_id;
-    let last = request.entries.last().map(|entry| entry.log_id).or(prev);
+    let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
     let response = group.raft().append_entries(request).await.map_err(|error| error.to_string())?;
-    if let (AppendEntriesResponse::Success, Some(committed)) = (&response, withheld) {
+    if let (Ok(matching), Some(committed)) = (&response, withheld)
+        && *matching >= last
+    {
         group.log().save_committed(position(&committed));
     }
-    let matching = |id: Option<LogId>| id.map_or(Reply::MatchingNone(true), |id| Reply::Matching(wire_log_id(&id)));
     let result = match response {
-        AppendEntriesResponse::Success => matching(last),
-        AppendEntriesResponse::PartialSuccess(id) => matching(id),
-        AppendEntriesResponse::Conflict => {
-            Reply::Conflict(prev.as_ref().map(wire_log_id).ok_or("conflict before the first entry")?)
-        }
-        AppendEntriesResponse::HigherVote(vote) => Reply::HigherVote(wire_vote(&vote)),
+        Ok(Some(matching)) => Reply::Matching(wire_log_id(&matching)),
+        Ok(None) => Reply::MatchingNone(true),
+        Err(AppendError::Conflict { log_id, .. }) => Reply::Conflict(wire_log_id(&log_id)),
+        Err(AppendError::HigherVote(vote)) => Reply::HigherVote(wire_vote(&vote)),
     };
     Ok(Message::AppendReply(wire::AppendReply { result: Some(result) }))
 }
 
 pub(crate) async fn vote(raft: &Raft, request: wire::VoteRequest, is_pre_vote: bool) -> Response {
     let mut rpc = VoteRequest::new(vote_of(request.vote.as_ref())?, request.last.map(from_wire_log_id));
-    rpc.leadership_transfer = request.leader_transfer;
+    // The protocol does not name the leader that authorised a transfer. Only reads under a lease would need that.
+    rpc.leadership_transfer_from = request.leader_transfer.then(|| raft.server_metrics().borrow_watched().vote);
     let response = if is_pre_vote { raft.pre_vote(rpc).await } else { raft.vote(rpc).await };
     let response = response.map_err(|error| error.to_string())?;
     Ok(Message::VoteReply(wire::VoteReply {

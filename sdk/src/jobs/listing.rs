@@ -170,12 +170,12 @@ pub(crate) async fn list(
     let partition_count =
         require_feature(router, topic, Feature::JobReports, "listing jobs").await?.partitions.len() as u32;
     let positions = match cursor {
-        None => (0..partition_count).map(|partition| (partition, None)).collect(),
+        None => (0..partition_count).map(|partition| (partition, None, 0)).collect(),
         Some(cursor) => parse_cursor(cursor, by_result, partition_count)
             .ok_or_else(|| Error::invalid("cursor", "is not from a listing of this topic with this filter"))?,
     };
-    let pages = positions.into_iter().map(|(partition, cursor)| {
-        let request = wire::ListJobs { partition, cursor, ..request.clone() };
+    let pages = positions.into_iter().map(|(partition, cursor, end)| {
+        let request = wire::ListJobs { partition, cursor, end: Some(end), ..request.clone() };
         async move { Ok::<_, Error>((partition, partition_page(router, request).await?)) }
     });
     Ok(merge(try_join_all(pages).await?, by_result, limit as usize))
@@ -192,11 +192,14 @@ pub(crate) async fn for_each(
         0..require_feature(router, &request.topic, Feature::JobReports, "listing jobs").await?.partitions.len() as u32
     {
         let mut cursor = Some(u64::MAX);
+        let mut end = 0;
         while cursor.is_some() {
-            let page = partition_page(router, wire::ListJobs { partition, cursor, ..request.clone() }).await?;
+            let page =
+                partition_page(router, wire::ListJobs { partition, cursor, end: Some(end), ..request.clone() }).await?;
             filter_error = filter_error.or(Some(page.filter_error).filter(|error| !error.is_empty()));
             page.jobs.into_iter().try_for_each(&mut visit)?;
             cursor = page.cursor;
+            end = page.end;
         }
     }
     Ok(filter_error)
@@ -238,16 +241,20 @@ fn merge(pages: Vec<(u32, wire::JobList)>, by_result: bool, limit: usize) -> Job
         None => (job.time_ms, job.current_offset + 1),
     };
     let filter_error = pages.iter().map(|(_, page)| &page.filter_error).find(|error| !error.is_empty()).cloned();
-    let mut pages: Vec<_> =
-        pages.into_iter().map(|(partition, page)| (partition, VecDeque::from(page.jobs), page.cursor)).collect();
+    let mut pages: Vec<_> = pages
+        .into_iter()
+        .map(|(partition, mut page)| (partition, VecDeque::from(std::mem::take(&mut page.jobs)), page))
+        .collect();
     let newest = || {
         let rests = pages.iter_mut().map(|(_, rest, _)| rest);
         rests.max_by_key(|rest| rest.front().map(|job| position(job).0))?.pop_front()
     };
     let jobs = std::iter::from_fn(newest).take(limit).collect();
-    let parts = pages.iter().filter_map(|(partition, rest, cursor)| {
-        let cursor = rest.front().map(|job| position(job).1).or(*cursor)?;
-        Some(format!("{partition:x}-{cursor:x}"))
+    let parts = pages.iter().filter_map(|(partition, rest, page)| {
+        let listed_at = page.positions.len().checked_sub(rest.len()).and_then(|index| page.positions.get(index));
+        let cursor = rest.front().map(|job| listed_at.map_or(position(job).1, |offset| offset + 1)).or(page.cursor)?;
+        let end = if page.end > 0 { format!("-{:x}", page.end) } else { String::new() };
+        Some(format!("{partition:x}-{cursor:x}{end}"))
     });
     let parts = parts.collect::<Vec<_>>().join(".");
     JobPage { jobs, cursor: (!parts.is_empty()).then(|| format!("{}{parts}", cursor_prefix(by_result))), filter_error }
@@ -258,12 +265,13 @@ fn cursor_prefix(by_result: bool) -> char {
     if by_result { 'r' } else { 'j' }
 }
 
-/// The partitions that are not finished, each with its position.
-fn parse_cursor(cursor: &str, by_result: bool, partition_count: u32) -> Option<Vec<(u32, Option<u64>)>> {
+/// The partitions that are not finished, each with its position and its end when the listing began.
+fn parse_cursor(cursor: &str, by_result: bool, partition_count: u32) -> Option<Vec<(u32, Option<u64>, u64)>> {
     let position = |part: &str| {
         let (partition, offset) = part.split_once('-')?;
         let partition = u32::from_str_radix(partition, 16).ok().filter(|partition| *partition < partition_count)?;
-        Some((partition, Some(u64::from_str_radix(offset, 16).ok()?)))
+        let (offset, end) = offset.split_once('-').unwrap_or((offset, "0"));
+        Some((partition, Some(u64::from_str_radix(offset, 16).ok()?), u64::from_str_radix(end, 16).ok()?))
     };
     let positions: Vec<_> =
         cursor.strip_prefix(cursor_prefix(by_result))?.split('.').map(position).collect::<Option<_>>()?;
@@ -289,7 +297,7 @@ mod tests {
         let merged = merge(pages, false, 3);
         assert_eq!(merged.jobs.iter().map(|job| job.time_ms).collect::<Vec<_>>(), [90, 80, 50]);
         let cursor = merged.cursor.unwrap();
-        assert_eq!(parse_cursor(&cursor, false, 4).unwrap(), [(0, Some(8)), (2, Some(500)), (3, Some(1))]);
+        assert_eq!(parse_cursor(&cursor, false, 4).unwrap(), [(0, Some(8), 0), (2, Some(500), 0), (3, Some(1), 0)]);
         assert_eq!((parse_cursor(&cursor, true, 4), parse_cursor(&cursor, false, 3)), (None, None));
     }
 }

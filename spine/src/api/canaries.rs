@@ -88,7 +88,7 @@ impl OperatorApi {
             }
         };
         metadata.submit(command).await?;
-        self.router.propagate_metadata().await;
+        self.router.metadata.refresh().await;
         let changed = metadata.published().state.canary(&session.tenant, &promotion).map(|it| (**it).clone());
         changed
             .ok_or_else(|| error(ErrorKind::UnknownOutcome, "the canary is not visible yet; see `arqon replay list`"))

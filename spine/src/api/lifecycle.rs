@@ -1,6 +1,6 @@
 //! Operations on the records of operator versions: stage, SLO and load test.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 
 use arqon_proto::{Feature, Need, Session, TopicClass, limits, wire};
 use futures_util::{StreamExt, stream};
@@ -11,13 +11,10 @@ use crate::{
     cluster::Health,
     error::Error,
     metadata::Topic,
-    peer::{call_all, requests::RefreshMetadata},
     routing::{Router, statuses::PartitionStatuses},
     state::truncated,
 };
 
-/// How long a withdrawal waits for the other nodes to apply it.
-const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Queues whose leaders are asked for a version's workers: in total, and concurrently.
 const SEARCHED_QUEUE_COUNT_MAX: usize = 256;
 const CONCURRENT_QUEUE_COUNT: usize = 32;
@@ -63,10 +60,6 @@ impl LifecycleApi {
         };
         metadata.submit(Command::ChangeOperatorVersion(command)).await?;
         metadata.refresh().await;
-        if may_withdraw {
-            // The leader of a queue may lag behind the metadata, and must not grant a job after the response.
-            call_all::<RefreshMetadata>(PROPAGATION_TIMEOUT, &self.router.host, self.router.others(), &()).await;
-        }
         let warning = may_withdraw.then(|| self.promotion_warning(&tenant, &operator_type, &version)).flatten();
         let record = metadata.published().state.operator_version(&tenant, &operator_type, &version).cloned();
         let record =

@@ -90,7 +90,7 @@ impl OperatorApi {
             let command = wire::PromoteCommand { tenant: session.tenant.clone(), promotion: Some(promotion), undo };
             self.router.metadata.submit(Command::Promote(command)).await?;
         }
-        self.router.propagate_metadata().await;
+        self.router.metadata.refresh().await;
         let promotion = if undo { last.unwrap_or(promotion) } else { promotion };
         Ok(wire::PromoteOperatorResponse { promotion: Some(promotion) })
     }

@@ -9,24 +9,19 @@ use arqon_proto::{
 };
 use prost::Message;
 use ring::digest::{SHA256, digest};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::{Listing, authorize, listing::has_current_metadata};
 use crate::{
-    cluster::{Health, Reports},
+    cluster::Health,
     error::{Error, invalid},
     policies::Policies,
     routing::Router,
 };
 
-/// How long a policy change waits for every reachable node to apply it.
-const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
-const PROPAGATION_POLL_INTERVAL: Duration = Duration::from_millis(20);
-
 /// Serves client requests for policies.
 pub(crate) struct PolicyApi {
     pub(super) router: Arc<Router>,
-    pub(super) reports: Arc<Reports>,
     pub(super) health: Arc<Health>,
     pub(super) policies: Arc<Policies>,
 }
@@ -79,7 +74,7 @@ impl PolicyApi {
         Ok(self.of_tenant(tenant))
     }
 
-    /// Attaches a policy to the topics matching a pattern. It applies to everything published after this returns.
+    /// Attaches a policy to the topics matching a pattern.
     ///
     /// # Errors
     /// Any error from the metadata group.
@@ -188,16 +183,6 @@ impl PolicyApi {
     async fn change_policies(&self, command: Command) -> Result<(), Error> {
         self.router.metadata.submit(command).await?;
         self.router.metadata.refresh().await;
-        // Acknowledge only once all reachable nodes have applied the change. An unreachable node soon loses leadership.
-        let applied = self.router.metadata.group().readable().borrow().index.map_or(0, |index| index.0);
-        let deadline = Instant::now() + PROPAGATION_TIMEOUT;
-        while Instant::now() < deadline {
-            let reports = self.reports.collect().await;
-            if reports.iter().all(|(_, report)| report.metadata_applied == 0 || report.metadata_applied >= applied) {
-                return Ok(());
-            }
-            sleep(PROPAGATION_POLL_INTERVAL).await;
-        }
         Ok(())
     }
 }

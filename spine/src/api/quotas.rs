@@ -36,7 +36,7 @@ impl QuotaApi {
         }
         let tenant = quota.tenant.clone();
         metadata.submit(Command::SetQuota(request)).await?;
-        self.router.propagate_metadata().await;
+        self.router.metadata.refresh().await;
         let stored = metadata.published().state.quota(&tenant).cloned();
         Ok(stored.unwrap_or(wire::Quota { tenant, ..Default::default() }))
     }

@@ -13,7 +13,7 @@ use crate::{
     error::{Error, bad_batch, invalid},
     metadata::ExpectedTopic,
     operators::Operators,
-    partition::{Partition, Submitted},
+    partition::{Partition, Submitted, has_only_tombstones},
     quotas::{Charge, ClientQuota},
     routing::Router,
 };
@@ -22,15 +22,6 @@ use crate::{
 fn may_be_job_output(session: &Session, topic: &wire::TopicConfig) -> bool {
     let is_artifact = !topic.artifacts_of.is_empty() && session.allows_some_group(Verb::Subscribe, &topic.artifacts_of);
     is_artifact || topic.class == TopicClass::Streams.name() && session.executes_any()
-}
-
-fn has_only_tombstones(batch: &Batch) -> bool {
-    let mut has_value = false;
-    let read = records::<DecodeError>(batch, |_, record| {
-        has_value |= !record.is_tombstone();
-        Ok(())
-    });
-    read.is_ok() && !has_value
 }
 
 /// Refuses a batch from a client that does not use the topic's partitioner, if that could split a key over partitions.

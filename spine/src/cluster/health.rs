@@ -36,6 +36,7 @@ pub(super) struct PeerHealth {
     /// Its wall clock at that moment, in ms since 1970.
     pub wall_ms: u64,
     pub is_disk_low: bool,
+    pub disk_headroom: i64,
     pub is_skewed: bool,
     pub is_slow: bool,
 }
@@ -70,8 +71,8 @@ pub(crate) struct Health {
     pub(crate) token_keys: TokenKeys,
     /// Whether the disk here is slow; see `slow_disk.rs`.
     pub(super) is_slow: AtomicBool,
-    /// Whether the local metadata replica has stopped, so that this node misses new policies and settings.
-    pub(super) is_metadata_stopped: AtomicBool,
+    /// Whether the local metadata is outdated or its replica has stopped, so that this node misses new policies and settings.
+    pub(super) is_metadata_stale: AtomicBool,
 }
 
 impl Health {
@@ -93,7 +94,7 @@ impl Health {
             lateness_ms: AtomicU64::new(0),
             token_keys,
             is_slow: AtomicBool::new(false),
-            is_metadata_stopped: AtomicBool::new(false),
+            is_metadata_stale: AtomicBool::new(false),
         }
     }
 
@@ -163,8 +164,9 @@ impl Health {
             is_skewed: self.is_clock_skewed(),
             is_slow: self.is_slow.load(Relaxed)
                 || self.token_keys.lacking() > 0
-                || self.is_metadata_stopped.load(Relaxed),
+                || self.is_metadata_stale.load(Relaxed),
             token_keys: self.token_keys.own(),
+            disk_headroom: Some(self.store.headroom()),
             ..HealthReport::default()
         }
     }
@@ -181,8 +183,19 @@ impl Health {
         let others = self.lock_others();
         let is_disk_low = |node: &&NodeId| **node != self.node && others.get(node).is_some_and(|peer| peer.is_disk_low);
         let low: Vec<String> = nodes.iter().filter(is_disk_low).map(ToString::to_string).collect();
-        let is_majority_left = nodes.len() - low.len() > nodes.len() / 2;
+        // A node that is down stores nothing either.
+        let up_count = nodes.iter().filter(|node| **node == self.node || others.contains_key(node)).count();
+        let is_majority_left = low.is_empty() || up_count - low.len() > nodes.len() / 2;
         (!is_majority_left).then(|| format!("the disks of nodes {} are nearly full", low.join(", ")))
+    }
+
+    /// The bytes above the reserve that this node and a quorum of `nodes` can still store, without nodes that are down.
+    pub(crate) fn disk_headroom(&self, nodes: &[NodeId]) -> i64 {
+        let own = self.store.headroom();
+        let others = self.lock_others();
+        let mut sizes = Vec::from_iter(nodes.iter().filter_map(|node| Some(others.get(node)?.disk_headroom)));
+        sizes.sort_unstable();
+        sizes.into_iter().rev().take(nodes.len() / 2).fold(own, i64::min)
     }
 
     fn space_problem(&self, space: Space) -> String {
@@ -271,7 +284,7 @@ mod tests {
     /// A report from a node whose clock is `skew_ms` ahead of the system clock.
     fn peer(is_disk_low: bool, skew_ms: i64) -> PeerHealth {
         let wall_ms = Clock::default().now_ms().saturating_add_signed(skew_ms);
-        PeerHealth { at: Instant::now(), wall_ms, is_disk_low, is_skewed: false, is_slow: false }
+        PeerHealth { at: Instant::now(), wall_ms, is_disk_low, disk_headroom: 0, is_skewed: false, is_slow: false }
     }
 
     /// Reports from two nodes with correct clocks.
@@ -300,6 +313,18 @@ mod tests {
         assert!(health.storage_rejection(&nodes).unwrap().contains("nodes 2, 3 are nearly full"));
         health.record(vec![(NodeId(2), peer(false, 0))]);
         assert_eq!(health.storage_rejection(&nodes), None);
+    }
+
+    #[tokio::test]
+    async fn a_node_that_is_down_does_not_count_as_free_space() {
+        let health = health();
+        let nodes = [NodeId(1), NodeId(2), NodeId(3)];
+        health.record(vec![(NodeId(2), PeerHealth { disk_headroom: -5, ..peer(true, 0) })]);
+        assert!(health.storage_rejection(&nodes).is_some());
+        assert_eq!(health.disk_headroom(&nodes), -5);
+        health.record(vec![(NodeId(3), PeerHealth { disk_headroom: 7, ..peer(false, 0) })]);
+        assert_eq!(health.storage_rejection(&nodes), None);
+        assert_eq!(health.disk_headroom(&nodes), 7);
     }
 
     #[tokio::test]

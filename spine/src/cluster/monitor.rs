@@ -18,7 +18,11 @@ use tokio::{
 use super::{Health, health::PeerHealth};
 use crate::{
     capacity::Capacity,
-    peer::{call_with_timeout, requests::GetHealth, status::HealthReport},
+    peer::{
+        call_with_timeout,
+        requests::{GetHealth, GetReport},
+        status::HealthReport,
+    },
     routing::{Router, halted::record_local_halted},
 };
 
@@ -26,8 +30,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(900);
 
-/// A replica with a wrong clock campaigns only after this long without a leader. Its log may be the only one that can win.
-const SKEWED_ELECTION_DELAY: Duration = Duration::from_secs(3);
+/// A replica with a wrong clock or outdated metadata campaigns only after this long without a leader.
+/// Its log may be the only one that can win.
+const UNFIT_ELECTION_DELAY: Duration = Duration::from_secs(3);
 
 /// Maximum number of leadership transfers that a node makes at a time.
 const TRANSFER_COUNT_MAX: usize = 64;
@@ -43,7 +48,7 @@ impl HealthMonitor {
     /// Polls the other nodes' clock and disk health and acts on it, until stopped.
     pub(crate) async fn run(self: Arc<Self>, mut stopping: watch::Receiver<bool>) {
         let mut due = Instant::now();
-        let mut was_skewed = false;
+        let mut was_unfit = false;
         loop {
             tokio::select! {
                 () = sleep_until(due) => {}
@@ -57,19 +62,20 @@ impl HealthMonitor {
             let (reports, token_keys) = self.poll_health().await.into_iter().unzip();
             self.health.record(reports);
             self.health.token_keys.record(token_keys);
-            let is_skewed = self.health.is_clock_skewed();
-            if is_skewed || was_skewed {
-                // Includes groups opened since the last check. A sole voter must remain a candidate.
-                let is_needed =
-                    |group: &Group| group.status().voters.len() <= 1 || group.leader_silence() > SKEWED_ELECTION_DELAY;
-                self.groups().iter().for_each(|group| group.set_elections_enabled(!is_skewed || is_needed(group)));
+            let metadata = &self.router.metadata;
+            let is_metadata_stale = metadata.is_outdated() || metadata.group().stopped().is_some();
+            self.health.is_metadata_stale.store(is_metadata_stale, Relaxed);
+            let is_unfit = self.health.is_clock_skewed() || metadata.is_outdated();
+            if is_unfit || was_unfit {
+                // Includes groups opened since the last check.
+                for group in self.groups() {
+                    group.set_elections_enabled(!is_unfit || group.leader_silence() > UNFIT_ELECTION_DELAY);
+                }
             }
-            was_skewed = is_skewed;
+            was_unfit = is_unfit;
             // Followers with space commit without a leader whose own disk is nearly full.
             let is_disk_low = self.health.space().state != SpaceState::Enough;
-            let is_metadata_stopped = self.router.metadata.group().stopped().is_some();
-            self.health.is_metadata_stopped.store(is_metadata_stopped, Relaxed);
-            if is_skewed || is_disk_low || is_metadata_stopped || self.health.token_keys.lacking() > 0 {
+            if is_unfit || is_disk_low || is_metadata_stale || self.health.token_keys.lacking() > 0 {
                 self.step_down().await;
             }
         }
@@ -82,6 +88,7 @@ impl HealthMonitor {
             halted: self.router.replicas.halted().into_keys().map(|group| group.0).collect(),
             replica_count_max: Some(limit.count),
             replica_limit: limit.cause,
+            metadata_committed: Some(self.router.metadata.reported_index().0),
             ..self.health.report()
         }
     }
@@ -98,12 +105,26 @@ impl HealthMonitor {
                 at: started + started.elapsed() / 2,
                 wall_ms: report.wall_ms,
                 is_disk_low: report.is_disk_low,
+                disk_headroom: report.disk_headroom.unwrap_or(if report.is_disk_low { 0 } else { i64::MAX }),
                 is_skewed: report.is_skewed,
                 is_slow: report.is_slow,
             };
+            self.compare_metadata(node, &report).await;
             Some(((node, peer), (node, report.token_keys)))
         });
         join_all(calls).await.into_iter().flatten().collect()
+    }
+
+    async fn compare_metadata(&self, node: NodeId, report: &HealthReport) {
+        let metadata = &self.router.metadata;
+        if let Some(index) = report.metadata_committed {
+            metadata.note_committed(index.into());
+        } else if metadata.unconfirmed_time() > 3 * INTERVAL / 2
+            // An older node has the index only in its full report, which costs more.
+            && let Ok(report) = call_with_timeout::<GetReport>(RESPONSE_TIMEOUT, &self.router.host, node, &()).await
+        {
+            metadata.note_committed(report.metadata_applied.into());
+        }
     }
 
     fn groups(&self) -> Vec<Group> {

@@ -31,7 +31,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::Reports;
+use super::{Reports, shortfall::lost_quorums};
 use crate::{
     capacity::Capacity,
     config::{certificates::Certificates, keys::Origin},
@@ -55,6 +55,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const DIAGNOSIS_DELAY: Duration = Duration::from_secs(3);
 /// How long a quorum's response stays valid, so that an election does not make the node unready.
 const REPORT_TTL: Duration = Duration::from_secs(5);
+
+const CATCHING_UP: &str = "the node is catching up with the metadata";
 
 /// Checks whether this node should serve clients.
 pub(crate) struct Readiness {
@@ -136,6 +138,9 @@ impl Readiness {
         if let Some(reason) = self.cut_off() {
             return Some(reason);
         }
+        if self.router.metadata.is_outdated() {
+            return self.router.metadata.freshness_problem().or_else(|| Some(CATCHING_UP.to_owned()));
+        }
         if status.leader.is_none() {
             return Some("the metadata group has no leader".to_owned());
         }
@@ -149,10 +154,12 @@ impl Readiness {
         if let Some(problem) = self.membership_problem() {
             return Some(problem);
         }
-        if let Some(problem) = self.router.replicas.problems().into_iter().next() {
+        if let Some(problem) =
+            self.router.replicas.problems_except(&self.lost_groups(&published.state)).into_iter().next()
+        {
             return Some(problem);
         }
-        if !self.router.replicas.complete(&published.state) {
+        if !self.router.replicas.settled(&published.state) {
             let shortage = self.capacity.shortage().filter(|_| self.router.replicas.is_over_limit());
             return Some(shortage.unwrap_or_else(|| "opening replicas".to_owned()));
         }
@@ -177,8 +184,8 @@ impl Readiness {
 
     /// Why this node is not a full member yet.
     fn membership_problem(&self) -> Option<String> {
-        if self.router.metadata.is_starting() {
-            return Some("the node is catching up with the metadata".to_owned());
+        if self.router.metadata.is_starting() || self.router.metadata.require_usable().is_err() {
+            return Some(CATCHING_UP.to_owned());
         }
         let metadata = self.router.metadata.group();
         let votes = is_sole_voter_on(metadata, self.router.node, metadata.replica().0);
@@ -227,7 +234,7 @@ impl Readiness {
     /// Compares the local replicas with the applied indexes that their leaders first reported.
     async fn check_replicas(&self, reports: &Reports) {
         let published = self.router.metadata.published();
-        if self.router.metadata.is_starting() || !self.router.replicas.complete(&published.state) {
+        if self.router.metadata.is_starting() || !self.router.replicas.settled(&published.state) {
             return;
         }
         if published.state.lacks_settings(&reports.settings) {
@@ -235,6 +242,10 @@ impl Readiness {
             return;
         }
         let reports = reports.collect().await;
+        let lost = self.lost_groups(&published.state);
+        if self.router.replicas.quarantined().iter().any(|replica| !lost.contains(&GroupId(replica.group))) {
+            return;
+        }
         let open = self.router.replicas.open();
         let mut last_check = self.lock();
         let lags = open.iter().find_map(|partition| self.lag(partition, &reports, &mut last_check.goals));
@@ -271,8 +282,13 @@ impl Readiness {
             .then(|| format!("{} is catching up: {behind} entries behind its leader's position at startup", name()))
     }
 
+    fn lost_groups(&self, state: &MetadataState) -> Vec<GroupId> {
+        lost_quorums(&self.router, state).into_iter().map(|lost| lost.group).collect()
+    }
+
     /// A one-line description of the local replacement replicas that are not voters yet.
     fn replacements_in_progress(&self, state: &MetadataState) -> Option<String> {
+        let lost = self.lost_groups(state);
         let is_copying = |at: &&wire::PartitionPlacement| {
             let (settled, replica) =
                 (at.replicas.iter().find(|at| at.node == self.router.node.0), replica_on(at, self.router.node.0));
@@ -285,7 +301,11 @@ impl Readiness {
             settled.replica != replica
                 && !partition.is_some_and(|here| is_sole_voter_on(here.group(), self.router.node, replica))
         };
-        let count = state.topics().flat_map(|topic| &topic.partitions).filter(is_copying).count();
+        let count = state
+            .topics()
+            .flat_map(|topic| &topic.partitions)
+            .filter(|at| is_copying(at) && !lost.contains(&GroupId(at.group)))
+            .count();
         (count > 0).then(|| format!("{count} replicas are being copied from other nodes"))
     }
 

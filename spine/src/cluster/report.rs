@@ -11,6 +11,7 @@ use arqon_raft::Group;
 use super::{
     Health, Membership, Readiness,
     ready::{can_vote, is_sole_voter_on},
+    shortfall::{lost_quorums, under_replication},
 };
 use crate::{
     capacity::Capacity,
@@ -54,6 +55,14 @@ impl Reports {
         let now = self.health.now_seconds();
         problems.extend(self.readiness.certificates().into_iter().flat_map(|certificates| certificates.problems(now)));
         problems.extend(self.readiness.cut_off());
+        let metadata = &self.router.metadata;
+        let published = metadata.published();
+        problems.extend(metadata.freshness_problem());
+        problems.extend(lost_quorums(&self.router, &published.state).into_iter().map(|lost| lost.problem));
+        problems.extend(under_replication(&published.state).filter(|_| metadata.group().is_ready()));
+        problems.extend(self.router.host.relayed_peers().into_iter().map(|(node, relay)| {
+            format!("no direct link to node {node}, so its traffic goes through node {relay}; check the network")
+        }));
         problems
     }
 

@@ -52,9 +52,7 @@ impl MetadataState {
             config.partitions = topic.config.partitions;
         }
         if config.replication == 0 {
-            // There may be fewer nodes than when the jobs topic was made.
-            let active_node_count = self.nodes.iter().filter(|info| !info.leaving).count() as u32;
-            config.replication = topic.config.replication.min(active_node_count);
+            config.replication = self.inherited_replication(&topic.config);
         }
         if config.retention_ms == 0 && config.retention_bytes == 0 {
             // Records that reference an artifact extend its retention.

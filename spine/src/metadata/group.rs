@@ -20,6 +20,7 @@ use wire::metadata_command::Command;
 use super::{
     MetadataState,
     admission::{Admission, adds_replicas, changes_placement},
+    freshness::Freshness,
 };
 use crate::{
     clock,
@@ -42,7 +43,7 @@ const LEASE_KEY_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 /// A trim of the log that failed is tried again after this time.
 const TRIM_RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// Read size, in bytes, when scanning the log for the cluster's first command.
+/// Read size, in bytes, when scanning the log for a command.
 const FRESH_READ_SIZE: usize = 64 << 10;
 
 const OUTCOME_OK: u8 = 0;
@@ -219,6 +220,7 @@ pub(crate) struct MetadataGroup {
     /// Keeps the last state available to its watchers after the group has stopped.
     _publisher: watch::Sender<Arc<Published>>,
     admission: Arc<Admission>,
+    pub(super) freshness: Arc<Freshness>,
     may_bootstrap: bool,
     /// Whether this node has applied everything that was committed when it started.
     caught_up: Arc<watch::Sender<bool>>,
@@ -249,8 +251,17 @@ impl MetadataGroup {
             owner: SYSTEM_TENANT.to_owned(),
         };
         let group = host.open(spec, Box::new(machine)).await?;
-        let (admission, caught_up) = (Arc::default(), Arc::default());
-        Ok(Self { node, may_bootstrap, host: host.clone(), group, published, _publisher: sender, admission, caught_up })
+        Ok(Self {
+            node,
+            may_bootstrap,
+            host: host.clone(),
+            group,
+            published,
+            _publisher: sender,
+            admission: Arc::default(),
+            freshness: Arc::default(),
+            caught_up: Arc::default(),
+        })
     }
 
     /// The Raft group.
@@ -260,25 +271,23 @@ impl MetadataGroup {
 
     /// Whether this replica may bootstrap a cluster and its log contains no metadata command yet.
     pub(crate) fn is_fresh(&self) -> bool {
-        if !self.may_bootstrap || !self.published.borrow().state.nodes().is_empty() {
-            return false;
-        }
         // Each start of a node that waits for others leaves an entry or two of its elections.
+        self.may_bootstrap && self.published().state.nodes().is_empty() && !self.may_have_command_from(RaftIndex(0))
+    }
+
+    /// Whether the local log has a command or an unreadable entry from `first` on.
+    pub(super) fn may_have_command_from(&self, first: RaftIndex) -> bool {
         let log = self.group.log();
         let end = log.last().map_or(0, |last| last.index.0 + 1);
-        let mut next = 0;
+        let mut next = first.0;
         while next < end {
-            match log.entries(RaftIndex(next)..RaftIndex(end), FRESH_READ_SIZE) {
-                Ok(entries) if !entries.is_empty() => {
-                    if entries.iter().any(|entry| entry.header.kind != BatchKind::Raft) {
-                        return false;
-                    }
-                    next += entries.len() as u64;
-                }
-                _ => return false,
+            let entries = log.entries(RaftIndex(next)..RaftIndex(end), FRESH_READ_SIZE).unwrap_or_default();
+            if entries.is_empty() || entries.iter().any(|entry| entry.header.kind != BatchKind::Raft) {
+                return true;
             }
+            next += entries.len() as u64;
         }
-        true
+        false
     }
 
     /// The checks that this node makes while it leads.
@@ -446,25 +455,40 @@ impl MetadataGroup {
             return self.committed().await.ok();
         }
         let Numbers([index]) = call::<GetCommitted>(&self.host, status.leader?, &()).await.ok()?;
+        self.note_committed(RaftIndex(index));
         Some(RaftIndex(index))
+    }
+
+    /// The leader's commit index. Waits for as long as no leader is reachable.
+    pub(crate) async fn commit_index(&self) -> RaftIndex {
+        loop {
+            match self.fetch_commit_index().await {
+                Some(committed) => return committed,
+                None => sleep(RETRY_DELAY).await,
+            }
+        }
     }
 
     /// Waits until this node has applied everything committed so far. Returns false if the commit index is unavailable.
     pub(crate) async fn refresh(&self) -> bool {
+        let requested_at = Instant::now();
+        let known = self.known_index();
         let Some(committed) = self.fetch_commit_index().await else { return false };
+        if committed < known {
+            self.freshness.reset_committed(committed);
+        }
         let mut readable = self.group.readable();
         let applied = readable.wait_for(|readable| readable.index >= Some(committed));
-        timeout(REFRESH_TIMEOUT, applied).await.is_ok_and(|applied| applied.is_ok())
+        let is_current = timeout(REFRESH_TIMEOUT, applied).await.is_ok_and(|applied| applied.is_ok());
+        if is_current {
+            self.freshness.confirm(requested_at);
+        }
+        is_current
     }
 
     // Returns when everything is applied here that was committed at some time after the start.
     async fn catch_up(&self) {
-        let committed = loop {
-            match self.fetch_commit_index().await {
-                Some(committed) => break committed,
-                None => sleep(RETRY_DELAY).await,
-            }
-        };
+        let committed = self.commit_index().await;
         let mut readable = self.group.readable();
         if readable.wait_for(|readable| readable.index >= Some(committed)).await.is_ok() {
             self.caught_up.send_replace(true);

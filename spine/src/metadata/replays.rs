@@ -220,8 +220,6 @@ impl MetadataState {
         // The manifests topic records each replay's spec and outcome.
         let manifests = spec.results.trim_end_matches(".results").to_owned();
         self.check_uncompacted(&spec.tenant, &manifests, "source", "the replay's manifests")?;
-        // There may be fewer nodes than when the source was made.
-        let active_node_count = self.nodes.iter().filter(|info| !info.leaving).count() as u32;
         for (name, partitions) in [(manifests, 1), (spec.results.clone(), source.config.partitions)] {
             if self.topic(&spec.tenant, &name).is_some() {
                 continue;
@@ -229,14 +227,15 @@ impl MetadataState {
             let config = wire::TopicConfig {
                 name,
                 partitions,
-                replication: source.config.replication.min(active_node_count),
+                replication: 0,
                 class: String::new(),
                 attempts_max: 0,
                 exclusive: false,
                 results_topic: String::new(),
                 ..(*source.config).clone()
             };
-            let config = self.complete(config)?;
+            let replication = self.inherited_replication(&source.config);
+            let config = wire::TopicConfig { replication, ..self.complete(config)? };
             self.place(config, &request_id);
         }
         let number = self.take_replay_number();

@@ -331,6 +331,7 @@ impl MetadataState {
         check_partitioner(&config)?;
         let class = topic_class(&config)?;
         config.class = class.name().to_owned();
+        let asked_replication = config.replication;
         if !config.artifacts_of.is_empty() {
             self.complete_artifacts(&mut config)?;
         }
@@ -365,7 +366,7 @@ impl MetadataState {
         if config.replication == 0 {
             config.replication = node_count.min(REPLICATION_DEFAULT) as u32;
         }
-        if config.replication as usize > node_count {
+        if asked_replication as usize > node_count {
             return Err(invalid(
                 "replication",
                 format!("replication factor {} exceeds the number of nodes, which is {node_count}", config.replication),
@@ -386,6 +387,14 @@ impl MetadataState {
             config.results_topic = results_topic_of(&config.name);
         }
         Ok(config)
+    }
+
+    /// The replication factor of a topic that is created for `source`. There may be fewer nodes now than it needs.
+    pub(super) fn inherited_replication(&self, source: &wire::TopicConfig) -> u32 {
+        if self.format() >= Feature::KeptReplication.format() {
+            return source.replication;
+        }
+        source.replication.min(self.nodes.iter().filter(|info| !info.leaving).count() as u32)
     }
 
     // The results and dead-letter topics of a jobs topic that do not exist yet.

@@ -210,7 +210,7 @@ impl Components {
             quotas: self.quotas.clone(),
             archive: resources.archive.clone(),
             read_ahead,
-            compaction_lock: Default::default(),
+            compaction: Default::default(),
         });
         let key_fetcher = KeyFetcher {
             node: router.node,
@@ -231,6 +231,8 @@ impl Components {
                 metadata.clone().run_duties(configured.clone(), config.storage.metadata_entries_max),
             ),
             supervisor.spawn("replicas", router.replicas.clone().run(metadata.clone(), services, stopping.clone())),
+            supervisor.spawn("metadata freshness", metadata.clone().track_freshness()),
+            supervisor.spawn("first votes", router.replicas.clone().end_abstention(metadata.clone())),
             supervisor.spawn("leader watch", track_remote_leaders(reports.clone(), stopping.clone())),
             supervisor.spawn("quorum watch", track_lost_quorums(router.clone())),
             supervisor

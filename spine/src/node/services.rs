@@ -25,7 +25,7 @@ use crate::{
     metadata::{BoundPolicies, ExpectedTopic, Topic, replay_spec},
     operators::Operators,
     panics::catch_panic,
-    partition::{Derived, ReadAhead, Services},
+    partition::{Derived, NodeCompaction, ReadAhead, Services},
     policies::Policies,
     quotas::{Quotas, Tenant},
     routing::{
@@ -48,7 +48,7 @@ pub(super) struct NodeServices {
     pub quotas: Arc<Quotas>,
     pub archive: Option<Arc<NodeArchive>>,
     pub read_ahead: ReadAhead,
-    pub compaction_lock: tokio::sync::Mutex<()>,
+    pub compaction: NodeCompaction,
     pub tracer: Arc<Tracer>,
 }
 
@@ -130,6 +130,7 @@ impl Services for NodeServices {
         let (router, quotas) = (self.router.clone(), self.quotas.tenant(&tenant));
         Box::pin(async move {
             let router = running(&router)?;
+            router.metadata.require_usable()?;
             let codec = router.metadata.published().state.topic(&tenant, &target.topic).map(|it| it.config.compression);
             batch.compress(codec.map(Compression::of_setting).unwrap_or_default());
             let header = batch.header.clone();
@@ -207,8 +208,21 @@ impl Services for NodeServices {
         self.health.times_ms()
     }
 
-    fn compaction_lock(&self) -> &tokio::sync::Mutex<()> {
-        &self.compaction_lock
+    fn compaction(&self) -> &NodeCompaction {
+        &self.compaction
+    }
+
+    fn disk_headroom(&self, nodes: &[NodeId]) -> i64 {
+        self.health.disk_headroom(nodes)
+    }
+
+    fn require_usable_metadata(&self) -> Result<(), Error> {
+        running(&self.router)?.metadata.require_usable()
+    }
+
+    fn are_settings_confirmed(&self) -> bool {
+        let Some(router) = self.router.upgrade() else { return false };
+        router.metadata.is_confirmed() && router.replicas.configured.is_current(&router.metadata)
     }
 
     fn read_ahead(&self) -> &ReadAhead {

@@ -48,6 +48,8 @@ mod submit;
 mod submitted;
 mod uploader;
 
+pub use self::compaction::NodeCompaction;
+pub(crate) use self::size_limits::has_only_tombstones;
 pub(super) use self::{
     artifacts::ArtifactRetention,
     backup::BackupSteps,

@@ -21,6 +21,7 @@ use tokio::{
 use super::{
     Edges, PartitionMetrics, PartitionSpec, Replays, Services,
     canary::CanaryCounters,
+    deletions::Deletions,
     depths::Depths,
     error::{NEW_LEADER_RETRY_MS, overloaded, unknown_outcome},
     settings::Settings,
@@ -57,6 +58,9 @@ pub(crate) struct Replica {
     pub metrics: Arc<PartitionMetrics>,
     /// Wakes the queue leader for jobs that it can grant before they are committed.
     pub jobs_appended: Notify,
+    /// The most that the next compaction pass writes, in bytes.
+    pub pass_size: AtomicU64,
+    pub deletions: Deletions,
     pub depths: Depths,
     pub canary_counters: CanaryCounters,
     /// On the leader, by replay number: the unmet needs of the job at which it waits.
@@ -73,7 +77,9 @@ impl Replica {
         metrics: Arc<PartitionMetrics>,
     ) -> Self {
         let settings = watch::Sender::new(Settings::from(&facts));
-        group.log().limit_segment_size(settings.borrow().segment_size_max(class_of(&facts.topic)));
+        group
+            .log()
+            .limit_segment_size(settings.borrow().segment_size_max(class_of(&facts.topic), group.log().store_space()));
         let PartitionSpec { topic, topic_id, edges, replays, schedules, .. } = facts;
         let class = class_of(&topic);
         let (status, edges, replays) = (group.watch(), watch::Sender::new(edges), watch::Sender::new(replays));
@@ -94,6 +100,8 @@ impl Replica {
             services,
             metrics,
             jobs_appended: Notify::new(),
+            pass_size: AtomicU64::new(0),
+            deletions: Deletions::default(),
             depths: Depths::default(),
             canary_counters: CanaryCounters::default(),
             replay_waits: watch::Sender::new(BTreeMap::new()),
@@ -217,16 +225,16 @@ impl Replica {
     /// Publishes changed metadata to the parts that watch it.
     pub(super) fn configure(&self, facts: &PartitionSpec) {
         let settings = Settings::from(facts);
-        self.group.log().limit_segment_size(settings.segment_size_max(self.class));
-        self.edges.send_if_modified(|known| {
+        self.group.log().limit_segment_size(settings.segment_size_max(self.class, self.group.log().store_space()));
+        let mut is_revised = self.edges.send_if_modified(|known| {
             let has_changed = *known != facts.edges;
             known.clone_from(&facts.edges);
             has_changed
         });
         // After the edges, so that a new partition count is never logged before an earlier change of an edge.
-        self.settings.send_if_modified(|known| std::mem::replace(known, settings) != settings);
+        is_revised |= self.settings.send_if_modified(|known| std::mem::replace(known, settings) != settings);
         self.schedules.send_if_modified(|known| std::mem::replace(known, facts.schedules.clone()) != facts.schedules);
-        self.replays.send_if_modified(|known| {
+        is_revised |= self.replays.send_if_modified(|known| {
             let has_changed = *known != facts.replays;
             // Readers detect changes by comparing pointers.
             if has_changed {
@@ -234,6 +242,9 @@ impl Replica {
             }
             has_changed
         });
+        if is_revised {
+            self.deletions.revise();
+        }
     }
 
     pub(super) fn settings(&self) -> Settings {

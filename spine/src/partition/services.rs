@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use arqon_proto::{Batch, BatchVerdict, LeaseKey, NodeId, PartitionId, wire};
 use futures_util::future::BoxFuture;
 
-use super::{Derived, ReadAhead};
+use super::{Derived, NodeCompaction, ReadAhead};
 use crate::{
     archive::NodeArchive, error::Error, metadata::BoundPolicies, quotas::Tenant, state::Predecessor, traces::Tracer,
 };
@@ -101,8 +101,18 @@ pub trait Services: Send + Sync + 'static {
     /// The node's read-ahead cache for consumers of old data.
     fn read_ahead(&self) -> &ReadAhead;
 
-    /// Held during a compaction pass, so that a node runs one at a time.
-    fn compaction_lock(&self) -> &tokio::sync::Mutex<()>;
+    /// What the node's compacted partitions share.
+    fn compaction(&self) -> &NodeCompaction;
+
+    /// The bytes above the reserve that this node and a quorum of `nodes` can still store.
+    fn disk_headroom(&self, nodes: &[NodeId]) -> i64;
+
+    /// # Errors
+    /// OVERLOADED if the node may have missed a change of the metadata, such as a new policy.
+    fn require_usable_metadata(&self) -> Result<(), Error>;
+
+    /// Whether the replicas have the settings that a quorum has recently confirmed, and so may delete data.
+    fn are_settings_confirmed(&self) -> bool;
 
     /// The node's archive, if it has one configured.
     ///

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use arqon_proto::{TopicClass, limits, wire};
+use arqon_storage::Space;
 use bytes::Bytes;
 
 use super::Replays;
@@ -24,6 +25,8 @@ pub struct PartitionSpec {
     pub strict_retention: bool,
     /// Whether a restore keeps everything from expiring by age.
     pub is_held_by_restore: bool,
+    /// The events before this offset come from the backup of the last recovery.
+    pub restored_end: u64,
     /// The format version enabled for the cluster.
     pub format: u32,
     /// The id of the archive that the partition is uploaded to; 0: none.
@@ -87,6 +90,7 @@ pub(crate) struct Settings {
     pub keeps_unworked: bool,
     pub strict_retention: bool,
     pub is_held_by_restore: bool,
+    pub restored_end: u64,
     pub format: u32,
     pub queue: wire::QueueSettings,
 }
@@ -94,8 +98,12 @@ pub(crate) struct Settings {
 impl Settings {
     /// Size retention deletes whole segments, so a small limit needs small ones. A queue keeps large ones, because it
     /// refuses jobs as soon as a hold keeps a segment over the limit.
-    pub(crate) fn segment_size_max(&self, class: TopicClass) -> Option<u64> {
-        (self.strict_retention && self.retention_bytes > 0 && class != TopicClass::Jobs).then_some(self.retention_bytes)
+    ///
+    /// A compaction pass leaves up to one segment of replaced records, which must be small beside a small disk.
+    pub(crate) fn segment_size_max(&self, class: TopicClass, space: Space) -> Option<u64> {
+        let is_limited = self.strict_retention && self.retention_bytes > 0 && class != TopicClass::Jobs;
+        let for_compaction = self.compaction.map(|_| space.total_size / 64);
+        is_limited.then_some(self.retention_bytes).into_iter().chain(for_compaction).min()
     }
 }
 
@@ -117,6 +125,7 @@ impl From<&PartitionSpec> for Settings {
             keeps_unworked: facts.keeps_unworked,
             strict_retention: facts.strict_retention,
             is_held_by_restore: facts.is_held_by_restore,
+            restored_end: facts.restored_end,
             format: facts.format,
             queue: facts.queue,
         }

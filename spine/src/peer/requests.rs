@@ -32,8 +32,8 @@ requests! {
     SubmitCommand = "metadata": Opaque => Opaque;
     /// Asks the metadata leader for the log index that a starting node must apply.
     GetCommitted = "metadata-committed": () => Numbers<1>;
-    /// Responds once the node has applied all committed metadata.
-    RefreshMetadata = "refresh-metadata": () => bool;
+    /// Responds once the node acts on the metadata through this index. With 0, and in 0.4.0, it asks the leader.
+    RefreshMetadata = "refresh-metadata": u64 => bool;
     /// Asks what the cluster knows about a node id.
     LookUpNode = "who": Numbers<1> => NodeLookup;
     /// Like [`LookUpNode`], but forwarded on behalf of that node; only the leader answers.

@@ -15,7 +15,7 @@ pub(crate) struct HealthReport {
     /// It knows that its clock is wrong.
     #[prost(bool, tag = "3")]
     pub is_skewed: bool,
-    /// Its disk is slow, its metadata replica has stopped, or it rejects tokens that other nodes accept.
+    /// Its disk is slow, its metadata is outdated or stopped, or it rejects tokens that other nodes accept.
     #[prost(bool, tag = "4")]
     pub is_slow: bool,
     /// Fingerprints of its token keys.
@@ -30,6 +30,12 @@ pub(crate) struct HealthReport {
     /// The process resource limit that determines that number.
     #[prost(string, tag = "8")]
     pub replica_limit: String,
+    /// The highest index of the metadata that it knows to be committed; absent up to 0.4.0.
+    #[prost(uint64, optional, tag = "9")]
+    pub metadata_committed: Option<u64>,
+    /// See `Store::headroom`; absent up to 0.4.0.
+    #[prost(sint64, optional, tag = "10")]
+    pub disk_headroom: Option<i64>,
 }
 
 /// A node's status report.

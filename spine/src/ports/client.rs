@@ -178,7 +178,7 @@ async fn handshake(port: &ClientPort, reader: &mut FrameReader) -> Result<(Sessi
         });
     };
     let version = CLIENT_VERSIONS.negotiate_hello(&hello)?;
-    let session = port.identity.authenticate(&hello.token).await?;
+    let session = port.identity.authenticate(&hello.token).await.map_err(|cause| port.router.token_error(cause))?;
     Ok((session, hello, version))
 }
 
@@ -189,7 +189,7 @@ fn welcome(port: &ClientPort, session: &Session, version: u32) -> wire::Welcome 
         cluster: port.cluster.clone(),
         node: port.router.node.0,
         peer_addresses: failover::peer_addresses(&port.router),
-        isolated: port.router.is_isolated(),
+        isolated: port.router.may_be_stale(),
         tenant: session.tenant.clone(),
         frame_size_max: limits::FRAME_SIZE_MAX as u64,
         payload_size_max: limits::PAYLOAD_SIZE_MAX as u64,
@@ -211,7 +211,7 @@ async fn renew(
     token: &str,
     version: u32,
 ) -> Result<wire::Welcome, wire::Error> {
-    let session = port.identity.authenticate(token).await?;
+    let session = port.identity.authenticate(token).await.map_err(|cause| port.router.token_error(cause))?;
     let before = requests.session();
     before.check_next(&session)?;
     if before.is_shield() {
@@ -240,7 +240,8 @@ async fn receive(
     let mut is_pinged = false;
     loop {
         let received = tokio::select! {
-            received = frames.next() => received,
+            // A frame must not overtake a revocation.
+            biased;
             () = &mut expiry => {
                 if is_brief {
                     return (None, "a brief connection has ended");
@@ -249,6 +250,7 @@ async fn receive(
             }
             error = &mut revoked => return (Some(error.into()), "the token was revoked"),
             _ = stopping.wait_for(|stopping| *stopping) => return (None, "the node is shutting down"),
+            received = frames.next() => received,
         };
         let received = match received {
             Ok(received) => received,

@@ -78,7 +78,10 @@ impl PeerPort {
             SubmitCommand::KIND => {
                 SubmitCommand::reply(Ok::<_, String>(self.router.metadata.execute(SubmitCommand::read(request)?).await))
             }
-            RefreshMetadata::KIND => RefreshMetadata::reply(Ok::<_, String>(self.router.refresh_replicas().await)),
+            RefreshMetadata::KIND => {
+                let index = RefreshMetadata::read(request)?.into();
+                RefreshMetadata::reply(Ok::<_, String>(self.router.apply_metadata(index).await))
+            }
             GetCommitted::KIND => GetCommitted::reply(self.router.metadata.serve_commit_index().await),
             LookUpNode::KIND => LookUpNode::reply(self.joins.look_up_node(LookUpNode::read(request)?, true).await),
             LookUpNodeOnLeader::KIND => {

@@ -24,15 +24,16 @@ pub(super) fn restored(
     let (old_count, count) = (state.nodes.len() as u32, nodes.len() as u32);
     // The first metadata replicas have the ids of their nodes.
     state.next_replica = nodes.iter().map(|info| info.node + 1).max().unwrap_or(1);
+    let mut short_count = 0;
     for topic in &mut state.topics {
         let config = topic.config.get_or_insert_default();
         if config.name == OPERATOR_TOPIC {
             config.replication = count;
         } else if config.tenant != SYSTEM_TENANT {
-            let was_on_all_nodes = config.replication >= old_count;
-            let wanted =
-                if was_on_all_nodes { config.replication.max(REPLICATION_DEFAULT as u32) } else { config.replication };
-            config.replication = wanted.min(count);
+            if config.replication >= old_count {
+                config.replication = config.replication.max(count.min(REPLICATION_DEFAULT as u32));
+            }
+            short_count += usize::from(config.replication > count);
         }
         for placement in &mut topic.partitions {
             let PartitionPlacement { group, recoveries, restores, .. } = *placement;
@@ -62,6 +63,12 @@ pub(super) fn restored(
             warnings.push(format!("{tenant}: the schedule {name} is paused; run `arqon schedule resume {name}`"));
         }
     }
+    if short_count > 0 {
+        warnings.push(format!(
+            "under-replicated topics: {short_count}; they keep their replication factor, and get their missing replicas when \
+             you add nodes"
+        ));
+    }
     for replay in state.replays.iter_mut().filter(|replay| !has_ended(replay) && replay_spec(replay).effects) {
         (replay.phase, replay.ended_ms) = (ReplayPhase::Cancelled.into(), backup.time_ms);
         let wire::ReplaySpec { tenant, name, .. } = replay_spec(replay);
@@ -81,4 +88,24 @@ pub(super) fn restored(
     }
     state.nodes = nodes.into_iter().map(|info| wire::NodeInfo { seen: true, ..info }).collect();
     wire::MetadataState { archive: Some(archive), lease_keys: Vec::new(), ..state }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_topic_keeps_its_replication_factor_on_fewer_nodes() {
+        let nodes = |count| Vec::from_iter((1..=count).map(|node| wire::NodeInfo { node, ..Default::default() }));
+        let mut state = wire::MetadataState { nodes: nodes(3), topics: vec![Default::default()], ..Default::default() };
+        state.topics[0].config =
+            Some(wire::TopicConfig { tenant: "acme".into(), replication: 3, ..Default::default() });
+        state.topics[0].partitions.push(PartitionPlacement::default());
+        let mut warnings = Vec::new();
+        let archive = wire::ClusterArchive::default();
+        let state = restored(state, archive, nodes(1), &ClusterBackup::default(), &[(0, 0)].into(), &mut warnings);
+        assert_eq!(state.topics[0].config.as_ref().unwrap().replication, 3);
+        assert_eq!(state.topics[0].partitions[0].replicas.len(), 1);
+        assert!(warnings.iter().any(|warning| warning.starts_with("under-replicated topics: 1")), "{warnings:?}");
+    }
 }

@@ -4,7 +4,7 @@
 //! count have ended. It waits only for upstream edges, lower partitions, workers and fences, which a waiting partition
 //! logs at once, so the waits form no cycle.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use arqon_proto::{Feature, TopicClass, wire};
 use futures_util::future::join_all;
@@ -168,8 +168,7 @@ pub(crate) async fn next_partition_count(
     }
     // The target of an edge from this topic may have grown meanwhile, which the caller must log first.
     let is_refreshed = router.refresh_replicas().await;
-    let configured = router.replicas.configured.borrow().clone();
-    (is_refreshed && configured.as_ptr() == Arc::as_ptr(&router.metadata.published())).then_some(count)
+    (is_refreshed && router.replicas.configured.is_current(&router.metadata)).then_some(count)
 }
 
 /// One partition's step from the `logged` partition count (0: none yet) to `count`.

@@ -60,6 +60,13 @@ impl CompactedView {
         (u128::from(self.dirty_size) * count(offset.min(log_end)) / count(log_end).max(1)) as u64
     }
 
+    /// Estimated bytes of the readable records from `offset` on, in a log that ends at `log_end`.
+    pub fn size_from(&self, offset: u64, log_end: u64) -> u64 {
+        let offset = offset.max(self.start);
+        let base_size: u64 = self.parts_from(offset).iter().map(|part| part.size).sum();
+        base_size + self.dirty_size - self.dirty_size_before(offset, log_end)
+    }
+
     /// As clients see it.
     pub fn status(&self) -> wire::CompactionStatus {
         wire::CompactionStatus {
@@ -81,6 +88,10 @@ impl Compacted {
 
     pub(crate) fn view(&self) -> &CompactedView {
         &self.view
+    }
+
+    pub(crate) fn pending(&self) -> &[BasePartRef] {
+        &self.pending
     }
 
     pub(crate) fn record_data(&mut self, entry: &Header) {

@@ -291,6 +291,11 @@ impl Jobs {
         self.parked.contains(offset)
     }
 
+    /// Whether any of `offsets` is parked.
+    pub fn has_parked_in(&self, offsets: std::ops::Range<u64>) -> bool {
+        crate::iter_from(&self.parked, offsets.start).next().is_some_and(|first| first < offsets.end)
+    }
+
     /// Whether the job with this current or original offset was cancelled and has its result.
     pub fn is_cancelled(&self, offset: u64) -> bool {
         self.cancelled.contains(offset)

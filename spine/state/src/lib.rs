@@ -464,6 +464,11 @@ impl PartitionState {
         self.compacted.as_ref().map(Compacted::view)
     }
 
+    /// The parts that an unfinished compaction pass has written.
+    pub fn pending_parts(&self) -> &[wire::BasePartRef] {
+        self.compacted.as_ref().map_or(&[], |compacted| compacted.pending())
+    }
+
     /// The position up to which the log is no longer retained, once retention has set one.
     pub fn log_start(&self) -> Option<wire::LogStart> {
         self.log_start

@@ -16,6 +16,7 @@ mod lost_data;
 mod members;
 mod metadata_log;
 mod one_node;
+mod outdated;
 mod panics;
 mod partitioners;
 mod permissions;

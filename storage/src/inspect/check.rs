@@ -41,7 +41,7 @@ pub struct Fault {
     pub at: Option<u64>,
     /// First entry that is affected.
     pub first: RaftIndex,
-    /// Last entry known to be affected.
+    /// Last entry that may be affected.
     pub last: RaftIndex,
     /// What is wrong.
     pub reason: String,
@@ -139,7 +139,8 @@ impl Checker<'_> {
     fn take(&mut self, segment: &SegmentInspection, batch: &BatchInspection) {
         let header = match batch {
             BatchInspection::FirstBadByte { at, reason } => {
-                self.broken = Some((segment.path.clone(), *at, reason.clone()));
+                let reason = format!("{reason}; the rest of this file was not checked, and may be intact");
+                self.broken = Some((segment.path.clone(), *at, reason));
                 return;
             }
             BatchInspection::Whole { batch, .. } => {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::*;
 use arqon_proto::RaftIndex;
-use arqon_storage::{DiskSpace, FaultyDisk, Log, MemoryDisk, Options, SpaceState, Store};
+use arqon_storage::{DiskSpace, FaultyDisk, Log, MemoryDisk, OpenError, Operation, Options, SpaceState, Store};
 
 const CAPACITY: u64 = 4 << 20;
 
@@ -119,4 +119,17 @@ fn unexpectedly_full_disk_loses_nothing_acknowledged() {
     let (_store, log) = open_on(&disk);
     assert!(log.last() >= Some(flushed));
     append_many(&log, 1, 3, 10_000);
+}
+
+/// Such a replica must not vote after a restart.
+#[test]
+fn an_incomplete_log_is_quarantined_even_if_its_marker_cannot_be_synced() {
+    let memory = MemoryDisk::new();
+    let disk = FaultyDisk::new(Arc::new(memory.for_new_process()));
+    let (store, log, _) = crate::support::open_on(Arc::new(disk.clone()), one_thread()).unwrap();
+    append_many(&log, 1, 2, 100);
+    disk.fail(Operation::Sync, 0, ErrorKind::StorageFull);
+    store.mark_incomplete(GROUP, REPLICA).unwrap();
+    assert!(disk.failed_count() > 0);
+    assert!(matches!(try_open(&memory.cut(1)), Err(OpenError::Quarantined { .. })));
 }

@@ -11,6 +11,7 @@ mod paused;
 mod replays;
 mod restored;
 mod rig;
+mod settings;
 mod starvation;
 mod times;
 
@@ -22,6 +23,7 @@ use crate::{
 pub(crate) use composed::FIRING_INTERVAL_MS;
 pub(crate) use replays::REPLAYED_VERSION;
 pub use rig::{cut_pulse_count, stop_delays_ms};
+pub use settings::unproven_settings;
 pub(crate) use starvation::OVERTAKE_COUNT_MAX;
 
 /// A violated guarantee.
@@ -45,7 +47,7 @@ impl Violation {
 }
 
 /// Name and meaning of each rule.
-pub const RULES: [(&str, &str); 43] = [
+pub const RULES: [(&str, &str); 44] = [
     ("lost-write", "an acknowledged job is not in the log"),
     ("duplicate", "a job is stored twice, as two separate jobs"),
     ("phantom-read", "a worker received a different job than the one stored at its offset"),
@@ -88,6 +90,7 @@ pub const RULES: [(&str, &str); 43] = [
     ("not-compacted", "no compaction pass removed a record, or the last one kept a replaced record"),
     ("inconsistent-offsets", "two writes to a compacted topic have the same offset"),
     ("read-error", "a read of a compacted topic failed with an unexpected gap or bad data"),
+    ("setting-ignored", "a node acted on old settings after it had confirmed their change"),
     ("no-convergence", "the final read did not complete"),
 ];
 
@@ -124,6 +127,9 @@ pub fn check_with_clock_jump(events: &[Event], clock_jump_ns: u64) -> Vec<Violat
     });
     if events.iter().any(|event| matches!(event.fact, Fact::Compacts { .. })) {
         return compaction::check(events).into_iter().chain(timeout).collect();
+    }
+    if settings::has_changes(events) {
+        return settings::check(events).into_iter().chain(timeout).collect();
     }
     if let Some(timeout) = timeout {
         return vec![timeout];

@@ -11,6 +11,7 @@
 //! | `gateway` | workers of an exclusive queue, which the harness runs as separate processes |
 //! | `rig_admin` | raise the budget, stop and resume the gateways, and acknowledge open pulses |
 //! | `compaction` | write and read a compacted topic, instead of all the others |
+//! | `settings` | change retention, tokens, policies and approvals, instead of all the others |
 //! | `registration` | keep the operators registered |
 //! | `restore` | continue on a restored cluster |
 //! | `final_read` | wait until every job has finished, then read all jobs and results |
@@ -25,6 +26,7 @@ mod registration;
 mod replay;
 mod restore;
 mod rig_admin;
+mod settings;
 mod submit;
 mod work;
 
@@ -81,6 +83,8 @@ pub enum Kind {
     Backlog,
     /// No queue, but a compacted topic with keyed writes, tombstones and frequent passes.
     Compaction,
+    /// No jobs, but changes of retention, tokens, policies and approvals.
+    Settings,
 }
 
 /// Configuration of one topic's clients.
@@ -102,6 +106,8 @@ pub struct Setup {
     pub controls: Vec<Endpoint>,
     /// The value of the `authorization` header.
     pub bearer: String,
+    /// Signs an administrator's token with the given id.
+    pub mint: Arc<dyn Fn(&str) -> String + Send + Sync>,
     /// Seed for the clients' random choices.
     pub seed: u64,
     /// Mean time between two batches of one submitter.
@@ -185,6 +191,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+fn authorized<Q>(message: Q, bearer: &str) -> Request<Q> {
+    let mut request = Request::new(message);
+    if let Ok(bearer) = bearer.parse() {
+        request.metadata_mut().insert("authorization", bearer);
+    }
+    request
+}
+
 type Control = ControlClient<Channel>;
 
 impl Shared {
@@ -215,6 +229,10 @@ impl Shared {
         }
     }
 
+    fn any_control(&self, random: &mut StdRng) -> &Endpoint {
+        &self.setup.controls[random.random_range(0..self.setup.controls.len())]
+    }
+
     /// Calls the control plane of a random node.
     async fn call<Q, A>(
         &self,
@@ -222,11 +240,8 @@ impl Shared {
         message: Q,
         call: impl AsyncFnOnce(Control, Request<Q>) -> Result<Response<A>, Status>,
     ) -> Result<A, Status> {
-        let endpoint = &self.setup.controls[random.random_range(0..self.setup.controls.len())];
-        let mut request = Request::new(message);
-        if let Ok(bearer) = self.setup.bearer.parse() {
-            request.metadata_mut().insert("authorization", bearer);
-        }
+        let endpoint = self.any_control(random);
+        let request = authorized(message, &self.setup.bearer);
         let asked = async {
             let channel = endpoint.connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
             call(ControlClient::new(channel), request).await
@@ -265,6 +280,7 @@ pub async fn set_up(setup: &Setup) {
         Kind::Rig => rig_admin::set_up(&shared).await,
         Kind::Composed => compose::set_schedule(&shared).await,
         Kind::Compaction => compaction::fill(Arc::new(shared), &mut random).await,
+        Kind::Settings => settings::set_up(&shared, &mut random).await,
         Kind::Jobs | Kind::Replay | Kind::Backlog => {}
     }
 }
@@ -287,8 +303,10 @@ pub async fn run_restored(setup: Setup, stop_flag: StopFlag, earlier: &[Event]) 
 }
 
 async fn run_clients(shared: Arc<Shared>, mut random: StdRng) {
-    if shared.setup.kind == Kind::Compaction {
-        return compaction::run(shared, random).await;
+    match shared.setup.kind {
+        Kind::Compaction => return compaction::run(shared, random).await,
+        Kind::Settings => return settings::run(shared, random).await,
+        _ => {}
     }
     let mut fork = || StdRng::seed_from_u64(random.random());
     let (mut producers, mut workers) = (JoinSet::new(), JoinSet::new());
@@ -303,7 +321,7 @@ async fn run_clients(shared: Arc<Shared>, mut random: StdRng) {
             }
         }
         match shared.setup.kind {
-            Kind::Rig | Kind::Compaction => {}
+            Kind::Rig | Kind::Compaction | Kind::Settings => {}
             Kind::Backlog => {
                 producers.spawn(backlog::submit(shared.clone(), partition, fork()));
                 workers.spawn(work::work(shared.clone(), partition, work::Role::PLAIN, fork()));
@@ -331,7 +349,7 @@ async fn run_clients(shared: Arc<Shared>, mut random: StdRng) {
         }
     }
     match shared.setup.kind {
-        Kind::Backlog | Kind::Compaction => {}
+        Kind::Backlog | Kind::Compaction | Kind::Settings => {}
         Kind::Jobs | Kind::Composed => {
             if shared.setup.kind == Kind::Composed {
                 producers.spawn(compose::change_limits(shared.clone(), fork()));

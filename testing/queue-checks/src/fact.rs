@@ -153,6 +153,10 @@ pub enum Fact {
     Compacted { end: u64 },
     /// After that pass, a reader has reached the end. One that `has_lagged` began before it.
     CaughtUp { has_lagged: bool },
+    /// A change was acknowledged for all nodes but `unconfirmed`.
+    Changed { setting: Setting, unconfirmed: Vec<u64> },
+    /// The same client tried the old setting afterwards, at `node` if that is known.
+    Probed { setting: Setting, node: Option<u64>, is_in_effect: bool },
     /// The cluster was lost, and restored with everything that was acknowledged before `complete_ns`.
     Restored { complete_ns: u64 },
     /// The final read found a job. `first` is its original offset, and `letter` the dead letter that it retries.
@@ -163,6 +167,20 @@ pub enum Fact {
     Closed,
     /// What the queue has spent, read after `Closed`.
     Spent { spent: Usage },
+}
+
+/// A change of the cluster's settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Setting {
+    /// A topic's retention is raised.
+    Retention,
+    /// A token is revoked.
+    Token,
+    /// A policy is bound to a topic.
+    Policy,
+    /// The approval of an operator version is withdrawn.
+    Approval,
 }
 
 /// A fact with its client, partition and time.

@@ -1,4 +1,4 @@
-//! Workloads and checks for job queues and compacted topics, shared by the simulation and the fault tests.
+//! Workloads and checks for job queues, compacted topics and settings, shared by the simulation and the fault tests.
 //!
 //! ```text
 //!   testing/sim/  simulated cluster and faults ─┐          ┌─ client/  submitters, workers, gateways, admin, final read
@@ -17,8 +17,8 @@ mod history;
 mod mix;
 mod payload;
 
-pub use check::{RULES, Violation, check, check_with_clock_jump, cut_pulse_count, stop_delays_ms};
+pub use check::{RULES, Violation, check, check_with_clock_jump, cut_pulse_count, stop_delays_ms, unproven_settings};
 pub use client::{Gateway, Kind, Setup, StopFlag, run, run_restored, set_up};
 pub use deadline::ProgressDeadline;
-pub use fact::{Event, Fact, JobOptions, Outcome, PulseEnd, Usage};
+pub use fact::{Event, Fact, JobOptions, Outcome, PulseEnd, Setting, Usage};
 pub use mix::Mix;

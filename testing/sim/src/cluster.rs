@@ -1,6 +1,6 @@
 //! The brokers of a run, and the addresses and token that clients use.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use arqon_proto::{Claims, TokenAlgorithm, TokenKeyPair, TokenSigner};
 use arqon_sdk::{Client, Options};
@@ -43,6 +43,8 @@ pub struct Access {
     servers: Vec<String>,
     controls: Vec<String>,
     token: String,
+    /// Signs another token like `token`, with the given id.
+    pub mint: Arc<dyn Fn(&str) -> String + Send + Sync>,
 }
 
 impl Access {
@@ -163,7 +165,7 @@ impl Cluster {
         std::fs::write(&public_key_file, &pair.public_key_pem)?;
         let signer = TokenSigner::from_pem(TokenAlgorithm::EdDSA, None, pair.private_key_pem.as_bytes())?;
         let now = WALL_START_MS / 1_000;
-        let token = signer.mint(&Claims {
+        let claims = Claims {
             sub: "sim".to_owned(),
             tenant_id: TENANT.to_owned(),
             aud: AUDIENCE.to_owned(),
@@ -173,7 +175,9 @@ impl Cluster {
             role: "admin".to_owned(),
             // The workload also changes membership, moves partitions and transfers leadership.
             permissions: vec!["admin:cluster".to_owned()],
-        })?;
+        };
+        let token = signer.mint(&claims)?;
+        let mint = Arc::new(move |id: &str| signer.mint_with_id(&claims, id).expect("these claims were signed before"));
         let options = small_options(random);
         let machine =
             |number| Machine::new(number, config(number, count, &public_key_file), options.clone(), random.fork());
@@ -184,7 +188,7 @@ impl Cluster {
         Ok(Self {
             machines,
             members,
-            access: Access { servers: some(count, CLIENT_PORT), controls: some(capacity, CONTROL_PORT), token },
+            access: Access { servers: some(count, CLIENT_PORT), controls: some(capacity, CONTROL_PORT), token, mint },
         })
     }
 

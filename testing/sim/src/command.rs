@@ -74,6 +74,9 @@ struct RunOptions {
     /// Run a compacted topic with frequent passes, with little other load.
     #[arg(long)]
     compaction: bool,
+    /// Always change retention, tokens, policies and approvals, with little other load.
+    #[arg(long, conflicts_with = "restore")]
+    settings: bool,
     /// Always archive to a faulty object store, with a short local retention.
     #[arg(long)]
     archive: bool,
@@ -230,6 +233,7 @@ fn run_one(one: &OneArgs) -> ExitCode {
         queues: one.options.queues,
         rigs: one.options.rigs,
         compaction: one.options.compaction,
+        changes_settings: one.options.settings,
         archive: one.options.archive || one.options.store_faults.is_some(),
         store_fault_percent: one.options.store_faults,
         restore: one.options.restore,
@@ -254,6 +258,7 @@ fn option_arguments(options: &RunOptions) -> Vec<String> {
         ("--queues", options.queues),
         ("--rigs", options.rigs),
         ("--compaction", options.compaction),
+        ("--settings", options.settings),
         ("--archive", options.archive),
         ("--restore", options.restore),
     ];

@@ -55,6 +55,10 @@ pub enum Scenario {
     Slow,
     /// A node is cut off from the followers of its partitions, but not from the other nodes. Needs five nodes.
     Cut,
+    /// Packets from a node to the next one are lost.
+    Link,
+    /// Packets from the next node to a node are lost.
+    LinkBack,
 }
 
 /// The result of `arqon-sim failover`.
@@ -170,6 +174,12 @@ impl Run {
                     self.world.pause(host, now_ns() + 800 * MS);
                 }
             }
+            Scenario::Link | Scenario::LinkBack => {
+                let hosts = self.cluster.hosts();
+                let mut ends = [hosts[victim], hosts[(victim + 1) % hosts.len()]];
+                ends.rotate_left(usize::from(matches!(scenario, Scenario::LinkBack)));
+                system::with_network(|network| network.links.change(ends[0], ends[1], |link| link.is_cut = true));
+            }
             Scenario::Cut => {
                 let hosts = self.cluster.hosts();
                 for follower in [1, 2].map(|step| hosts[(victim + step) % hosts.len()]) {
@@ -182,6 +192,7 @@ impl Run {
         self.advance(match scenario {
             Scenario::Freeze | Scenario::Power | Scenario::Slow => 3_000,
             Scenario::Cut => 4_000,
+            Scenario::Link | Scenario::LinkBack => 12_000,
             Scenario::Kill => 1_200,
             Scenario::Stop | Scenario::Restart => 500,
         });

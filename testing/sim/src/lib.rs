@@ -28,6 +28,7 @@ mod logs;
 mod machine;
 mod network;
 mod object_store;
+mod policy;
 mod progress;
 mod random;
 mod run;

@@ -16,7 +16,9 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::{network::HostState, object_store::ObjectStores, random::Random, system::HostId, world::World};
+use crate::{
+    network::HostState, object_store::ObjectStores, policy::BlockAll, random::Random, system::HostId, world::World,
+};
 
 /// The store has no threads, so it is stepped at least this often.
 const STEP_INTERVAL: Duration = Duration::from_millis(50);
@@ -166,7 +168,7 @@ impl Machine {
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         let (config, options) = (self.config.clone(), self.options.clone());
         let object_stores = self.object_stores.clone().map(|stores| Arc::new(stores) as _);
-        let extensions = Extensions { object_stores, ..Extensions::default() };
+        let extensions = Extensions { object_stores, policy_engine: Some(Arc::new(BlockAll)), ..Extensions::default() };
         let program = run((config, extensions), options, disk, self.shared.clone(), self.random.fork());
         world.boot(self.host(), program);
     }

@@ -94,6 +94,8 @@ pub struct Settings {
     pub rigs: bool,
     /// Runs the compacted topic, with little other load.
     pub compaction: bool,
+    /// Always change retention, tokens, policies and approvals.
+    pub changes_settings: bool,
     /// Gives the cluster an archive in a faulty object store, and a short local retention.
     pub archive: bool,
     /// Probability of each of the object store's faults; drawn from the seed if absent, and then possibly zero.
@@ -233,9 +235,11 @@ pub fn run(settings: &Settings) -> Report {
     if !settings.basic {
         queues.iter_mut().for_each(queue_checks::Queue::draw_mix);
     }
-    queues.extend(
-        settings.compaction.then(|| queue_checks::Queue::new(QueueKind::Compaction, &cluster.access, &mut random)),
-    );
+    for (kind, is_on) in
+        [(QueueKind::Compaction, settings.compaction), (QueueKind::Settings, features.changes_settings)]
+    {
+        queues.extend(is_on.then(|| queue_checks::Queue::new(kind, &cluster.access, &mut random)));
+    }
     faults.skew_one_clock_only = !queues.is_empty();
     let mut run = Run {
         features,
@@ -260,7 +264,7 @@ pub fn run(settings: &Settings) -> Report {
         remote_count: 0,
         first_client: 0,
     };
-    if settings.queues || settings.rigs || settings.compaction {
+    if settings.queues || settings.rigs || settings.compaction || settings.changes_settings {
         (run.has_circuit, run.seen, run.load) = (false, None, LoadLevel::Light);
     }
     run.has_circuit |= features.restore;

@@ -76,6 +76,23 @@ fn clients_continue_soon_after_a_node_freezes_dies_or_stops() {
     }
 }
 
+/// The seed selects the link.
+#[test]
+fn a_cut_link_causes_a_short_stall_and_no_election() {
+    for (scenario, seed) in [("link", 0), ("link-back", 1)] {
+        let report = failover(scenario, 3, seed);
+        let is_short = report.longest_ms.values().max().is_some_and(|ms| *ms < 4_000);
+        assert!(is_short && report.election_count == 0, "{scenario}: {report:?}");
+    }
+}
+
+#[test]
+fn changed_settings_take_effect_during_partitions() {
+    let report = run(14, &["--settings", "--nodes=3", "--length=15s", "--faults", "Partition,OneWay"]);
+    assert!(report.features.contains(&"settings".to_owned()) && !report.faults.is_empty(), "{report:?}");
+    assert!(report.violation.is_empty(), "{:?}", report.violation);
+}
+
 #[test]
 fn clients_leave_a_leader_that_reaches_most_nodes_but_not_its_followers() {
     assert_failover_within(2_500, "cut", 5, 1);

@@ -81,7 +81,7 @@ pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
     bar.finish_and_clear();
     manifest.time_ms = listed.time_ms;
     copier.archive.put_backup(&mut manifest, metadata, key.as_ref(), None).await?;
-    if is_resumed && let Err(error) = upkeep::sweep(&copier.archive, 0).await {
+    if is_resumed && let Err(error) = upkeep::sweep(&copier.archive, 0, &|| true).await {
         eprintln!("warning: unused objects of the earlier attempt remain: {error}");
     }
 

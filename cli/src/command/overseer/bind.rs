@@ -38,9 +38,11 @@ pub async fn bind(args: BindArgs) -> Result<(), Failure> {
     let before = control.client().list_policies(request).await.ok().map(|listed| listed.into_inner().bindings);
     let changed = before.map(|before| before.iter().find(matches).is_none_or(|old| old.policy != binding.policy));
     let request = control.request(wire::BindPolicyRequest { binding: Some(binding.clone()) });
-    let listed = control.client().bind_policy(request).await?.into_inner();
+    let response = control.client().bind_policy(request).await?;
     if json {
-        return change::json(binding_document(listed.bindings.iter().find(matches).unwrap_or(&binding)), changed);
+        let mut document = binding_document(response.get_ref().bindings.iter().find(matches).unwrap_or(&binding));
+        document["unconfirmed_nodes"] = arqon_admin::unconfirmed_nodes(&response).into();
+        return change::json(document, changed);
     }
     if changed == Some(false) {
         return change::unchanged(format_args!("{} is already bound to {}", binding.policy, binding.pattern));

@@ -118,6 +118,7 @@ async fn revoke(args: RevokeArgs) -> Result<(), Failure> {
     });
     let response = control.client().revoke_tokens(request).await?;
     let warning = arqon_admin::warning_of(&response);
+    let unconfirmed_nodes = arqon_admin::unconfirmed_nodes(&response);
     let revocation = response.into_inner().revocation.unwrap_or_default();
     if let Some(warning) = &warning {
         eprintln!("arqon: warning: revoking {} may have no effect: {warning}", args.selector.description());
@@ -125,6 +126,7 @@ async fn revoke(args: RevokeArgs) -> Result<(), Failure> {
     if args.common.json {
         let mut document = document(&revocation);
         document["warning"] = warning.into();
+        document["unconfirmed_nodes"] = unconfirmed_nodes.into();
         return output::json(&document);
     }
     let issued = match args.selector.subject {

@@ -112,7 +112,9 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
     let wants_order = args.keep_key_order == Some(true);
     before.iter().try_for_each(|before| check_key_order(wants_order, before))?;
     let request = control.request(change.clone());
-    let topic = control.client().alter_topic(request).await?.into_inner();
+    let response = control.client().alter_topic(request).await?;
+    let unconfirmed_nodes = arqon_admin::unconfirmed_nodes(&response);
+    let topic = response.into_inner();
     // If the old settings are unknown, this only warns.
     let raised = companions::raise_retention(&mut control, before.as_ref().unwrap_or(&topic), &change).await;
     check_key_order(wants_order, &topic)?;
@@ -154,6 +156,7 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
     let changed = before.map(|before| settings(&before) != settings(&topic));
     if args.json {
         let mut document = description(&topic);
+        document["unconfirmed_nodes"] = unconfirmed_nodes.into();
         document["groups_at_risk"] = serde_json::json!(at_risk.0);
         document["companions_raised"] = raised.iter().map(description).collect();
         return change::json(document, changed);

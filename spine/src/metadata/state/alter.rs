@@ -70,7 +70,9 @@ impl MetadataState {
         if config.partitions > topic.config.partitions {
             growing = self.topics_to_grow(&config, command.empty)?;
             let active_node_count = self.nodes.iter().filter(|info| !info.leaving).count();
-            if let Some(topic) = growing.iter().find(|topic| topic.config.replication as usize > active_node_count) {
+            if self.format() < Feature::KeptReplication.format()
+                && let Some(topic) = growing.iter().find(|topic| topic.config.replication as usize > active_node_count)
+            {
                 let problem = format!(
                     "topic {:?} has {} replicas per partition, but only {active_node_count} nodes are available",
                     topic.config.name, topic.config.replication

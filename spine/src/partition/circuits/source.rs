@@ -14,6 +14,9 @@ pub(crate) struct Source {
     stamp: StampSource,
     /// Input for derived event ids: the topic, the partition and its count of quorum losses.
     identity: Vec<u8>,
+    /// The events before `restored_end` keep the identity that they had in the original cluster.
+    restored_identity: Vec<u8>,
+    restored_end: u64,
     is_results_topic: bool,
 }
 
@@ -27,11 +30,17 @@ impl Source {
             recoveries,
             ..Default::default()
         };
-        let (partition, recoveries) = (replica.partition.0.to_le_bytes(), recoveries.to_le_bytes());
+        let partition = replica.partition.0.to_le_bytes();
         // Topics created before ids existed have an empty id. No later topic with the same name has that provenance.
         let name = [replica.topic.tenant.as_bytes(), &[0], replica.topic.name.as_bytes(), &[0]].concat();
-        let identity = [&name[..], &replica.topic_id, &partition, &recoveries].concat();
-        Self { stamp, identity, is_results_topic: replica.class == TopicClass::Results }
+        let identity = |recoveries: u32| [&name[..], &replica.topic_id, &partition, &recoveries.to_le_bytes()].concat();
+        Self {
+            stamp,
+            identity: identity(recoveries),
+            restored_identity: identity(recoveries.saturating_sub(1)),
+            restored_end: replica.settings().restored_end,
+            is_results_topic: replica.class == TopicClass::Results,
+        }
     }
 
     /// The provenance stamp for derived events.
@@ -63,7 +72,7 @@ impl Source {
         };
         let payload = section.slice_ref(record.payload);
         SourceEvent {
-            identity: &self.identity,
+            identity: if offset < self.restored_end { &self.restored_identity } else { &self.identity },
             offset,
             hops,
             is_result: self.is_results_topic,

@@ -252,7 +252,11 @@ impl<'a> Coordinator<'a> {
     /// Deletes groups that have had no members for a week or whose topic was deleted.
     fn delete_unused(&mut self) {
         let services = &self.replica.services;
-        let now_ms = if self.replica.may_expire() { services.retention_time_ms() } else { 0 };
+        let now_ms = if self.replica.may_expire() && services.are_settings_confirmed() {
+            services.retention_time_ms()
+        } else {
+            0
+        };
         let shared = self.replica.machine.lock();
         for (key, group) in shared.state.consumers().iter().filter(|(_, group)| group.members().len() == 0) {
             let is_old = group.empty_since_ms.saturating_add(limits::CONSUMER_GROUP_EXPIRY_MS) < now_ms;

@@ -5,6 +5,7 @@
 //!   keys.rs        the last record of each key, in bounded memory
 //!   tombstones.rs  when tombstones expire
 //!   base.rs        writes and reads the parts of a base
+//!   space.rs       keeps disk space free for the next pass
 //! ```
 //!
 //! `retention/compacted.rs` trims the log afterwards.
@@ -12,6 +13,7 @@
 mod base;
 mod keys;
 mod pass;
+mod space;
 mod tombstones;
 
 use std::{sync::Arc, time::Duration};
@@ -21,7 +23,6 @@ use arqon_proto::{
     Feature,
     wire::{self, LogStart, compaction_command::Command},
 };
-use arqon_storage::SpaceState;
 use futures_util::future::join;
 use tokio::{
     sync::watch,
@@ -29,6 +30,7 @@ use tokio::{
 };
 
 use self::pass::Pass;
+pub use self::space::NodeCompaction;
 use super::{Retention, WeakSubmitQueue, records::read_batch_containing};
 use crate::{
     error::{Error, ErrorKind, invalid},
@@ -43,8 +45,11 @@ const DIRTY_SIZE_MIN: u64 = 1 << 20;
 const TIGHT_QUOTA_PERCENT: u64 = 75;
 const TIGHT_QUOTA_DIVISOR: u64 = 8;
 const GRACE_MS_MAX: u64 = 60_000;
+const URGENT_GRACE_MS: u64 = 1_000;
 /// A failed pass may leave parts in the log, so the pause after it doubles up to this.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
+/// The pause after a pass that lacked disk space, for which writers may be waiting.
+const FULL_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How long one request waits for its pass. It is shorter than the timeout of requests between nodes.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a requested pass waits for circuit edges to log their cursors.
@@ -54,6 +59,16 @@ const HOLD_TIMEOUT: Duration = Duration::from_secs(10);
 /// leave it alone, so that consumers at the tail see every update.
 pub(super) fn grace_ms(replica: &Replica) -> u64 {
     GRACE_MS_MAX.min(replica.settings().compaction.unwrap_or_default().delay_ms / 2)
+}
+
+/// Whether a full quota or disk holds up writers. The usual amount of new data may then never arrive.
+fn is_urgent(replica: &Replica) -> bool {
+    replica.lacks_space() || replica.services.quotas(&replica.topic.tenant).stores_at_least(100)
+}
+
+/// [`grace_ms`], but short while writers wait for the space.
+pub(super) fn current_grace_ms(replica: &Replica) -> u64 {
+    if is_urgent(replica) { grace_ms(replica).min(URGENT_GRACE_MS) } else { grace_ms(replica) }
 }
 
 pub(super) fn record_of(command: Command) -> wire::ControlRecord {
@@ -97,7 +112,7 @@ impl Compactor {
         let leading = Leading::now(replica, submissions).ok_or_else(|| replica.not_leader())?;
         let applied = || replica.group.readable().borrow().index.unwrap_or_default().0;
         if ticket == 0 {
-            leading.barrier().await.map_err(|_| replica.not_leader())?;
+            leading.barrier().await.map_err(|cause| replica.propose_error(&cause, true))?;
             ticket = applied();
         }
         replica.confirm_leader().await?;
@@ -142,7 +157,11 @@ impl Compactor {
                 add(&self.replica.metrics.compaction_failure_count, 1);
                 tracing::warn!(partition = self.replica.name(), error = cause.message, "cannot compact; will retry");
             }
-            pause = if result.is_ok() { CHECK_INTERVAL } else { RETRY_DELAY_MAX.min(pause * 2) };
+            pause = match &result {
+                Ok(_) => CHECK_INTERVAL,
+                Err(cause) if cause.kind == ErrorKind::StorageFull => FULL_RETRY_DELAY,
+                Err(_) => RETRY_DELAY_MAX.min(pause * 2),
+            };
             self.problem.send_replace(result.as_ref().err().map(|cause| cause.message.clone()).unwrap_or_default());
             if is_requested {
                 self.served.send_modify(|served| *served = (ticket, result));
@@ -170,15 +189,28 @@ impl Compactor {
 
     /// Runs a pass if one is due.
     async fn compact(&self, leading: &Leading, is_requested: bool) -> Result<(), Error> {
+        if let Some(pass) = Pass::interrupted(&self.replica, leading, self.hold_floor()).await? {
+            let _running = self.replica.services.compaction().running.lock().await;
+            Box::pin(pass.run()).await?;
+            add(&self.replica.metrics.compaction_count, 1);
+        }
         if self.plan(leading, is_requested).await?.is_none() {
             return Ok(());
         }
-        let _lock = self.replica.services.compaction_lock().lock().await;
+        if !is_requested && is_urgent(&self.replica) {
+            // Lets the pass cover the last writes too.
+            sleep(Duration::from_millis(URGENT_GRACE_MS)).await;
+        }
+        let _running = self.replica.services.compaction().running.lock().await;
         // The wait may have been long.
         let Some(pass) = self.plan(leading, is_requested).await? else { return Ok(()) };
         Box::pin(pass.run()).await?;
         add(&self.replica.metrics.compaction_count, 1);
         Ok(())
+    }
+
+    fn hold_floor(&self) -> u64 {
+        self.retention.holds.lowest().map_or(u64::MAX, |hold| hold.floor.0)
     }
 
     async fn plan<'a>(&'a self, leading: &'a Leading, is_requested: bool) -> Result<Option<Pass<'a>>, Error> {
@@ -188,7 +220,8 @@ impl Compactor {
         let (base, log_end) = (&*view.base, replica.group.readable().borrow().next_offset.0);
         let idle_ms = now_ms.abs_diff(base.started_ms);
         // Until the last pass has freed its space, another one only adds a copy.
-        if !is_requested && (view.trimmed_for < base.index || idle_ms < grace_ms(replica)) {
+        let is_early = view.trimmed_for < base.index || idle_ms < current_grace_ms(replica);
+        if !is_requested && (is_early || !replica.services.are_settings_confirmed()) {
             return Ok(None);
         }
         let expiry_ms =
@@ -198,12 +231,8 @@ impl Compactor {
         // After a restore, a pass brings the records back to the disks.
         let remote =
             replica.machine.archive_index().filter(|_| replica.has_remote_entries()).and_then(|it| it.local_start);
-        // With a full quota or disk, the usual amount of new data may never arrive.
         let tenant = replica.services.quotas(&replica.topic.tenant);
-        let is_overdue = is_requested
-            || idle_ms >= settings.delay_ms
-            || tenant.stores_at_least(100)
-            || replica.group.log().store_space().state != SpaceState::Enough;
+        let is_overdue = is_requested || idle_ms >= settings.delay_ms || is_urgent(replica);
         let due_size = match tenant.stores_at_least(TIGHT_QUOTA_PERCENT) {
             true => view.base_size() / TIGHT_QUOTA_DIVISOR + 1,
             false => view.base_size().max(DIRTY_SIZE_MIN),
@@ -217,17 +246,24 @@ impl Compactor {
         if !is_due(LogStart { term: 0, index: u64::MAX, offset: log_end }) {
             return Ok(None);
         }
-        let lag_ms = settings.lag_ms.max(if is_requested { 0 } else { grace_ms(replica) });
+        let lag_ms = settings.lag_ms.max(if is_requested { 0 } else { current_grace_ms(replica) });
         let cut = self.find_cut(&view, (lag_ms > 0).then(|| now_ms.saturating_sub(lag_ms))).await?;
-        let cut = cut.filter(|cut| is_due(*cut));
-        Ok(cut.map(|cut| Pass { replica, leading, view, cut, started_ms: now_ms, tombstones_start }))
+        // A cut before the old base leaves it on the disk, so there must be space for yet another pass.
+        let fits = |cut: &LogStart| {
+            cut.index >= base.index || replica.pass_size_max() >= replica.reserved_size() + view.base_size()
+        };
+        let Some(cut) = cut.filter(|cut| is_due(*cut) && fits(cut)) else { return Ok(None) };
+        let start = view.start.min(cut.offset);
+        let plan =
+            wire::PassPlan { cut: Some(cut), start, started_ms: now_ms, tombstones_start, settings: Some(settings) };
+        Ok(Some(Pass { replica, leading, view, cut, plan, written: Vec::new() }))
     }
 
     /// The position before the first batch that is held, or was written from `time_ms` on. `None` unless it is after
     /// the last cut.
     async fn find_cut(&self, view: &CompactedView, time_ms: Option<u64>) -> Result<Option<LogStart>, Error> {
         let (replica, readable) = (&self.replica, *self.replica.group.readable().borrow());
-        let mut limit = self.retention.holds.lowest().map_or(u64::MAX, |hold| hold.floor.0);
+        let mut limit = self.hold_floor();
         if let Some(time_ms) = time_ms {
             limit = limit.min(replica.offset_at_time(time_ms).await?.0);
         }

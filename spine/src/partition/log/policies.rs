@@ -104,6 +104,7 @@ impl PolicyGate {
     /// POLICY_BLOCKED with the offending events.
     pub(crate) async fn evaluate_outputs(&self, batch: Batch) -> Result<Batch, Error> {
         let replica = &self.replica;
+        replica.services.require_usable_metadata()?;
         let Some(evaluation) = self.start(&batch, Author::Edge, "") else { return Ok(batch) };
         match self.finish(evaluation, batch.clone()).await {
             Ok((verdict, verdicts)) => {

@@ -43,6 +43,9 @@ impl Writer {
     ) -> Result<Submitted, Error> {
         let replica = &self.context.replica;
         let term = replica.require_leader_with_quorum()?;
+        if replica.class != TopicClass::System {
+            replica.services.require_usable_metadata()?;
+        }
         let durability =
             Durability::try_from(request.durability).map_err(|_| invalid("durability", "unknown durability level"))?;
         if !batch.stamps.is_empty() {

@@ -85,6 +85,15 @@ impl Proposer {
             Submission::Control { term, record, reply } => {
                 let _ = reply.send(self.propose_control(term, &record).await);
             }
+            Submission::Deletion { term, revision, record, reply } => {
+                let replica = self.replica.clone();
+                let _ = reply.send(match replica.begin_deletion(revision).await {
+                    Ok(_appending) => {
+                        self.propose_control(term, &record).await.map_err(|cause| replica.propose_error(&cause, false))
+                    }
+                    Err(cause) => Err(cause),
+                });
+            }
         }
     }
 
@@ -153,7 +162,7 @@ impl Proposer {
             stamps.is_some_and(|stamps| stamps.iter().any(|stamp| stamp.job.is_some_and(|job| job.origin.is_some())));
         let check_limits = || match is_rewritten {
             true => self.size_limits.disk_rejection(),
-            false => self.size_limits.write_rejection(batch.header.batch_size()),
+            false => self.size_limits.write_rejection(&batch),
         };
         let failure = self.check_partition_count(partition_count).err().or_else(check_limits).or(blocked);
         if let Some(failure) = failure {

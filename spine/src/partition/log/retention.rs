@@ -22,7 +22,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{Offset, RaftIndex, Term, TopicClass, planted, wire};
+use arqon_proto::{Offset, RaftIndex, Term, TopicClass, wire};
 use arqon_storage::LogPosition;
 use tokio::{
     sync::watch,
@@ -32,8 +32,8 @@ use tokio::{
 use super::{Holds, SubmitQueue, WeakSubmitQueue};
 use crate::{
     error::{Error, ErrorKind, error, invalid},
-    partition::Replica,
     partition::settings::Settings,
+    partition::{Replica, deletions::Revision},
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -162,7 +162,7 @@ impl Retention {
         if replica.is_compacted() {
             inexact.map_or(Ok(()), Err)?;
             if !only_check {
-                self.delete_before(submissions, term, before.0).await?;
+                self.delete_before(submissions, term, None, before.0).await?;
             }
             return Ok(replica.first_offset());
         }
@@ -183,7 +183,7 @@ impl Retention {
         }
         let start = whole.into_iter().chain(batch.clone().ok().flatten()).max_by_key(|start| start.index);
         if let Some(start) = start.filter(|start| start.offset > log_start.0) {
-            self.propose_start(submissions, term, start).await?;
+            submissions.delete(term, None, start_record(start)).await?;
             if !is_archived && local.is_some() {
                 // Followers free their disks when they apply the entry.
                 let position = LogPosition { term: Term(start.term), index: RaftIndex(start.index) };
@@ -264,10 +264,11 @@ impl Retention {
     /// On the leader, proposes a new log start if segments are past the age or size limit.
     pub(crate) async fn propose_log_start(&self, submissions: &WeakSubmitQueue) {
         let (Some(term), Some(submissions)) = (self.replica.leading_term(), submissions.upgrade()) else { return };
+        let revision = self.replica.revision();
         if let Some(index) = self.replica.machine.archive_index() {
             if let Some(record) = self.next_local_start(&index) {
                 // The next round retries.
-                submissions.propose_control(term, record).await.ok();
+                submissions.delete(term, Some(revision), record).await.ok();
             }
             Box::pin(self.expire_archived(&submissions, term)).await.ok();
         }
@@ -288,7 +289,7 @@ impl Retention {
         {
             return;
         }
-        if let Err(cause) = self.drop_before(&submissions, term, start).await {
+        if let Err(cause) = self.drop_before(&submissions, term, revision, start).await {
             // The next round retries.
             tracing::debug!(partition = self.replica.name(), error = cause.message, "cannot advance the log start");
         }
@@ -305,10 +306,16 @@ impl Retention {
         (age_ms.filter(|_| may_expire && held_ms < now_ms), limit(settings.retention_bytes).filter(|_| is_free))
     }
 
-    /// Like [`Self::propose_start`], and counts the jobs that no worker has received.
-    async fn drop_before(&self, submissions: &SubmitQueue, term: Term, start: wire::LogStart) -> Result<(), Error> {
+    /// Moves the log start, and counts the jobs that no worker has received.
+    async fn drop_before(
+        &self,
+        submissions: &SubmitQueue,
+        term: Term,
+        revision: Revision,
+        start: wire::LogStart,
+    ) -> Result<(), Error> {
         let (count, has_no_groups) = (start.offset.saturating_sub(self.replica.log_start().0), self.has_no_groups());
-        self.propose_start(submissions, term, start).await?;
+        submissions.delete(term, Some(revision), start_record(start)).await?;
         if has_no_groups && count > 0 {
             self.count_dropped(count);
         }
@@ -346,14 +353,6 @@ impl Retention {
         );
     }
 
-    /// Returns when the new start is applied here.
-    async fn propose_start(&self, submissions: &SubmitQueue, term: Term, start: wire::LogStart) -> Result<(), Error> {
-        let record = wire::ControlRecord { log_start: Some(start), ..Default::default() };
-        let proposal = submissions.try_push_control(term, record).await?;
-        planted::crash_point("retention-proposed");
-        proposal.await.map(drop).map_err(|cause| self.replica.propose_error(&cause, true))
-    }
-
     async fn trim_log(&self, start: Option<wire::LogStart>) {
         let Some(start) = start else { return };
         let through = LogPosition { term: Term(start.term), index: RaftIndex(start.index) };
@@ -383,4 +382,8 @@ impl Retention {
             ),
         }
     }
+}
+
+fn start_record(start: wire::LogStart) -> wire::ControlRecord {
+    wire::ControlRecord { log_start: Some(start), ..Default::default() }
 }

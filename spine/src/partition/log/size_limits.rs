@@ -17,7 +17,7 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
 };
 
-use arqon_proto::{Offset, TopicClass};
+use arqon_proto::{Batch, DecodeError, Offset, TopicClass, records};
 use tokio::sync::Notify;
 
 use super::Holds;
@@ -31,6 +31,29 @@ const CHECK_INTERVAL_SIZE: u64 = 1 << 20;
 /// Retry delay sent with TOPIC_FULL and STORAGE_FULL, in milliseconds. Nothing changes until a worker settles jobs
 /// or space is freed.
 const RETRY_AFTER_MS: u32 = 500;
+/// Tombstones free space, so they may use this share of the disks' reserve.
+const TOMBSTONE_RESERVE_PERCENT: u64 = 25;
+
+pub(crate) fn has_only_tombstones(batch: &Batch) -> bool {
+    let mut has_value = false;
+    let read = records::<DecodeError>(batch, |_, record| {
+        has_value |= !record.is_tombstone();
+        Ok(())
+    });
+    read.is_ok() && !has_value
+}
+
+/// The ways out of a full disk that delete no live data.
+pub(super) fn space_remedy(replica: &Replica) -> String {
+    let cleanup = match replica.is_compacted() {
+        true => format!(
+            "trim other topics, or delete unused keys with tombstones until the others take less than {} bytes",
+            replica.pass_size_max()
+        ),
+        false => "or trim events that you no longer need (`arqon topic trim`)".to_owned(),
+    };
+    format!("free disk space or enlarge the disk, move partitions to another node (`arqon cluster move`), {cleanup}")
+}
 
 /// Checks writes against the topic's size limit and the replicas' free disk space.
 pub(crate) struct SizeLimits {
@@ -53,14 +76,21 @@ impl SizeLimits {
         self.checked.notified().await;
     }
 
-    /// The error to return if `size` more bytes cannot be written now. Cheap except for one call per MiB.
-    pub(super) fn write_rejection(&self, size: usize) -> Option<Error> {
-        let since = self.size_since.fetch_add(size as u64, Relaxed) + size as u64;
-        if since < CHECK_INTERVAL_SIZE && !self.is_full.load(Relaxed) {
-            return self.disk_rejection();
-        }
-        self.checked.notify_one();
-        self.current_rejection()
+    /// The error to return if `batch` cannot be written now. Cheap except for one call per MiB.
+    pub(super) fn write_rejection(&self, batch: &Batch) -> Option<Error> {
+        let size = batch.header.batch_size() as u64;
+        let since = self.size_since.fetch_add(size, Relaxed) + size;
+        let rejection = if since < CHECK_INTERVAL_SIZE && !self.is_full.load(Relaxed) {
+            self.disk_rejection()?
+        } else {
+            self.checked.notify_one();
+            self.current_rejection()?
+        };
+        let frees_space = rejection.kind == ErrorKind::StorageFull
+            && self.replica.is_compacted()
+            && size <= self.replica.available_size(TOMBSTONE_RESERVE_PERCENT)
+            && has_only_tombstones(batch);
+        (!frees_space).then_some(rejection)
     }
 
     /// Inspects the log and returns the error for new writes if it is full.
@@ -98,8 +128,10 @@ impl SizeLimits {
         if self.replica.class == TopicClass::System {
             return None;
         }
-        let reason = self.replica.services.storage_rejection(&self.replica.status.borrow().voters)?;
-        let message = format_args!("{} is rejecting writes: {reason}", self.replica.name());
+        let reason = self.replica.services.storage_rejection(&self.replica.status.borrow().voters);
+        let reason = reason.or_else(|| self.replica.compaction_backpressure())?;
+        let remedy = space_remedy(&self.replica);
+        let message = format_args!("{} is rejecting writes: {reason}; if this lasts, {remedy}", self.replica.name());
         Some(error(ErrorKind::StorageFull, message).retry_after(RETRY_AFTER_MS))
     }
 }

@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
-use arqon_proto::{Batch, Offset, Term, limits, wire, wire::Stamps};
+use arqon_proto::{Batch, Offset, Term, limits, planted, wire, wire::Stamps};
 use arqon_raft::{Applied, Proposal, ProposeError};
 use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
 use tokio::{
@@ -16,7 +16,7 @@ use tokio::{
 use super::policies::Evaluation;
 use crate::{
     error::Error,
-    partition::{Replica, error::overloaded, metrics::add},
+    partition::{Replica, deletions::Revision, error::overloaded, metrics::add},
     state::{Predecessor, Rejection},
 };
 
@@ -39,6 +39,13 @@ pub(crate) enum Submission {
     },
     /// Queue commands that are valid only in `term`.
     Control { term: Term, record: Box<wire::ControlRecord>, reply: oneshot::Sender<Result<Proposal, ProposeError>> },
+    /// A control entry that deletes data, and is valid only for `revision` of the settings.
+    Deletion {
+        term: Term,
+        revision: Revision,
+        record: Box<wire::ControlRecord>,
+        reply: oneshot::Sender<Result<Proposal, Error>>,
+    },
 }
 
 /// A batch that was proposed.
@@ -183,6 +190,32 @@ impl SubmitQueue {
         // The proposer drops what it has not proposed when it ends.
         let proposal = proposed.await.map_err(|_| self.replica.not_leader())?;
         proposal.map_err(|cause| self.replica.propose_error(&cause, false))
+    }
+
+    /// Commits an entry that deletes data. `revision` is that of the settings which allow it, or `None` if an administrator
+    /// has asked for it. Resolves when the entry is applied locally.
+    ///
+    /// # Errors
+    /// OVERLOADED, also if the settings have changed or are unconfirmed; NOT_LEADER; UNKNOWN_OUTCOME.
+    pub(crate) async fn delete(
+        &self,
+        term: Term,
+        revision: Option<Revision>,
+        record: wire::ControlRecord,
+    ) -> Result<(), Error> {
+        let has_log_start = record.log_start.is_some();
+        let proposal = match revision {
+            None => self.try_push_control(term, record).await?,
+            Some(revision) => {
+                let (reply, proposed) = oneshot::channel();
+                self.push(0, Submission::Deletion { term, revision, record: Box::new(record), reply }).await?;
+                proposed.await.map_err(|_| self.replica.not_leader())??
+            }
+        };
+        if has_log_start {
+            planted::crash_point("retention-proposed");
+        }
+        proposal.await.map(drop).map_err(|cause| self.replica.propose_error(&cause, true))
     }
 
     /// Queues a control entry, waiting while the queue is full. Resolves when the entry is applied locally.

@@ -114,6 +114,7 @@ impl Uploader {
 
     /// Does what is due, and returns whether anything was.
     async fn step(&self, leading: &Leading, wanted: Option<u64>, skips_entry: &mut bool) -> Result<bool, Error> {
+        let revision = self.replica.revision();
         let (replica, archive_id) = (&self.replica, self.replica.settings().archive_id);
         let (state, format) = {
             let shared = replica.machine.lock();
@@ -147,11 +148,16 @@ impl Uploader {
                 }
             }
         };
+        let ends_index = matches!(command, Command::End(_));
         let record = wire::ControlRecord {
             archive: Some(wire::ArchiveCommand { command: Some(command) }),
             ..Default::default()
         };
-        leading.propose(record).await.map_err(|cause| replica.propose_error(&cause, true))?;
+        if ends_index {
+            leading.submissions().delete(leading.term(), Some(revision), record).await?;
+        } else {
+            leading.propose(record).await.map_err(|cause| replica.propose_error(&cause, true))?;
+        }
         Ok(true)
     }
 

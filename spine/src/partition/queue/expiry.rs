@@ -8,6 +8,7 @@ use tokio::time::sleep;
 
 use super::{ends, grants::expired, handle::QueueHandle, job_batch::JobBatch};
 use crate::{
+    error::Error,
     partition::{log::scan::Scanner, replica::Replica},
     state::iter_from,
 };
@@ -21,9 +22,18 @@ const CONCURRENT_COUNT: usize = 64;
 /// Runs for as long as this replica leads.
 pub(crate) async fn expire_jobs(replica: Arc<Replica>, queue: QueueHandle) {
     let mut times = ExpiryTimes::default();
+    let mut is_failing = false;
     loop {
         sleep(INTERVAL).await;
-        times.read_new(&replica).await;
+        let read = times.read_new(&replica).await;
+        if let (Err(cause), false) = (&read, is_failing) {
+            tracing::warn!(
+                partition = replica.name(),
+                error = cause.message,
+                "cannot read when jobs expire; will retry"
+            );
+        }
+        is_failing = read.is_err();
         // Use the lower bound, so that no job expires early whichever clock is right.
         let second = replica.services.times_ms().0 / 1_000;
         let is_latest = |job: &u64| replica.machine.lock().state.jobs().retry_of(*job).is_none();
@@ -47,7 +57,7 @@ struct ExpiryTimes {
 }
 
 impl ExpiryTimes {
-    async fn read_new(&mut self, replica: &Replica) {
+    async fn read_new(&mut self, replica: &Replica) -> Result<(), Error> {
         let mut unread = RoaringTreemap::new();
         {
             let state = &replica.machine.lock().state;
@@ -61,9 +71,9 @@ impl ExpiryTimes {
         let mut unread = unread.iter().take(ROUND_COUNT_MAX).peekable();
         while let Some(first) = unread.peek() {
             // After a failure, the next round continues here.
-            let batches = Scanner::new(replica, 1).read_from(*first, READ_SIZE).await.unwrap_or_default();
+            let batches = Scanner::new(replica, 1).read_from(*first, READ_SIZE).await?;
             if batches.first().is_none_or(|batch| batch.header.base_offset.0 > *first) {
-                return;
+                return Ok(());
             }
             for batch in batches.into_iter().map(JobBatch::new) {
                 while let Some(job) = unread.next_if(|job| batch.holds(*job)) {
@@ -74,6 +84,7 @@ impl ExpiryTimes {
                 }
             }
         }
+        Ok(())
     }
 
     fn take_due(&mut self, second: u64) -> RoaringTreemap {

@@ -1,6 +1,8 @@
 //! Lists the jobs of a partition, newest first. There is no index: open jobs are found in the queue state, and the
 //! others by reading the log backwards for a limited time.
 
+mod moved;
+
 use std::{collections::BTreeMap, ops::Range, sync::OnceLock, time::Duration};
 
 use arqon_expressions::{Expression, ResultType};
@@ -77,7 +79,8 @@ impl<'a> JobQuery<'a> {
             self.answered_end = ends::answered_end(self.replica).await;
         }
         let page = match self.request.outcomes.is_empty() {
-            true if self.request.job_id.is_empty() => self.by_state().await?,
+            true if self.request.job_id.is_empty() && self.request.end.is_some() => self.with_moved_jobs().await?,
+            true if self.request.job_id.is_empty() => self.by_state(u64::MAX).await?,
             true => self.by_id().await?,
             false => self.by_outcome().await?,
         };
@@ -100,16 +103,18 @@ impl<'a> JobQuery<'a> {
             if !matches!(timeout(SCAN_TIME_MAX, caught_up).await, Ok(Ok(_))) {
                 return Err(overloaded("the job is not readable yet"));
             }
-            let page = self.by_state().await?;
+            let page = self.by_state(u64::MAX).await?;
             if !page.jobs.is_empty() || locate() == location {
                 return Ok(page);
             }
         }
     }
 
-    async fn by_state(&self) -> Result<wire::JobList, Error> {
+    /// Lists only offsets before `end`.
+    async fn by_state(&self, end: u64) -> Result<wire::JobList, Error> {
         let deadline = Instant::now() + SCAN_TIME_MAX;
-        let mut page = wire::JobList { cursor: Some(self.request.cursor.unwrap_or(u64::MAX)), ..Default::default() };
+        let mut page =
+            wire::JobList { cursor: Some(self.request.cursor.unwrap_or(end).min(end)), ..Default::default() };
         while let Some(before) = page.cursor.filter(|_| page.jobs.len() < self.limit() && Instant::now() < deadline) {
             let more = self.with_results(self.by_offset(before, deadline).await?).await;
             page.jobs.extend(more.jobs);

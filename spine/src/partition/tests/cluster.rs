@@ -44,7 +44,9 @@ pub struct Shared {
     /// Number of upcoming routed writes that succeed but report an unknown outcome, as if the response were lost.
     pub lost_response_count: AtomicU64,
     pub read_ahead: ReadAhead,
-    pub compaction_lock: tokio::sync::Mutex<()>,
+    pub compaction: crate::partition::NodeCompaction,
+    pub disk_headroom: std::sync::atomic::AtomicI64,
+    pub is_unconfirmed: std::sync::atomic::AtomicBool,
     /// Whether disks are nearly full.
     pub is_disk_low: AtomicBool,
     /// Whether clocks are wrong.
@@ -201,8 +203,20 @@ impl Services for Shared {
         self.now_ms.load(Ordering::Relaxed)
     }
 
-    fn compaction_lock(&self) -> &tokio::sync::Mutex<()> {
-        &self.compaction_lock
+    fn compaction(&self) -> &crate::partition::NodeCompaction {
+        &self.compaction
+    }
+
+    fn disk_headroom(&self, _: &[NodeId]) -> i64 {
+        self.disk_headroom.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    fn require_usable_metadata(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn are_settings_confirmed(&self) -> bool {
+        !self.is_unconfirmed.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     fn read_ahead(&self) -> &ReadAhead {
@@ -313,7 +327,9 @@ impl Cluster {
             clock_uncertainty_ms: AtomicU64::new(0),
             lost_response_count: AtomicU64::new(0),
             read_ahead: ReadAhead::start(true).unwrap(),
-            compaction_lock: Default::default(),
+            compaction: Default::default(),
+            disk_headroom: i64::MAX.into(),
+            is_unconfirmed: false.into(),
             is_disk_low: AtomicBool::new(false),
             is_clock_wrong: AtomicBool::new(false),
             closed_edges: Mutex::default(),
@@ -412,6 +428,7 @@ pub fn facts(topic: wire::TopicConfig) -> PartitionSpec {
         keeps_unworked: false,
         strict_retention: false,
         is_held_by_restore: false,
+        restored_end: 0,
         format: arqon_proto::FORMAT_NEWEST,
         edges: Arc::default(),
         replays: Arc::default(),

@@ -132,3 +132,77 @@ async fn a_backup_fails_if_the_log_was_trimmed_for_a_later_base() {
         assert_eq!(table.back_up(&wire::ReadBackupRequest { group: 0, step, needed_index }).await.is_ok(), is_accepted);
     }
 }
+
+/// Writes 200 keys with values that do not compress.
+async fn put_all(table: &Partition, random: &mut StdRng) {
+    for key in 0..200 {
+        put(table, &[(key, Some(&String::from_iter((0..500).map(|_| format!("{:016x}", random.next_u64())))))]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_interrupted_pass_continues_with_its_parts_and_its_cut() {
+    let mut cluster = Cluster::start(1).await;
+    let mut random = StdRng::seed_from_u64(1);
+    let table = cluster.leader(TABLE).await;
+    put_all(&table, &mut random).await;
+    put_all(&table, &mut random).await;
+    // This keeps the pass from ending.
+    cluster.shared.is_unconfirmed.store(true, Relaxed);
+    let written = || table.replica().machine.lock().state.pending_parts().to_vec();
+    tokio::select! {
+        _ = compact(&table) => panic!("the pass has ended without a confirmation"),
+        () = wait_until(&table, |_| written().len() >= 2) => {}
+    }
+    let parts = written();
+    put(&table, &[(0, None)]).await;
+    drop(table);
+    cluster.restart().await;
+    cluster.shared.is_unconfirmed.store(false, Relaxed);
+    let table = cluster.leader(TABLE).await;
+    wait_until(&table, |view| view.end() > 0).await;
+    let view = table.replica().compacted().unwrap();
+    assert!(view.end() == 400 && view.base.parts.starts_with(&parts), "{view:?}");
+    assert!(payloads(&drain(&table).await).iter().map(|(offset, _)| *offset).eq(200..=400));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn values_wait_for_a_pass_when_it_needs_the_free_space_but_tombstones_do_not() {
+    let cluster = Cluster::start(1).await;
+    let mut random = StdRng::seed_from_u64(1);
+    let table = cluster.leader(TABLE).await;
+    put_all(&table, &mut random).await;
+    put_all(&table, &mut random).await;
+    // More than the live data, and less than the log.
+    cluster.shared.disk_headroom.store(2_400_000, Relaxed);
+    let wait_for_backpressure = async |is_wanted: bool| {
+        let is_reached = async || table.parts.size_limits.disk_rejection().is_some() == is_wanted;
+        timeout(TIMEOUT, async {
+            while !is_reached().await {
+                tokio::task::yield_now().await;
+            }
+        })
+        .await
+        .unwrap();
+    };
+    wait_for_backpressure(true).await;
+    let refusal = table.parts.size_limits.disk_rejection().unwrap().message;
+    assert!(refusal.contains("next compaction pass needs") && refusal.contains("tombstones"), "{refusal}");
+    put(&table, &[(0, None)]).await;
+    // Far less than the usual grace period.
+    cluster.shared.now_ms.fetch_add(2_000, Relaxed);
+    wait_for_backpressure(false).await;
+    put(&table, &[(1, Some("a"))]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pass_needs_only_the_space_of_its_survivors() {
+    let cluster = Cluster::start(1).await;
+    let table = cluster.leader(TABLE).await;
+    put_all(&table, &mut StdRng::seed_from_u64(1)).await;
+    put(&table, &Vec::from_iter((1..200).map(|key| (key, None)))).await;
+    let reserve_size = table.replica().group.log().store_space().reserve_size;
+    cluster.shared.disk_headroom.store(100_000 - (reserve_size / 2) as i64, Relaxed);
+    compact(&table).await;
+    assert_eq!(table.replica().compacted().unwrap().status().record_count, 200);
+}

@@ -136,6 +136,29 @@ async fn a_job_is_open_and_found_by_id_while_it_becomes_due() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_that_becomes_due_between_two_pages_is_listed_once() {
+    let cluster = Cluster::start(1).await;
+    let jobs = cluster.leader(JOBS).await;
+    let delayed = || job("", "", &[(DELAY_HEADER, "1000")]);
+    put(&jobs, [job("", "", &[]), delayed(), job("", "", &[]), delayed()]).await;
+    let mut request = wire::ListJobs { limit: 1, end: Some(0), ..Default::default() };
+    let mut listed = Vec::new();
+    loop {
+        let page = jobs.query_jobs(&request).unwrap().page().await.unwrap();
+        listed.extend(page.jobs.iter().map(|job| job.offset));
+        if request.cursor.is_none() {
+            cluster.shared.now_ms.fetch_add(1000, Ordering::Relaxed);
+            for _ in 0..4 {
+                take_one(&jobs).await;
+            }
+        }
+        let Some(cursor) = page.cursor else { break };
+        request = wire::ListJobs { cursor: Some(cursor), end: Some(page.end), ..request };
+    }
+    assert_eq!(listed, [3, 2, 1, 0]);
+}
+
 /// Regression: after the clocks were set back, results were stamped an hour before their jobs. Searches start at the
 /// job's time, so the jobs seemed to have ended without a result.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -352,3 +352,30 @@ async fn a_checkpoint_is_kept_where_retention_will_trim() {
     jobs.nack(super::queue::nack(&held, 0)).await.unwrap();
     assert!(!arqon_raft::StateMachine::may_keep_checkpoint(&jobs.replica().machine), "it would quote the error");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deletion_needs_a_confirmation_and_the_settings_that_it_was_computed_from() {
+    let cluster = Cluster::start(1).await;
+    let events = cluster.leader(EVENTS).await;
+    let term = events.replica().require_leader().unwrap();
+    let delete = async |revision| events.parts.submissions.delete(term, Some(revision), Default::default()).await;
+    let before = events.replica().revision();
+    delete(before).await.unwrap();
+    events.configure(&facts(wire::TopicConfig { retention_ms: 77_000_000, ..topic(EVENTS) }));
+    assert!(delete(before).await.unwrap_err().message.contains("have changed"));
+    cluster.shared.is_unconfirmed.store(true, Ordering::Relaxed);
+    assert!(delete(events.replica().revision()).await.unwrap_err().message.contains("until a quorum confirms"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_is_not_in_effect_while_an_older_deletion_runs() {
+    let cluster = Cluster::start(1).await;
+    let events = cluster.leader(EVENTS).await;
+    let deletion = events.replica().begin_deletion(events.replica().revision()).await.unwrap();
+    events.older_deletions_ended().await;
+    events.configure(&facts(wire::TopicConfig { retention_ms: 77_000_000, ..topic(EVENTS) }));
+    let mut ended = std::pin::pin!(events.older_deletions_ended());
+    assert!(futures_util::FutureExt::now_or_never(&mut ended).is_none());
+    drop(deletion);
+    ended.await;
+}

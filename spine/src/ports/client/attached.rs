@@ -170,7 +170,7 @@ fn run_session(
             Err(error) => {
                 port.metrics.refused_handshakes.inc();
                 tracing::warn!(%shield, program = attach.program, reason = error.to_string(), "client rejected");
-                send(&responses, 0, request_id, Body::Error(error.into())).await;
+                send(&responses, 0, request_id, Body::Error(port.router.token_error(error))).await;
                 return;
             }
         };

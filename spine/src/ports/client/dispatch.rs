@@ -59,10 +59,14 @@ async fn dispatch_rare(api: &Api, credentials: &Credentials, request: Body) -> R
         Body::HandleDeadLetters(request) => {
             api.queues.handle_dead_letters(session, request).await.map(Body::DeadLettersHandled)
         }
-        Body::WatchPolicies(request) => api.policies.watch(session, request).await.map(Body::Policies),
+        Body::WatchPolicies(request) => {
+            until_outdated(api, api.policies.watch(session, request)).await.map(Body::Policies)
+        }
         Body::FetchPolicy(request) => api.policies.fetch(session, request).map(Body::Policy),
         Body::ReportVerdicts(request) => api.policies.report_verdicts(session, request).map(Body::VerdictsTaken),
-        Body::WatchIdentity(request) => api.tokens.watch_identity(session, request).await.map(Body::Identity),
+        Body::WatchIdentity(request) => {
+            until_outdated(api, api.tokens.watch_identity(session, request)).await.map(Body::Identity)
+        }
         Body::ReportRefusal(_) => Err(error(ErrorKind::Denied, "the Shield denied the request")),
         other => {
             // Authorize before rejecting, so that a client without the permission learns nothing more.
@@ -71,5 +75,13 @@ async fn dispatch_rare(api: &Api, credentials: &Credentials, request: Body) -> R
             }
             Err(invalid("body", "this frame type is not a client request"))
         }
+    }
+}
+
+/// Ends a Shield's long poll when this node falls behind, so that the Shield asks another one.
+async fn until_outdated<T>(api: &Api, poll: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    tokio::select! {
+        response = poll => response,
+        cause = api.topics.router.metadata.outdated() => Err(cause),
     }
 }

@@ -15,7 +15,7 @@ use super::{
     ClientPort, DRAIN_TIMEOUT,
     budget::{Budget, Reservation, ResponseLock, Share},
     dispatch::dispatch,
-    failover::check_node,
+    failover::{check_metadata, check_node, redirect},
     reader::Received,
     writer::{Held, Outgoing},
 };
@@ -189,6 +189,9 @@ impl Requests {
             }
             _ => {}
         }
+        if let Err(error) = check_metadata(&shared.port.router, &shared.credentials, &request) {
+            return self.send(request_id, Body::Error(error.into())).await;
+        }
         let outstanding = match shared.acquire_permits(matches!(
             request,
             Body::Fetch(_)
@@ -311,9 +314,12 @@ impl Shared {
     // Thousands of fetches may long-poll at the end of a log, so keep that future small by boxing
     // all other handlers.
     async fn handle(self: &Arc<Self>, request: Body) -> Response {
+        let metadata = &self.port.router.metadata;
+        // The metadata can become outdated during a long poll. Jobs in a dropped reply return to their queue.
+        let if_usable = |reply| metadata.require_usable().map(|()| reply).map_err(redirect);
         match request {
-            Body::Fetch(request) => self.fetch(request).await,
-            Body::Work(request) => Box::pin(self.work(request)).await,
+            Body::Fetch(request) => self.fetch(request).await.and_then(if_usable),
+            Body::Work(request) => Box::pin(self.work(request)).await.and_then(if_usable),
             Body::DescribeTopic(request) => Box::pin(self.describe_topic(request)).await,
             other => self.clone().dispatch(other).await.map(Reply::plain),
         }

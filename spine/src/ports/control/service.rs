@@ -7,7 +7,10 @@ use arqon_proto::{
     wire::{self, control_server},
 };
 use futures_util::future::BoxFuture;
-use tonic::{Code, Request, Response, Status, metadata::MetadataValue};
+use tonic::{
+    Code, Request, Response, Status,
+    metadata::{Ascii, MetadataValue},
+};
 
 use crate::{
     api::{Api, ChangedVersion, Listing, Revoked},
@@ -24,9 +27,11 @@ const CODE_HEADER: &str = "arqonbus-code";
 const WARNING_HEADER: &str = "arqonbus-warning";
 /// Present on the response to a change whose audit record is not stored yet.
 const AUDIT_HEADER: &str = "arqonbus-audit";
+/// The ids of the nodes that may not act on a change yet, separated by commas.
+const UNCONFIRMED_HEADER: &str = "arqonbus-unconfirmed";
 /// Present on a response that may be out of date.
 const STALE_HEADER: &str = "arqonbus-stale";
-/// Present on a failed read if this node does not hear from a majority, so that the caller can prefer another node.
+/// Present on a failed read if this node's view may be stale, so that the caller can prefer another node.
 const ISOLATED_HEADER: &str = "arqonbus-isolated";
 
 #[expect(clippy::disallowed_types, reason = "wire codes are mapped to gRPC status codes here")]
@@ -77,14 +82,24 @@ impl Control {
             self.identity.authenticate(token.map_or("", |(_, token)| token.trim())).await.map_err(|error| {
                 let client = request.remote_addr().map(|address| address.ip().to_string()).unwrap_or_default();
                 tracing::warn!(client, reason = error.to_string(), "client rejected");
-                status(error)
+                status(self.api.topics.router.token_error(error))
             })?;
         Ok((session, request.into_inner()))
     }
 
+    /// The status of the cluster is served from any metadata, because it explains what is wrong.
+    async fn require_usable_metadata(&self, method: &str) -> Result<(), Status> {
+        if method == "cluster_status" {
+            return Ok(());
+        }
+        let metadata = &self.api.topics.router.metadata;
+        metadata.checked().await;
+        metadata.require_usable().map_err(|error| self.read_status(error))
+    }
+
     fn read_status(&self, error: Error) -> Status {
         let mut status = status(error);
-        if self.api.topics.router.is_isolated() {
+        if self.api.topics.router.may_be_stale() {
             status.metadata_mut().insert(ISOLATED_HEADER, MetadataValue::from_static("true"));
         }
         status
@@ -98,12 +113,25 @@ impl Control {
         operation: BoxFuture<'static, Result<Response<T>, Error>>,
     ) -> Result<Response<T>, Status> {
         let Some(change) = change else { return operation.await.map_err(|error| self.read_status(error)) };
+        let is_of_settings = change.is_of_settings();
         let performed = self.api.audit.log.perform(caller, change, operation).await;
         let mut response = performed.result.map_err(status)?;
         if performed.is_pending {
             response.metadata_mut().insert(AUDIT_HEADER, MetadataValue::from_static("pending"));
         }
+        if is_of_settings && let Some(nodes) = self.propagate().await {
+            response.metadata_mut().insert(UNCONFIRMED_HEADER, nodes);
+        }
         Ok(response)
+    }
+
+    /// Returns the value of [`UNCONFIRMED_HEADER`], which is empty if all nodes confirm the change.
+    fn propagate(&self) -> BoxFuture<'_, Option<MetadataValue<Ascii>>> {
+        Box::pin(async {
+            let nodes = self.api.topics.router.propagate_metadata().await;
+            let ids = Vec::from_iter(nodes.iter().map(ToString::to_string));
+            ids.join(",").parse().ok()
+        })
     }
 }
 
@@ -143,6 +171,7 @@ macro_rules! service {
         impl control_server::Control for Control {$($(
             async fn $method(&self, request: Request<wire::$request>) -> Result<Response<wire::$response>, Status> {
                 let origin = Origin { client: request.remote_addr().map(|address| address.ip()), shield: None };
+                self.require_usable_metadata(stringify!($method)).await?;
                 let (session, request) = self.authenticate(request).await?;
                 let change = self.api.audit.log.change_in_call(stringify!($request), &request);
                 let (api, session) = (self.api.clone(), Arc::new(session));

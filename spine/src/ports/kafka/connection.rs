@@ -138,7 +138,7 @@ fn check_node(port: &KafkaPort) -> Result<(), End> {
         *lock(&port.connected_at) = Some(Instant::now());
     }
     let is_isolated = lock(&port.connected_at).is_none_or(|at| at.elapsed() > ISOLATION_GRACE);
-    if router.metadata.is_starting() || is_isolated {
+    if router.metadata.is_starting() || router.metadata.require_usable().is_err() || is_isolated {
         return Err("the node is starting, or is cut off from the others");
     }
     if router.metadata.group().stopped().is_some() {
@@ -148,6 +148,7 @@ fn check_node(port: &KafkaPort) -> Result<(), End> {
 }
 
 fn check_token(client: &Client) -> Result<(), End> {
+    client.port.clients.router.metadata.require_usable().or(Err("the node's metadata may be outdated"))?;
     if client.port.clients.identity.is_valid(&client.session()) {
         Ok(())
     } else {
@@ -243,6 +244,8 @@ impl Connection {
                         reply = Box::pin(client.dispatch(&header, request)) => reply?,
                         () = self.frames.closed() => return Err(CLOSED),
                     };
+                    // A long poll must not deliver what was written after a revocation.
+                    check_token(client)?;
                     self.responses.send(client.with_memory(reply).await).await?;
                 }
             }

@@ -60,7 +60,11 @@ impl Source {
         }
         let request = wire::Fetch { offset, bytes_max: size_max as u32, accepts_gaps: true, ..Default::default() };
         let (_, batches) = Box::pin(self.partition.fetch(request)).await?;
-        self.convert(&batches, offset, size_max).or(Err(Code::CorruptMessage))
+        self.convert(&batches, offset, size_max).map_err(|cause| {
+            let topic = &self.partition.topic().name;
+            tracing::error!(topic, partition = self.partition.partition().0, offset, %cause, "cannot decode stored records");
+            Code::CorruptMessage
+        })
     }
 
     fn convert(&self, batches: &[Batch], mut next: u64, size_max: usize) -> Result<(Bytes, u64), DecodeError> {

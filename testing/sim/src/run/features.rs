@@ -14,6 +14,7 @@ pub(super) struct Features {
     pub archive: bool,
     pub restore: bool,
     pub quotas: Quotas,
+    pub changes_settings: bool,
 }
 
 impl Features {
@@ -21,13 +22,15 @@ impl Features {
     pub fn draw(settings: &Settings) -> Self {
         let mut random = Random::new(!settings.seed);
         let mut percent = |percent| random.percent(percent) && !settings.basic;
-        let restore = percent(15) || settings.restore;
+        let restore = (percent(15) && !settings.changes_settings) || settings.restore;
         Self {
             backlog: percent(15) || settings.queues,
             rig: percent(20) || settings.rigs,
             archive: percent(20) || settings.archive || restore,
             restore,
             quotas: Quotas { publish_rate: percent(15), running_jobs: percent(20), stored_bytes: percent(15) },
+            // A restore undoes the changes since its backup.
+            changes_settings: (percent(25) || settings.changes_settings) && !restore,
         }
     }
 }

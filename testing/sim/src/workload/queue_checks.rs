@@ -53,6 +53,7 @@ impl Queue {
             Kind::Composed => ("sim.composed", random.range(1..3) as u32, PACE),
             Kind::Replay => ("sim.replayed", random.range(1..3) as u32, PACE),
             Kind::Rig => ("sim.rig", 1, RIG_PACE),
+            Kind::Settings => ("sim.settings", 1, PACE),
             Kind::Backlog => ("sim.backlog", 1, PACE),
             Kind::Compaction => ("sim.compacted", random.range(1..3) as u32, PACE),
         };
@@ -74,6 +75,7 @@ impl Queue {
             options: access.options(),
             controls: access.controls().into_iter().map(endpoint).collect(),
             bearer: access.bearer(),
+            mint: access.mint.clone(),
             seed: random.next(),
             pace,
             timeout: if kind == Kind::Compaction { COMPACTION_TIMEOUT } else { TIMEOUT },

@@ -27,8 +27,9 @@ pub(super) struct PartWriter {
 }
 
 impl PartWriter {
-    pub(super) fn new(compression: Compression) -> Self {
-        Self { compression, plain: BytesMut::new(), open: BasePart::default(), ready: Vec::new() }
+    /// `open` is the next part, without its records.
+    pub(super) fn new(compression: Compression, open: BasePart) -> Self {
+        Self { compression, plain: BytesMut::new(), open, ready: Vec::new() }
     }
 
     pub(super) fn push(&mut self, mut batch: Batch) {
@@ -56,9 +57,15 @@ impl PartWriter {
     }
 }
 
+pub(super) fn part_in(entry: &Batch) -> Option<BasePart> {
+    match wire::ControlRecord::decode(entry.records.clone()).ok()?.compaction?.command? {
+        Command::Part(part) => Some(part),
+        _ => None,
+    }
+}
+
 fn unpack(entry: Option<&Batch>) -> Result<Vec<Batch>, DecodeError> {
-    let command = entry.and_then(|entry| wire::ControlRecord::decode(entry.records.clone()).ok()?.compaction?.command);
-    let Some(Command::Part(mut part)) = command else { return Err(DecodeError::Protobuf { what: "part of a base" }) };
+    let mut part = entry.and_then(part_in).ok_or(DecodeError::Protobuf { what: "part of a base" })?;
     let mut plain = Batch::split_from(&mut part.data)?.decompressed()?.records;
     std::iter::from_fn(|| (!plain.is_empty()).then(|| Batch::split_from(&mut plain))).collect()
 }

@@ -17,7 +17,7 @@ const SHARE_SHIFT: u32 = 32;
 const SHARE_COUNT: u64 = 1 << 24;
 
 /// A set of record numbers, at one bit each.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Marks(Vec<u64>);
 
 impl Marks {
@@ -39,7 +39,7 @@ impl Marks {
 }
 
 /// The replaced records. Those of the base and the new ones are each numbered from 0.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Replaced {
     pub old: Marks,
     pub new: Marks,

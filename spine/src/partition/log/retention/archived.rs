@@ -89,6 +89,7 @@ impl Retention {
 
     /// Applies the topic's retention to the archive.
     pub(crate) async fn expire_archived(&self, submissions: &SubmitQueue, term: Term) -> Result<(), Error> {
+        let revision = self.replica.revision();
         let (replica, settings) = (&self.replica, self.replica.settings());
         let (reader, now_ms) = (replica.archive_reader()?, replica.services.retention_time_ms());
         let (age_ms, size_max) = self.limits(&settings);
@@ -113,7 +114,7 @@ impl Retention {
                 reader.last_expired(|it, later| is_dropped(it) || (is_expired(it, later) && is_free(it, later))).await;
         }
         if let Some(last) = last.filter(|last| !is_dropped(last)) {
-            self.drop_before(submissions, term, extents::start_after(&last)).await?;
+            self.drop_before(submissions, term, revision, extents::start_after(&last)).await?;
         }
         let whole_size = replica.machine.archive_index().map_or(0, |index| extents::size(&index.extents));
         self.expired_size.store(whole_size.saturating_sub(size), Relaxed);

@@ -15,10 +15,11 @@ use super::{Retention, strict::EXPIRY_INTERVAL};
 use crate::{
     error::Error,
     partition::{
+        deletions::Revision,
         error::overloaded,
         log::{
             SubmitQueue,
-            compaction::{CHECK_INTERVAL, grace_ms, record_of},
+            compaction::{CHECK_INTERVAL, current_grace_ms, grace_ms, record_of},
         },
         term::Leading,
     },
@@ -75,7 +76,7 @@ impl Retention {
         let is_due = |base: &Arc<Base>| {
             // Producers can retry only while there is a leader.
             let age_ms = replica.services.now_ms().abs_diff(base.cut_time_ms.max(elected_ms));
-            base.index <= backup_index && age_ms >= grace_ms(replica)
+            base.index <= backup_index && age_ms >= current_grace_ms(replica)
         };
         let oldest = awaited.get_or_insert_with(|| view.base.clone()).clone();
         let Some(base) = [view.base, oldest].into_iter().find(is_due) else { return Ok(()) };
@@ -102,11 +103,12 @@ impl Retention {
         }
         let archive = Some(wire::ArchiveCommand { command: Some(archive_command::Command::End(true)) });
         let record = wire::ControlRecord { archive, ..Default::default() };
-        leading.propose(record).await.map(drop).map_err(|cause| replica.propose_error(&cause, true))
+        leading.submissions().delete(leading.term(), Some(replica.revision()), record).await
     }
 
     /// The size limit applies to the base only, so that updates of some keys never push out the others.
     async fn apply_limits(&self, leading: &Leading) -> Result<(), Error> {
+        let revision = self.replica.revision();
         let (replica, settings, mut start) = (&self.replica, self.replica.settings(), 0);
         if settings.retention_ms > 0 && replica.may_expire() {
             start = replica
@@ -128,21 +130,22 @@ impl Retention {
             });
             start = start.max(last_dropped.map_or(0, |part| part.next_offset));
         }
-        // The settings may have changed during a read.
-        if replica.settings() != settings {
-            return Ok(());
-        }
         let floor = self.holds.lowest().map_or(u64::MAX, |hold| hold.floor.0);
-        self.delete_before(leading.submissions(), leading.term(), start.min(floor)).await
+        self.delete_before(leading.submissions(), leading.term(), Some(revision), start.min(floor)).await
     }
 
     /// Returns when the records before `offset` are unreadable here.
-    pub(super) async fn delete_before(&self, submissions: &SubmitQueue, term: Term, offset: u64) -> Result<(), Error> {
+    pub(super) async fn delete_before(
+        &self,
+        submissions: &SubmitQueue,
+        term: Term,
+        revision: Option<Revision>,
+        offset: u64,
+    ) -> Result<(), Error> {
         let replica = &self.replica;
         if offset > replica.first_offset().0 {
             replica.require_feature(Feature::Compaction)?;
-            let proposed = submissions.propose_control(term, record_of(Command::Start(offset)));
-            proposed.await.map_err(|cause| replica.propose_error(&cause, true))?;
+            submissions.delete(term, revision, record_of(Command::Start(offset))).await?;
         }
         if offset > replica.first_offset().0 {
             return Err(overloaded(format_args!("a circuit has just started to read {}; retry later", replica.name())));

@@ -14,9 +14,9 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{CHECK_INTERVAL, Retention};
+use super::{CHECK_INTERVAL, Retention, start_record};
 use crate::{
-    error::Error,
+    error::{Error, ErrorKind},
     partition::{log::records::read_batch_containing, term::Leading},
 };
 
@@ -60,13 +60,15 @@ impl Retention {
                     "cannot expire events; will retry"
                 );
             }
-            let pause = if matches!(expired, Ok(false)) { CHECK_INTERVAL } else { EXPIRY_INTERVAL };
+            let is_deferred = expired.as_ref().is_err_and(|cause| cause.kind == ErrorKind::Overloaded);
+            let pause = if is_deferred || matches!(expired, Ok(false)) { CHECK_INTERVAL } else { EXPIRY_INTERVAL };
             tokio::time::timeout(pause, settings.changed()).await.ok();
         }
     }
 
     /// Returns whether it moved the log start.
     async fn expire(&self, leading: &Leading, expiry: &mut Expiry) -> Result<bool, Error> {
+        let revision = self.replica.revision();
         let (replica, settings) = (&self.replica, self.replica.settings());
         let held_since_ms = self.holds.results_held_since_ms();
         let Some(age_ms) = self.limits(&settings).0.filter(|_| settings.strict_retention) else { return Ok(false) };
@@ -82,19 +84,16 @@ impl Retention {
                 return Ok(false);
             };
             let start = LogStart { term: readable.term.0, index: index.0, offset: readable.next_offset.0 };
-            self.propose_start(leading.submissions(), leading.term(), start).await?;
+            leading.submissions().delete(leading.term(), Some(revision), start_record(start)).await?;
             expiry.cleared_end = readable.next_offset;
             return Ok(true);
         }
         let Some(start) = self.expired_start(cutoff_ms, expiry).await? else { return Ok(false) };
-        // The settings or the holds may have changed during a download.
-        if replica.settings() != settings
-            || self.holds.results_held_since_ms() != held_since_ms
-            || self.strict_floor().0 < start.offset
-        {
+        // The holds may have changed during a download.
+        if self.holds.results_held_since_ms() != held_since_ms || self.strict_floor().0 < start.offset {
             return Ok(false);
         }
-        self.drop_before(leading.submissions(), leading.term(), start).await.map(|()| true)
+        self.drop_before(leading.submissions(), leading.term(), revision, start).await.map(|()| true)
     }
 
     /// The offset that the holds and the running continuous backup need.
@@ -170,6 +169,10 @@ impl Retention {
         let rounds = async {
             let mut eraser = Eraser::new(replica.group.log().clone());
             while replica.group.halted().is_none() {
+                if !replica.services.are_settings_confirmed() {
+                    sleep(CHECK_INTERVAL).await;
+                    continue;
+                }
                 if let Err(error) = eraser.round(replica.settings().strict_retention).await {
                     tracing::warn!(partition = replica.name(), %error, "cannot erase expired events; will retry");
                 }

@@ -1,8 +1,8 @@
-//! Gauges of the whole cluster. Only the metadata leader reports them.
+//! Gauges of this node's contact with the cluster, and of the whole cluster, which only the metadata leader reports.
 
 use std::fmt;
 
-use arqon_proto::wire;
+use arqon_proto::{SYSTEM_TENANT, wire};
 
 use super::writer::MetricWriter;
 use crate::routing::{Router, has_quorum, is_majority};
@@ -12,6 +12,7 @@ pub(super) fn encode(out: &mut MetricWriter<'_>, router: &Router) -> fmt::Result
     let status = router.metadata.group().status();
     let leads = status.ready && is_majority(status.voters.iter().copied(), is_up);
     out.gauge("metadata_leader", "1 if this node leads the cluster metadata and reaches a quorum", leads.into())?;
+    encode_shortfalls(out, router, leads)?;
 
     let published = router.metadata.published();
     let leaderless = published.state.topics().filter(|_| leads).map(|topic| {
@@ -66,6 +67,26 @@ pub(super) fn encode(out: &mut MetricWriter<'_>, router: &Router) -> fmt::Result
         out.gauges(name, help, values.filter(|(_, value)| *value > 0.0))?;
     }
     Ok(())
+}
+
+fn encode_shortfalls(out: &mut MetricWriter<'_>, router: &Router, leads: bool) -> fmt::Result {
+    let metadata = &router.metadata;
+    let help = "1 while this node has missed a change of the metadata, and serves no clients";
+    out.gauge("metadata_outdated", help, metadata.is_outdated().into())?;
+    let help = "Time since a quorum confirmed this node's metadata; above 5 s, retention and compaction wait";
+    out.gauge("metadata_unconfirmed_seconds", help, metadata.unconfirmed_time().as_secs() as i64)?;
+    let help = "Nodes that this node reaches only through another node";
+    out.gauge("peers_relayed", help, router.host.relayed_peers().len() as i64)?;
+    let published = metadata.published();
+    let topics = published.state.topics().filter(|topic| leads && topic.config.tenant != SYSTEM_TENANT);
+    let missing = topics.flat_map(|topic| {
+        topic.partitions.iter().map(|at| (i64::from(topic.config.replication) - at.replicas.len() as i64).max(0))
+    });
+    out.gauge(
+        "replicas_unplaced",
+        "On the metadata leader: replicas that topics should have, and no node holds",
+        missing.sum(),
+    )
 }
 
 fn labels(version: &wire::OperatorVersion) -> [(&'static str, &str); 3] {
