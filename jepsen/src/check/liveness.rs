@@ -45,6 +45,10 @@ pub(super) fn check(history: &History) -> Vec<Anomaly> {
         found.extend(converged(name, key, history));
     }
     for ((topic, events), healed) in history.queues.iter().filter_map(|queue| Some((queue, heal_time(history)?))) {
+        // The settings workload does not write to its queue. It must finish its rounds instead.
+        if events.iter().any(|event| matches!(event.fact, arqon_queue_checks::Fact::Changed { .. })) {
+            continue;
+        }
         let partitions: BTreeSet<u32> = events.iter().map(|event| event.partition).collect();
         for partition in partitions {
             let later = queue_rules::writes(events).filter(|(at, invoked, _)| *at == partition && *invoked >= healed);
