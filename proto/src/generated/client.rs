@@ -1468,6 +1468,8 @@ pub struct Work {
     pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "15")]
     pub not_ready: ::prost::alloc::string::String,
+    #[prost(bool, tag = "16")]
+    pub reports_isolated_starts: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Leased {

@@ -198,6 +198,10 @@ impl Grant {
 
     /// Marks the job as started and returns `true`, unless its start must be reported to the leader first.
     fn may_start(&self, index: u32) -> bool {
+        if self.is_suspect {
+            // The leader grants it as unstarted.
+            self.leases[index as usize].wait();
+        }
         let mark_started = |state| (state & (UNSTARTED | STARTED) != UNSTARTED).then_some(state | STARTED);
         let state = &self.leases[index as usize].state;
         state.fetch_update(Ordering::AcqRel, Ordering::Acquire, mark_started).is_ok()

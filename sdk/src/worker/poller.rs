@@ -251,6 +251,7 @@ impl Poller {
             .into(),
             request: state.request.0,
             isolates: !self.shared.isolation.is_suspended(),
+            reports_isolated_starts: true,
             ..self.shared.request()
         }
     }

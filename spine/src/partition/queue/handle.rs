@@ -123,6 +123,7 @@ impl QueueHandle {
             is_approved,
             replays,
             isolates: request.isolates,
+            reports_isolated_starts: request.reports_isolated_starts,
             labels: Labels::new(request.labels),
             not_ready: truncated(&request.not_ready, REASON_SIZE_MAX).replace(char::is_control, " "),
             reply,

@@ -638,6 +638,9 @@ impl QueueLeader<'_> {
                 if !lost.is_empty() {
                     granted.leases.retain(|lease| !lost.contains(&(lease.offset, lease.attempt)));
                 }
+                if waiting.reports_isolated_starts {
+                    self.timers.await_isolated_start(&group, &granted.leases);
+                }
                 self.spans.on_granted(&group, &waiting.owner, &mut granted);
                 let (queue_id, ranges) = (granted.queue_id, without(&granted.ranges, &lost));
                 let receipt = self.undelivered.receipt(GrantedLeases { group, queue_id, ranges });

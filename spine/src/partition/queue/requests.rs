@@ -60,6 +60,8 @@ pub(crate) struct WorkRequest {
     pub(super) other_groups: Vec<String>,
     /// Whether the worker runs jobs from a crashed worker one at a time.
     pub(super) isolates: bool,
+    /// Whether it reports the start of each such job.
+    pub(super) reports_isolated_starts: bool,
     pub(super) labels: Labels,
     /// Why the worker asks for no jobs; usually empty.
     pub(super) not_ready: String,

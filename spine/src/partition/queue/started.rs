@@ -15,7 +15,7 @@ use crate::state::Ranges;
 #[derive(Debug, Default)]
 pub(super) struct StartedJobs {
     started: Ranges<()>,
-    /// Unstarted jobs, each with the connection that reported it; 0 if no worker has the job.
+    /// Unstarted jobs, each with the connection that reported it; 0 if no worker has reported it.
     unstarted: Ranges<u64>,
 }
 

@@ -106,6 +106,17 @@ impl<'a> Timers<'a> {
         }
     }
 
+    /// Counts a suspect as unstarted from its grant on. Another suspect may kill the worker before it can report this
+    /// one as waiting, and a second crash would be final.
+    pub(super) fn await_isolated_start(&mut self, group: &str, granted: &[wire::Lease]) {
+        if let [lease] = granted
+            && lease.alone
+            && let Some(group_timers) = self.by_group.get_mut(group)
+        {
+            group_timers.started.mark_unstarted(lease.offset, lease.offset + 1, 0);
+        }
+    }
+
     /// Adds commands for the leases that have expired.
     pub(super) fn add_expired(&mut self, entry: &mut Entry, now: Instant) {
         let shared = self.replica.machine.lock();

@@ -15,8 +15,11 @@ use super::{
 use crate::partition::{Operator, Partition};
 
 async fn lease(jobs: &Partition, wait_ms: u32) -> Vec<Lease> {
+    lease_with(jobs, wire::Work { isolates: true, ..work(9, wait_ms) }).await
+}
+
+async fn lease_with(jobs: &Partition, request: wire::Work) -> Vec<Lease> {
     let operator = Operator { id: "op".into(), version: "1".into(), operator_type: "t".into(), is_approved: true };
-    let request = wire::Work { isolates: true, ..work(9, wait_ms) };
     timeout(TIMEOUT, jobs.work(request, Some(operator))).await.unwrap().unwrap().0.leases
 }
 
@@ -50,6 +53,25 @@ async fn after_a_crash_each_job_is_retried_alone_even_on_its_last_attempt_and_by
     let next = move_leader(&cluster, JOBS).await;
     assert_eq!(summary(&lease(&next, 20_000).await), [(1, 3, true)]);
     assert_eq!(summary(&lease(&next, 20_000).await), [(2, 1, false)]);
+}
+
+/// Two requests get a suspect each. The first kills the worker before it has read the second response.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_suspect_that_never_started_keeps_its_attempt() {
+    let cluster = Cluster::start(1).await;
+    let jobs = cluster.leader(JOBS).await;
+    put(&jobs, [job("killer", "a", &[(IN_ORDER_HEADER, "key")]), job("good", "", &[])]).await;
+    assert_eq!(lease(&jobs, 20_000).await.len(), 2);
+    jobs.expire_operator(&gone("op")).await;
+    let request = wire::Work { isolates: true, reports_isolated_starts: true, ..work(9, 20_000) };
+    let killer = ack(&lease_with(&jobs, request.clone()).await);
+    assert_eq!(summary(&lease_with(&jobs, request.clone()).await), [(1, 2, true)]);
+    let start = wire::Renew { group: killer.group, leases: killer.leases, only_tells: true, ..Default::default() };
+    assert_eq!(jobs.renew(start, 0).await.unwrap().lost, []);
+
+    jobs.expire_operator(&gone("op")).await;
+
+    assert_eq!(summary(&lease_with(&jobs, request).await), [(1, 2, true)]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
