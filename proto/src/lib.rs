@@ -78,6 +78,7 @@ mod quota;
 mod record;
 #[cfg(feature = "control")]
 mod replay;
+mod settings;
 mod stamp;
 #[cfg(feature = "tls")]
 mod tls;
@@ -129,6 +130,7 @@ pub use record::{
     BatchBuilder, EncodedRecord, EventType, ProducerStamp, Record, RecordCursor, RecordParts, RecordRef,
     check_each_record, check_records, records,
 };
+pub use settings::{UNCONFIRMED_HEADER, changes_settings};
 pub use stamp::{
     StampIndex, StampView, cause_offsets, decode_job_stamps, decode_stamps, encode_job_stamps, encode_stamps,
     may_have_causes,

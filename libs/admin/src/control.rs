@@ -6,7 +6,7 @@ use arqon_proto::wire::control_client::ControlClient;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 
-use crate::failover::{ControlNodes, FailoverChannel, UNCONFIRMED_HEADER, describe_unconfirmed};
+use crate::failover::{ControlNodes, FailoverChannel};
 
 /// The warning for a response for which [`is_stale`] is true.
 pub const STALE_WARNING: &str =
@@ -55,17 +55,4 @@ pub fn is_stale<T>(response: &tonic::Response<T>) -> bool {
 #[must_use]
 pub fn warning_of<T>(response: &tonic::Response<T>) -> Option<String> {
     response.metadata().get("arqonbus-warning").and_then(|text| text.to_str().ok()).map(str::to_owned)
-}
-
-/// The nodes that may not act on a change yet. `None` if that is unknown, because a node of 0.4.0 or earlier responded.
-#[must_use]
-pub fn unconfirmed_nodes<T>(response: &tonic::Response<T>) -> Option<Vec<u64>> {
-    let ids = response.metadata().get(UNCONFIRMED_HEADER)?.to_str().ok()?;
-    Some(ids.split(',').filter_map(|id| id.parse().ok()).collect())
-}
-
-/// The warning about [`unconfirmed_nodes`], which every [`Control`] also logs.
-#[must_use]
-pub fn unconfirmed_warning<T>(response: &tonic::Response<T>) -> Option<String> {
-    response.metadata().get(UNCONFIRMED_HEADER)?.to_str().ok().filter(|ids| !ids.is_empty()).map(describe_unconfirmed)
 }

@@ -20,6 +20,8 @@ use tonic::codegen::{Service, StdError, http};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 
+use crate::confirmation;
+
 /// The time for a node to connect and check the token. It may wait 3 s for a new key from an identity provider.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// If a node has not responded to a probe within this time, the next one is probed in parallel.
@@ -30,18 +32,6 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(1_600);
 /// Extends that timeout, because on a slow link a probe queues behind the request.
 const UPLOAD_BYTES_PER_MS_MIN: u64 = 32;
-
-/// Lists the nodes that have not confirmed a change.
-pub(crate) const UNCONFIRMED_HEADER: &str = "arqonbus-unconfirmed";
-
-pub(crate) fn describe_unconfirmed(ids: &str) -> String {
-    let nodes = if ids.contains(',') { "nodes" } else { "node" };
-    format!(
-        "the change is stored, but {nodes} {} did not confirm it, and may use the old settings until in contact with the \
-         others; see `arqon cluster status`",
-        ids.replace(',', ", ")
-    )
-}
 
 /// The control planes of a cluster's nodes. Each is connected when it is first needed.
 #[derive(Debug)]
@@ -200,11 +190,10 @@ impl FailoverChannel {
         if is_read(request.uri().path()) || is_download(request.uri().path()) {
             return self.nodes.send(node, request).await;
         }
-        let response = self.change(node, request).await?;
-        if let Some(Ok(ids)) = response.headers().get(UNCONFIRMED_HEADER).map(http::HeaderValue::to_str)
-            && !ids.is_empty()
-        {
-            tracing::warn!("{}", describe_unconfirmed(ids));
+        let is_of_settings = confirmation::is_expected(&request);
+        let mut response = self.change(node, request).await?;
+        if is_of_settings {
+            confirmation::check(response.headers_mut());
         }
         Ok(response)
     }

@@ -19,6 +19,7 @@ pub mod apply;
 pub mod backup;
 pub mod circuit;
 mod compaction;
+mod confirmation;
 mod connect;
 mod control;
 mod error;
@@ -35,8 +36,9 @@ mod time;
 pub mod trace;
 
 pub use compaction::event_count;
+pub use confirmation::{unconfirmed_nodes, unconfirmed_warning};
 pub use connect::{CONTROL_STEP, Connector, control_addresses, endpoint};
-pub use control::{Control, STALE_WARNING, is_stale, unconfirmed_nodes, unconfirmed_warning, warning_of};
+pub use control::{Control, STALE_WARNING, is_stale, warning_of};
 pub use error::{Error, ErrorKind};
 pub use expression::{expression_input, stored_headers};
 pub use failover::{ControlNodes, FailoverChannel, NodeSearch, root_cause};

@@ -223,7 +223,6 @@ impl ArchiveApi {
         if let Some(id) = self.router.metadata.published().state.archive().map(|archive| archive.id) {
             let disabled = wire::ClusterArchive { id, disabled: true, ..Default::default() };
             self.router.metadata.submit(Command::Archive(disabled)).await?;
-            self.router.propagate_metadata().await;
         }
         Ok(wire::ClusterChangeResponse {})
     }
@@ -240,7 +239,6 @@ impl ArchiveApi {
         }
         if self.router.metadata.published().state.restore_hold().is_some() {
             self.router.metadata.submit(Command::ReleaseRetention(request)).await?;
-            self.router.propagate_metadata().await;
         }
         Ok(wire::ClusterChangeResponse {})
     }

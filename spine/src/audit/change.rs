@@ -75,27 +75,6 @@ const CHANGES: &[(&str, Class, &[&str])] = &[
     ("BackUpMetadata", Repair, &[]),
 ];
 
-/// The changes of settings that each node enforces from its own copy of the metadata.
-const SETTINGS: &[&str] = &[
-    "AddPolicy",
-    "AlterTopic",
-    "ApplyCircuit",
-    "BindPolicy",
-    "ChangeCanary",
-    "ChangeOperatorVersion",
-    "DeleteCircuit",
-    "DeleteTopic",
-    "FinishUpgrade",
-    "PauseCircuit",
-    "PromoteOperator",
-    "RemovePolicy",
-    "RestoreTokens",
-    "ResumeCircuit",
-    "RevokeTokens",
-    "SetQuota",
-    "UnbindPolicy",
-];
-
 /// The control calls that change nothing.
 const READS: &[&str] = &[
     "ArchiveStatus",
@@ -131,7 +110,7 @@ pub(crate) struct Change {
 impl Change {
     /// Whether the response should wait until the change is in effect on all nodes.
     pub(crate) fn is_of_settings(&self) -> bool {
-        SETTINGS.contains(&self.operation)
+        arqon_proto::changes_settings(self.operation)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use arqon_admin::Control;
-use arqon_admin::lifecycle::{VersionName, change_version, list_versions};
+use arqon_admin::lifecycle::{VersionName, list_versions};
 use arqon_proto::lifecycle::MILLION;
 use arqon_proto::wire::{self, Stage};
 
@@ -101,13 +101,17 @@ async fn look_up(control: &mut Control, name: &VersionName) -> Result<(Option<wi
     Ok((listed.versions.into_iter().find(|known| known.version == name.version), listed.require_approval))
 }
 
+/// Returns the changed record, and the document that `--json` prints.
 async fn change_and_warn(
     control: &mut Control,
     change: wire::ChangeOperatorVersionRequest,
-) -> Result<wire::OperatorVersion, Failure> {
-    let (record, warning) = change_version(control, change).await?;
-    warning.iter().for_each(|warning| eprintln!("arqon: warning: {warning}"));
-    Ok(record)
+) -> Result<(wire::OperatorVersion, serde_json::Value), Failure> {
+    let request = control.request(change);
+    let response = control.client().change_operator_version(request).await?;
+    arqon_admin::warning_of(&response).iter().for_each(|warning| eprintln!("arqon: warning: {warning}"));
+    let mut document = document(response.get_ref());
+    document["unconfirmed_nodes"] = arqon_admin::unconfirmed_nodes(&response).into();
+    Ok((response.into_inner(), document))
 }
 
 fn warn_unless_enforced(require_approval: bool) {
@@ -129,7 +133,7 @@ pub async fn approve(args: ApproveArgs) -> Result<(), Failure> {
     };
     let slo = args.slo(before.as_ref().and_then(|known| known.slo))?;
     let change = wire::ChangeOperatorVersionRequest { stage: Some(stage.into()), slo, ..name.change() };
-    let record = change_and_warn(&mut control, change).await?;
+    let (record, document) = change_and_warn(&mut control, change).await?;
     if let (Some(slo), Some(test)) = (&record.slo, &record.load_test)
         && (1..test.latency_p99_us.div_ceil(1_000)).contains(&slo.latency_ms)
     {
@@ -146,7 +150,7 @@ pub async fn approve(args: ApproveArgs) -> Result<(), Failure> {
     let is_demoted = stage == Stage::Staging && before.is_some_and(|known| known.stage() == Stage::Production);
     let demoted = if is_demoted { " and no longer for production" } else { "" };
     match is_changed {
-        _ if args.json => change::json(document(&record), Some(is_changed)),
+        _ if args.json => change::json(document, Some(is_changed)),
         true => output::line(format_args!("approved {name} for {}{demoted}{slo}", stage.name())),
         false => change::unchanged(format_args!("{name} is already approved for {}{slo}", stage.name())),
     }
@@ -166,12 +170,12 @@ pub async fn withdraw(args: WithdrawArgs) -> Result<(), Failure> {
     let is_changed = stage != Stage::Prototype || (args.forget && before.is_some());
     let new_stage = (!args.forget).then_some(Stage::Prototype.into());
     let change = wire::ChangeOperatorVersionRequest { stage: new_stage, delete: args.forget, ..name.change() };
-    let record = change_and_warn(&mut control, change).await?;
+    let (_, document) = change_and_warn(&mut control, change).await?;
     if stage == Stage::Production {
         warn_unless_enforced(require_approval);
     }
     match is_changed {
-        _ if args.json => change::json(document(&record), Some(is_changed)),
+        _ if args.json => change::json(document, Some(is_changed)),
         true if args.forget => output::line(format_args!("deleted the approval, SLO and load test of {name}")),
         true => {
             output::line(format_args!("withdrew the approval of {name} for {}; running jobs may finish", stage.name()))

@@ -141,7 +141,9 @@ macro_rules! actions {
                 match self.clone() {
                     Self::ApplyCircuit(request) => {
                         let request = control.request(request);
-                        return Ok(control.client().apply_circuit(request).await?.into_inner().warnings);
+                        let response = control.client().apply_circuit(request).await?;
+                        let unconfirmed = crate::unconfirmed_warning(&response);
+                        return Ok(response.into_inner().warnings.into_iter().chain(unconfirmed).collect());
                     }
                     Self::ChangeBudget(request) => {
                         connect.client().await?.budget(&request.topic, request.change).await?;
@@ -155,7 +157,9 @@ macro_rules! actions {
                     Self::DeleteSchedule { name, .. } => connect.client().await?.delete_schedule(&name).await?,
                     $(Self::$variant(request) => {
                         let request = control.request(request);
-                        return Ok(Vec::from_iter(crate::warning_of(&control.client().$call(request).await?)));
+                        let response = control.client().$call(request).await?;
+                        let unconfirmed = crate::unconfirmed_warning(&response);
+                        return Ok(crate::warning_of(&response).into_iter().chain(unconfirmed).collect());
                     })*
                 }
                 Ok(Vec::new())

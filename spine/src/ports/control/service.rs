@@ -27,8 +27,6 @@ const CODE_HEADER: &str = "arqonbus-code";
 const WARNING_HEADER: &str = "arqonbus-warning";
 /// Present on the response to a change whose audit record is not stored yet.
 const AUDIT_HEADER: &str = "arqonbus-audit";
-/// The ids of the nodes that may not act on a change yet, separated by commas.
-const UNCONFIRMED_HEADER: &str = "arqonbus-unconfirmed";
 /// Present on a response that may be out of date.
 const STALE_HEADER: &str = "arqonbus-stale";
 /// Present on a failed read if this node's view may be stale, so that the caller can prefer another node.
@@ -120,12 +118,12 @@ impl Control {
             response.metadata_mut().insert(AUDIT_HEADER, MetadataValue::from_static("pending"));
         }
         if is_of_settings && let Some(nodes) = self.propagate().await {
-            response.metadata_mut().insert(UNCONFIRMED_HEADER, nodes);
+            response.metadata_mut().insert(arqon_proto::UNCONFIRMED_HEADER, nodes);
         }
         Ok(response)
     }
 
-    /// Returns the value of [`UNCONFIRMED_HEADER`], which is empty if all nodes confirm the change.
+    /// Returns the value of [`arqon_proto::UNCONFIRMED_HEADER`], which is empty if all nodes confirm the change.
     fn propagate(&self) -> BoxFuture<'_, Option<MetadataValue<Ascii>>> {
         Box::pin(async {
             let nodes = self.api.topics.router.propagate_metadata().await;
