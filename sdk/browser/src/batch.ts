@@ -32,6 +32,8 @@ const decoder = new TextDecoder();
 
 /** An event to encode. */
 export interface NewRecord {
+  /** A new UUIDv7 by default. */
+  id?: Uint8Array;
   type: number;
   schema: string;
   key: Uint8Array;
@@ -71,7 +73,7 @@ export function encodeRecord(record: NewRecord): Uint8Array {
   view.setUint16(8, record.key.length, true);
   view.setUint16(10, headers.length, true);
   view.setUint32(12, extension.length, true);
-  bytes.set(newId(), 16);
+  bytes.set(record.id ?? newId(), 16);
   let at = RECORD_SIZE_MIN;
   const put = (part: Uint8Array): void => {
     bytes.set(part, at);
@@ -92,7 +94,7 @@ export function encodeRecord(record: NewRecord): Uint8Array {
 }
 
 function atMost(field: string, size: number, limit: number): void {
-  const advice = field === "payload" ? "; store large data as an artifact (arqon artifact put)" : "";
+  const advice = field === "payload" ? "; store large data as an artifact (putArtifact)" : "";
   if (size > limit) throw invalid(field, `has ${size} bytes, the limit is ${limit}${advice}`);
 }
 
@@ -191,7 +193,7 @@ function decompressed(stored: Uint8Array, compression: number, size: number): Ui
   throw badData(`a batch uses the unsupported compression ${compression}`);
 }
 
-type RecordFields = Pick<BusEvent, "id" | "key" | "schema" | "headers" | "payload">;
+type RecordFields = Pick<BusEvent, "id" | "type" | "key" | "schema" | "headers" | "payload">;
 
 function decodeRecord(records: Uint8Array, start: number): [RecordFields, number] {
   const cut = badData.bind(undefined, "a record is truncated");
@@ -224,7 +226,7 @@ function decodeRecord(records: Uint8Array, start: number): [RecordFields, number
     Reflect.deleteProperty(content.headers, TOMBSTONE_HEADER);
   }
   const id = hex(records.subarray(start + 16, start + 32)).replace(/^(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-");
-  return [{ id, key, schema, ...content }, end];
+  return [{ id, type: records[start + 4], key, schema, ...content }, end];
 }
 
 /** As in the Spine, a malformed extension has no effect. */

@@ -1,14 +1,22 @@
+import { ArtifactReader } from "./artifact-reader.js";
+import { artifactsTopicOf, upload } from "./artifact-writer.js";
+import { artifactName, ARTIFACTS_HEADER, parseArtifact } from "./artifact.js";
 import { encodeRecord } from "./batch.js";
 import { BusError, invalid } from "./error.js";
 import { TOMBSTONE_HEADER, type BusEvent } from "./event.js";
+import { xxh128 } from "./hash.js";
 import { formatOf, JOB_OPTIONS, jobHeaders, type JobOptions } from "./job-options.js";
 import { CLOSE_MS_MAX, UNWRITTEN_SIZE_MAX } from "./limits.js";
 import type { Entry } from "./pipeline.js";
 import { Link, type ConnectOptions, type Status } from "./link.js";
+import { PartitionWriter } from "./partition-writer.js";
 import { bytesOf, encodePayload, type Payload } from "./payload.js";
 import { Publisher } from "./publisher.js";
 import { Results, type Receipt } from "./results.js";
-import { sleep } from "./retry.js";
+import { abortable, sleep } from "./retry.js";
+import { StreamReader, type ReadStreamsOptions } from "./stream-reader.js";
+import { StreamWriter, type StreamOptions } from "./stream-writer.js";
+import { candidatePartitions, checkStreamsTopic, streamKey } from "./stream.js";
 import { Subscription, type SubscribeOptions } from "./subscription.js";
 import type { TopicDescription } from "./wire.js";
 
@@ -22,6 +30,8 @@ export interface PublishOptions {
   /** The versioned schema name, such as `example.order.v1`. */
   schema?: string;
   headers?: Record<string, string>;
+  /** For a job: names from `putArtifact`. The artifacts are retained as long as the job. */
+  artifacts?: readonly string[];
   /** Aborts the wait. An event that is already in flight may still be written. */
   signal?: AbortSignal;
 }
@@ -100,6 +110,54 @@ export class Client {
     return new Subscription(this.link, this.describe, options);
   }
 
+  /** Starts the stream `id`. An existing stream with that id ends, and its writer fails with `PRODUCER_FENCED`. */
+  async beginStream(topic: string, id: string, options: StreamOptions = {}): Promise<StreamWriter> {
+    checkTopic(topic);
+    const key = streamKey(id);
+    const description = await this.describe(topic, options.signal);
+    checkStreamsTopic(description);
+    const sink = new PartitionWriter(this.link, description, candidatePartitions(description, key)[0], xxh128(key));
+    const writer = new StreamWriter(id, options, (record) => this.enqueue(topic, sink, { record, key, format: 0 }));
+    try {
+      await abortable(writer.flush(), options.signal);
+    } catch (error) {
+      sink.stop(error);
+      throw error;
+    }
+    return writer;
+  }
+
+  /** Reads one or all streams of a topic. Nothing that is written after this resolves is missed. */
+  async readStreams({ stream, ...options }: ReadStreamsOptions): Promise<StreamReader> {
+    checkTopic(options.topic);
+    const key = stream === undefined ? undefined : streamKey(stream);
+    const description = await this.describe(options.topic, options.signal);
+    checkStreamsTopic(description);
+    const reads = { ...options, ...(key && { partitions: candidatePartitions(description, key) }) };
+    const events = new Subscription(this.link, this.describe, reads, true);
+    await abortable(events.started, options.signal);
+    return new StreamReader(events, stream);
+  }
+
+  /** Uploads content for the jobs of `jobsTopic`, and resolves with its name. Attach it to a job within 12 hours. */
+  async putArtifact(
+    jobsTopic: string,
+    content: Blob | ArrayBuffer | ArrayBufferView | string,
+    { signal }: { signal?: AbortSignal } = {},
+  ): Promise<string> {
+    checkTopic(jobsTopic);
+    const part = content instanceof Blob ? content : bytesOf(content);
+    if (!part) throw invalid("content", "must be a Blob, a File, bytes or text");
+    const blob = new Blob([part as BlobPart]);
+    const topic = await this.describe(artifactsTopicOf(await this.describe(jobsTopic, signal)), signal);
+    return artifactName(await upload(this.link, topic, blob, signal));
+  }
+
+  /** Downloads an artifact. Rejects with `DAMAGED` if its SHA-256 differs, and `TARGET_NOT_FOUND` if it was deleted. */
+  async getArtifact(name: string, { signal }: { signal?: AbortSignal } = {}): Promise<Blob> {
+    return await new ArtifactReader(this.link, parseArtifact(name), signal).content();
+  }
+
   /** Stops accepting events, waits up to 10 s for pending ones, and closes the connection and all subscriptions. */
   async close(): Promise<void> {
     this.isClosing = true;
@@ -121,7 +179,9 @@ export class Client {
 
   private write(topic: string, payload: unknown, options: PublishOptions): Promise<Receipt> {
     checkTopic(topic);
-    const { key: given = "", schema = "", headers = {}, signal } = options;
+    const { key: given = "", schema = "", artifacts = [], signal } = options;
+    const names = [artifacts].flat().map(parseArtifact).map(artifactName).join(" ");
+    const headers: Record<string, string> = { ...options.headers, ...(names && { [ARTIFACTS_HEADER]: names }) };
     const key = bytesOf(given);
     if (!key) throw invalid("key", "must be text or bytes");
     const type = topic.endsWith(".jobs") ? JOB : EVENT;
@@ -132,6 +192,19 @@ export class Client {
       headers: Object.entries(headers),
       payload: encodePayload(payload),
     });
+    // All submissions of a job id must reach the same partition to be deduplicated.
+    const partitionKey = key.length > 0 ? key : (bytesOf(headers[JOB_OPTIONS.id.header]) ?? key);
+    const format = type === JOB ? formatOf(headers) : 0;
+    return this.enqueue(topic, this.publisher(topic), { record, key: partitionKey, format }, signal);
+  }
+
+  /** Counts an event toward the send buffer until it is written. Throws at once if it is not accepted. */
+  private enqueue(
+    topic: string,
+    sink: Publisher | PartitionWriter,
+    { record, key, format }: Pick<Entry, "record" | "key" | "format">,
+    signal?: AbortSignal,
+  ): Promise<Receipt> {
     signal?.throwIfAborted();
     if (this.isClosing) throw new BusError("CLOSED", "the client is closed");
     if (this.unwrittenSize + record.length > UNWRITTEN_SIZE_MAX) {
@@ -150,9 +223,8 @@ export class Client {
       const entry: Entry = {
         serial: this.serial++,
         record,
-        // All submissions of a job id must reach the same partition to be deduplicated.
-        key: key.length > 0 ? key : (bytesOf(headers[JOB_OPTIONS.id.header]) ?? key),
-        format: type === JOB ? formatOf(headers) : 0,
+        key,
+        format,
         isWithdrawn: false,
         isInFlight: false,
         written: ({ isDuplicate, timeMs, ...location }) => {
@@ -180,7 +252,7 @@ export class Client {
       signal?.addEventListener("abort", abort);
       this.unwritten.add(entry);
       this.unwrittenSize += record.length;
-      this.publisher(topic).add(entry);
+      sink.add(entry);
     });
   }
 

@@ -1,20 +1,12 @@
 import { asBusError, badData, BusError, fromWire } from "./error.js";
 import { decodeFrame, encodeFrame, type Body } from "./frame.js";
-import {
-  BUFFERED_POLL_MS,
-  BUFFERED_SIZE_MAX,
-  CREDIT_HELD_SIZE_MAX,
-  CREDIT_SIZE,
-  HANDSHAKE_MS_MAX,
-  SILENCE_MS_MAX,
-} from "./limits.js";
+import { BUFFERED_POLL_MS, BUFFERED_SIZE_MAX, CREDIT_HELD_SIZE_MAX, CREDIT_SIZE, HANDSHAKE_MS_MAX } from "./limits.js";
 import { sleep } from "./retry.js";
 import type { BatchLimit, Welcome } from "./wire.js";
 
 /** The subprotocol of the client protocol, version 1. */
 export const SUBPROTOCOL = "arqonbus.v1";
 const CLIENT = "arqonbus-browser";
-const KEEPALIVE_CHECK_MS = 5_000;
 
 /** The response to a request. */
 export interface WireResponse {
@@ -45,10 +37,10 @@ export class Connection {
   private requestId = 0;
   private held = 0;
   private readonly ending = new AbortController();
-  /** When the last message arrived, and when the last ping was sent. */
+  /** When the last message arrived. */
   private lastReceived = 0;
-  private lastPing = Date.now();
-  private readonly timer: ReturnType<typeof setInterval>;
+  private pinged: AbortController | undefined;
+  private readonly timer: ReturnType<typeof setTimeout>;
   private finish!: (error: BusError) => void;
   private onWelcome!: Waiting["resolve"];
 
@@ -83,9 +75,25 @@ export class Connection {
     socket.onerror = () => {
       if (this.lastReceived === 0) this.end(unreachable(socket.url, "the connection failed"));
     };
-    this.timer = setInterval(() => {
-      this.checkKeepalive();
-    }, KEEPALIVE_CHECK_MS);
+    this.timer = setTimeout(() => {
+      if (this.lastReceived === 0) this.end(unreachable(socket.url, "the handshake timed out"));
+    }, HANDSHAKE_MS_MAX);
+  }
+
+  get hasPending(): boolean {
+    return this.waiting.size > 0;
+  }
+
+  /** The time since the last message. A clock that was set back causes an early ping, not a late one. */
+  get silenceMs(): number {
+    return Math.abs(Date.now() - this.lastReceived);
+  }
+
+  /** The returned signal is aborted when any message arrives, or the connection ends. */
+  ping(): AbortSignal {
+    this.pinged = new AbortController();
+    this.send(0, { $case: "ping", value: {} });
+    return this.pinged.signal;
   }
 
   /** Sends immediately, so that requests arrive in call order. */
@@ -119,7 +127,8 @@ export class Connection {
   end(error: BusError): void {
     if (this.over.aborted) return;
     this.ending.abort();
-    clearInterval(this.timer);
+    this.pinged?.abort();
+    clearTimeout(this.timer);
     this.socket.onopen = this.socket.onmessage = null;
     this.socket.close();
     this.finish(error);
@@ -139,6 +148,7 @@ export class Connection {
 
   private onMessage(message: ArrayBuffer): void {
     this.lastReceived = Date.now();
+    this.pinged?.abort();
     try {
       const { frame, batches } = decodeFrame(new Uint8Array(message));
       const { requestId, body } = frame;
@@ -180,22 +190,6 @@ export class Connection {
         sendCredit();
       }
     };
-  }
-
-  /** Detects a dead connection, which the browser does not report. */
-  private checkKeepalive(): void {
-    const now = Date.now();
-    const silence = now - Math.max(this.lastReceived, this.lastPing);
-    if (this.lastReceived === 0) {
-      if (silence > HANDSHAKE_MS_MAX) this.end(unreachable(this.socket.url, "the handshake timed out"));
-    } else if (silence > SILENCE_MS_MAX) {
-      if (this.lastPing > this.lastReceived) {
-        this.end(new BusError("CONNECTION_LOST", "the Shield did not respond to a ping"));
-      } else {
-        this.lastPing = now;
-        this.send(0, { $case: "ping", value: {} });
-      }
-    }
   }
 }
 

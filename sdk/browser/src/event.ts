@@ -1,3 +1,4 @@
+import { ARTIFACTS_HEADER } from "./artifact.js";
 import { BusError } from "./error.js";
 import { OUTCOMES, outcomeOf, payloadError, type Outcome } from "./outcome.js";
 
@@ -28,7 +29,7 @@ export interface Cause {
   readonly outcome?: Outcome;
 }
 
-type Fields = Omit<BusEvent, "text" | "json" | "outcome" | "jobError" | "isTombstone">;
+type Fields = Omit<BusEvent, "text" | "json" | "outcome" | "jobError" | "isTombstone" | "artifacts">;
 
 /** A consumed event. */
 export class BusEvent {
@@ -39,6 +40,8 @@ export class BusEvent {
   declare readonly timeMs: number;
   /** UUID. */
   declare readonly id: string;
+  /** A number of `EventType` in event.proto. @internal */
+  declare readonly type: number;
   /** Empty if the event has no key. The same applies to `schema`. */
   declare readonly key: string;
   declare readonly schema: string;
@@ -48,8 +51,9 @@ export class BusEvent {
   declare readonly cause: Cause | undefined;
 
   /** @internal */
-  constructor(fields: Fields) {
+  constructor({ type, ...fields }: Fields) {
     Object.assign(this, fields);
+    Object.defineProperty(this, "type", { value: type, enumerable: false });
     if (!isLarge(this)) return;
     const get = (): never => {
       const location = `${this.topic}/${this.partition}/${this.offset}`;
@@ -75,6 +79,11 @@ export class BusEvent {
   jobError(): string | undefined {
     const outcome = this.outcome();
     return outcome === "succeeded" ? undefined : (payloadError(storedText(this)) ?? outcome);
+  }
+
+  /** The names of the artifacts that are attached to this job or result. */
+  artifacts(): string[] {
+    return ARTIFACTS_HEADER in this.headers ? this.headers[ARTIFACTS_HEADER].split(/\s+/).filter(Boolean) : [];
   }
 
   /** The payload as text. */

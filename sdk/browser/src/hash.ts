@@ -1,7 +1,8 @@
 /**
- * Unseeded XXH3-64, which by default maps a key to its partition. Existing libraries use WebAssembly, which a
- * strict content security policy blocks. The steps and constants are those of xxhash.h, version 0.8.
+ * Unseeded XXH3, which maps a key to its partition and a stream to its producer id. Existing libraries use WebAssembly,
+ * which a strict content security policy blocks. The steps and constants are those of xxhash.h, version 0.8.
  */
+import { Partitioner } from "./codes.js";
 
 const MASK = (1n << 64n) - 1n;
 const PRIME32 = [0x9e3779b1n, 0x85ebca77n, 0xc2b2ae3dn];
@@ -24,6 +25,10 @@ const SECRET = new DataView(
   Uint8Array.from({ length: 192 }, (_, at) => parseInt(SECRET_TEXT.slice(2 * at, 2 * at + 2), 16)).buffer,
 );
 const secret = (at: number): bigint => SECRET.getBigUint64(at, true);
+
+export function partitionOf(key: Uint8Array, count: number, partitioner: Partitioner): number {
+  return partitioner === Partitioner.MURMUR2 ? murmur2(key) % count : Number(xxh3(key) % BigInt(count));
+}
 
 export function xxh3(bytes: Uint8Array): bigint {
   const size = bytes.length;
@@ -66,10 +71,72 @@ export function xxh3(bytes: Uint8Array): bigint {
     for (let round = 8; round < size >> 4; round++) sum += mix(16 * round, 16 * (round - 8) + 3);
     return avalanche(sum + mix(size - 16, 136 - 17));
   }
-  return long(u64, size);
+  return merge(accumulate(u64, size), 11, length * PRIME64[0]);
 }
 
-function long(u64: (at: number) => bigint, size: number): bigint {
+/** XXH3-128 of at least one byte, little-endian. */
+export function xxh128(bytes: Uint8Array): Uint8Array {
+  const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
+  const [low, high] = bytes.length <= 16 ? short128(bytes, view) : long128(view);
+  const hash = new DataView(new ArrayBuffer(16));
+  hash.setBigUint64(0, low, true);
+  hash.setBigUint64(8, high, true);
+  return new Uint8Array(hash.buffer);
+}
+
+function short128(bytes: Uint8Array, view: DataView): [low: bigint, high: bigint] {
+  const size = bytes.length;
+  if (size <= 3) {
+    const swapped = (bytes[size - 1] << 24) | (size << 16) | (bytes[0] << 8) | bytes[size >> 1];
+    const flip = SECRET.getUint32(8, true) ^ SECRET.getUint32(12, true);
+    return [xxh3(bytes), avalanche64(BigInt((((swapped << 13) | (swapped >>> 19)) ^ flip) >>> 0))];
+  }
+  if (size <= 8) {
+    const input = BigInt(view.getUint32(0, true)) + (BigInt(view.getUint32(size - 4, true)) << 32n);
+    const product = (input ^ secret(16) ^ secret(24)) * (PRIME64[0] + BigInt(size << 2));
+    const high = ((product >> 64n) + (product << 1n)) & MASK;
+    let low = (product & MASK) ^ (high >> 3n);
+    low = ((low ^ (low >> 35n)) * 0x9fb21c651e98df25n) & MASK;
+    return [low ^ (low >> 28n), avalanche(high)];
+  }
+  const last = view.getBigUint64(size - 8, true);
+  const product = (view.getBigUint64(0, true) ^ last ^ secret(32) ^ secret(40)) * PRIME64[0];
+  const keyed = last ^ secret(48) ^ secret(56);
+  const high = ((product >> 64n) + keyed + (keyed & 0xffffffffn) * (PRIME32[1] - 1n)) & MASK;
+  const low = ((product + (BigInt(size - 1) << 54n)) & MASK) ^ swap(high);
+  const mixed = ((high << 64n) | low) * PRIME64[1];
+  return [avalanche(mixed), avalanche(mixed >> 64n)];
+}
+
+function long128(view: DataView): [low: bigint, high: bigint] {
+  const size = view.byteLength;
+  const length = BigInt(size);
+  const u64 = (at: number): bigint => view.getBigUint64(at, true);
+  if (size > 240) {
+    const sums = accumulate(u64, size);
+    return [merge(sums, 11, length * PRIME64[0]), merge(sums, 192 - STRIPE_SIZE - 11, ~(length * PRIME64[1]))];
+  }
+  let low = length * PRIME64[0];
+  let high = 0n;
+  const half = (sum: bigint, at: number, other: number, key: number): bigint =>
+    (sum + fold(u64(at) ^ secret(key), u64(at + 8) ^ secret(key + 8))) ^ (u64(other) + u64(other + 8));
+  const mix = (first: number, second: number, key: number): void => {
+    low = half(low, first, second, key);
+    high = half(high, second, first, key + 16);
+  };
+  if (size <= 128) {
+    for (let pair = (size - 1) >> 5; pair >= 0; pair--) mix(16 * pair, size - 16 * (pair + 1), 32 * pair);
+  } else {
+    for (let at = 0; at < 128; at += 32) mix(at, at + 16, at);
+    low = avalanche(low);
+    high = avalanche(high);
+    for (let at = 128; at + 32 <= size; at += 32) mix(at, at + 16, at - 128 + 3);
+    mix(size - 16, size - 32, 136 - 17 - 16);
+  }
+  return [avalanche(low + high), -avalanche(low * PRIME64[0] + high * PRIME64[3] + length * PRIME64[1])];
+}
+
+function accumulate(u64: (at: number) => bigint, size: number): bigint[] {
   const sums = [PRIME32[2], PRIME64[0], PRIME64[1], PRIME64[2], PRIME64[3], PRIME32[1], PRIME64[4], PRIME32[0]];
   const add = (at: number, key: number): void => {
     for (let lane = 0; lane < 8; lane++) {
@@ -89,9 +156,12 @@ function long(u64: (at: number) => bigint, size: number): bigint {
     }
   }
   add(size - STRIPE_SIZE, 192 - STRIPE_SIZE - 7);
-  let hash = BigInt(size) * PRIME64[0];
+  return sums;
+}
+
+function merge(sums: bigint[], key: number, hash: bigint): bigint {
   for (let pair = 0; pair < 4; pair++) {
-    hash += fold(sums[2 * pair] ^ secret(11 + 16 * pair), sums[2 * pair + 1] ^ secret(19 + 16 * pair));
+    hash += fold(sums[2 * pair] ^ secret(key + 16 * pair), sums[2 * pair + 1] ^ secret(key + 8 + 16 * pair));
   }
   return avalanche(hash);
 }

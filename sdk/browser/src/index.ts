@@ -6,4 +6,6 @@ export type { ConnectOptions, Status } from "./link.js";
 export type { Outcome } from "./outcome.js";
 export type { Payload } from "./payload.js";
 export type { Receipt } from "./results.js";
+export type { ReadStreamsOptions, StreamItem, StreamReader } from "./stream-reader.js";
+export type { StreamOptions, StreamWriter } from "./stream-writer.js";
 export type { Subscription, SubscribeOptions } from "./subscription.js";

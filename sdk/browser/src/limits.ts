@@ -21,6 +21,13 @@ export const UNWRITTEN_SIZE_MAX = 32 << 20;
 export const BUFFERED_SIZE_MAX = 1 << 20;
 export const BUFFERED_POLL_MS = 20;
 
+/** Unacknowledged bytes of one stream or upload, above which its writer waits. */
+export const WRITER_BUFFER_SIZE = 4 << 20;
+/** Below the payload limit, so that responses keep arriving on a slow link. */
+export const ARTIFACT_CHUNK_SIZE = 256 << 10;
+/** Streams without an end that a reader remembers. */
+export const STREAM_COUNT_MAX = 100_000;
+
 /** Flow-control credit: the response bytes that a Shield may send ahead. */
 export const CREDIT_SIZE = 8 << 20;
 /** The credit that unread subscriptions may hold. The rest is enough for any batch. */
@@ -32,8 +39,10 @@ export const FETCH_WAIT_MS = 20_000;
 /** How long `close` waits for pending events. */
 export const CLOSE_MS_MAX = 10_000;
 export const HANDSHAKE_MS_MAX = 10_000;
-/** After this much silence the Shield is pinged. After as much again, the connection is closed. */
-export const SILENCE_MS_MAX = 15_000;
+/** A connection without pending requests is pinged after this much silence. */
+export const IDLE_PING_MS = 15_000;
+/** A connection is closed if nothing arrives for this long after a ping, even if its Shield responds to probes. */
+export const SILENCE_MS_MAX = 30_000;
 /** Browser timers overflow after 24 days. */
 export const TIMER_MS_MAX = 24 * 3_600_000;
 

@@ -1,5 +1,6 @@
 import { Connection, SUBPROTOCOL, type WireResponse } from "./connection.js";
 import { asBusError, BusError, invalid } from "./error.js";
+import { staggered, watch } from "./failover.js";
 import type { Body } from "./frame.js";
 import { TIMER_MS_MAX } from "./limits.js";
 import { abortable, Backoff, isTransient, sleep } from "./retry.js";
@@ -15,8 +16,11 @@ const STABLE_MS = 10_000;
 const REQUEST_BACKOFF_MS = [100, 3_000] as const;
 
 export interface ConnectOptions {
-  /** The Shield's URL, such as `wss://bus.example.com`; may be relative to the page. The default path is `/v1/ws`. */
-  url: string | URL;
+  /**
+   * The Shield's URL, such as `wss://bus.example.com`; may be relative to the page. The default path is `/v1/ws`. With
+   * several Shields of one cluster, the client starts at a random one and fails over to the others.
+   */
+  url: string | URL | readonly (string | URL)[];
   /** Returns a token. Called at startup, before the current token expires, and after a token is rejected. */
   getToken: () => string | Promise<string>;
   /** How the token is sent. Use `query` only for older Shields, because proxies may log it. */
@@ -42,24 +46,29 @@ const page = globalThis as unknown as Partial<Window>;
 
 type Value<Case extends Body["$case"]> = Extract<Body, { $case: Case }>["value"];
 
+type Dialled = [connection: Connection, welcome: Welcome, url: string];
+
 /** Maintains one connection to a Shield, reconnecting as needed. @internal */
 export class Link {
   status: Status = { state: "connecting" };
   /** The current connection, once its handshake is complete. */
   live: Connection | undefined;
 
-  private readonly url: URL;
+  /** In order of preference. The Shield that was used last comes last. */
+  private urls: string[];
   private readonly backoff: Backoff;
   private readonly over = new AbortController();
   private token = "";
-  private dialled: Connection | undefined;
+  private dialled: Connection[] = [];
   private next!: Promise<Connection>;
   private opened!: (connection: Connection) => void;
   private failed!: (error: BusError) => void;
   private wake: () => void = () => undefined;
 
   constructor(private readonly options: ConnectOptions) {
-    this.url = shieldUrl(options.url);
+    this.urls = [...new Set([options.url].flat().map((url) => shieldUrl(url).href))];
+    if (this.urls.length === 0) throw invalid("url", "is an empty list, expected at least one Shield");
+    if (this.urls.length > 1) this.urls.push(...this.urls.splice(0, Math.floor(Math.random() * this.urls.length)));
     if (typeof options.getToken !== "function") throw invalid("getToken", "must be a function");
     const { first, longest } = options.retryMs ?? { first: 1_000, longest: 15_000 };
     this.backoff = new Backoff(first, longest);
@@ -81,18 +90,19 @@ export class Link {
     request: Body,
     response: Case,
     signal?: AbortSignal,
+    batch?: Uint8Array,
   ): Promise<Omit<WireResponse, "body"> & { value: Value<Case> }> {
     const backoff = new Backoff(...REQUEST_BACKOFF_MS);
     for (;;) {
       signal?.throwIfAborted();
       try {
         const connection = await abortable(this.next, signal);
-        const { body, ...rest } = await awaited(connection.request(request), signal);
+        const { body, ...rest } = await awaited(connection.request(request, batch), signal);
         if (body.$case !== response)
           throw new BusError("BAD_DATA", `unexpected response ${body.$case} to ${request.$case}`);
         return { ...rest, value: body.value as Value<Case> };
       } catch (error) {
-        if (!(error instanceof BusError) || !isTransient(error)) throw error;
+        if (!(error instanceof BusError) || !isTransient(error) || error.field === "producer_epoch") throw error;
         await sleep(backoff.after(error), signal);
       }
     }
@@ -103,7 +113,7 @@ export class Link {
     if (this.over.signal.aborted) return;
     this.over.abort();
     this.live = undefined;
-    this.dialled?.end(error);
+    for (const connection of this.dialled) connection.end(error);
     this.wake();
     this.failed(error);
     // Later callers must get the error too.
@@ -140,15 +150,24 @@ export class Link {
     await Promise.resolve();
     while (!isClosed()) {
       this.setStatus({ state: "connecting", ...(error && { error }) });
+      let isSilent = false;
       try {
-        const [connection, welcome] = await this.dial();
+        const [connection, welcome, url] = await this.dial();
         const since = Date.now();
         [wasConnected, rejections] = [true, 0];
         this.live = connection;
         this.opened(connection);
         this.setStatus({ state: "open" });
         void this.renew(connection, welcome.tokenMs);
+        const others = this.urls.filter((other) => other !== url);
+        this.urls = [...others, url];
+        const silent = new BusError("CONNECTION_LOST", "the Shield did not respond to a ping");
+        const dialer = (url: string) => () => this.socket(url);
+        void watch(connection, dialer(url), others.map(dialer)).then(() => {
+          connection.end(silent);
+        });
         error = await connection.ended;
+        isSilent = error === silent;
         if (Date.now() - since > STABLE_MS) this.backoff.reset();
       } catch (thrown) {
         error = asBusError(thrown);
@@ -165,6 +184,8 @@ export class Link {
         return;
       }
       this.setStatus({ state: "waiting", error });
+      // Clients notice silence at different times, so they need no jitter.
+      if (isSilent) continue;
       // After the first rejection, retry immediately with a new token.
       if (!isRejected || rejections > 1) await this.pause(this.backoff.after(error));
     }
@@ -179,18 +200,42 @@ export class Link {
     await sleep(ms, early.signal);
   }
 
-  private async dial(): Promise<[Connection, Welcome]> {
+  private async dial(): Promise<Dialled> {
     this.token = await this.nextToken();
-    this.over.signal.throwIfAborted();
-    const url = new URL(this.url);
+    this.dialled = [];
+    let revoked: BusError | undefined;
+    const attempt = async (url: string): Promise<Dialled> => {
+      this.over.signal.throwIfAborted();
+      // A Shield that still accepts a revoked token has missed the revocation.
+      if (revoked) throw revoked;
+      const connection = new Connection(this.socket(url));
+      this.dialled.push(connection);
+      void connection.ended.then((error) => {
+        if (error.closeCode === 4402) revoked = error;
+      });
+      return [connection, await connection.welcomed, url];
+    };
+    try {
+      const first = await staggered(this.urls.map((url) => () => attempt(url)));
+      for (const other of this.dialled) {
+        if (other !== first[0]) other.end(new BusError("CLOSED", "another Shield responded first"));
+      }
+      return first;
+    } catch (failures) {
+      throw summarize((failures as AggregateError).errors.map(asBusError));
+    }
+  }
+
+  private socket(address: string): WebSocket {
+    if (!this.options.WebSocket && !("WebSocket" in globalThis))
+      throw invalid(
+        "WebSocket",
+        "is missing in this runtime; pass that option, or start Node 20 with --experimental-websocket",
+      );
+    const url = new URL(address);
     const protocols = [SUBPROTOCOL];
     if (this.options.tokenIn === "query") url.searchParams.set("access_token", this.token);
     else protocols.push(`arqonbus.bearer.${this.token}`);
-    this.dialled = new Connection(this.socket(url, protocols));
-    return [this.dialled, await this.dialled.welcomed];
-  }
-
-  private socket(url: URL, protocols: string[]): WebSocket {
     try {
       return new (this.options.WebSocket ?? WebSocket)(url, protocols);
     } catch (cause) {
@@ -230,6 +275,13 @@ export class Link {
       }
     }
   }
+}
+
+/** One error for the failures of all addresses. A Shield's own response says the most. */
+function summarize(errors: BusError[]): BusError {
+  if (errors.length === 1) return errors[0];
+  const response = errors.find(isRejection) ?? errors.find(({ code }) => code !== "UNREACHABLE");
+  return response ?? new BusError("UNREACHABLE", errors.map(({ message }) => message).join("; "));
 }
 
 function isRejection({ closeCode, code }: BusError): boolean {

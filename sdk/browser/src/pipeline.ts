@@ -57,6 +57,12 @@ export interface Source {
   connected: () => Promise<Connection>;
 }
 
+/** A producer id that others may use too, so its epochs come from the broker. */
+export interface Identity {
+  readonly id: Uint8Array;
+  requestEpoch: () => Promise<number>;
+}
+
 /**
  * The in-flight batches of one partition: pipelined, ordered, and retried until their outcome is known.
  *
@@ -66,7 +72,7 @@ export interface Source {
  * of every batch in the current epoch is known.
  */
 export class Pipeline {
-  private readonly id = crypto.getRandomValues(new Uint8Array(16));
+  private readonly id: Uint8Array;
   private epoch = 0;
   private sequence = 0;
   private waiting: Entry[] = [];
@@ -77,7 +83,7 @@ export class Pipeline {
   private isHalted = false;
   /** The error to back off for after that. */
   private backoffError: BusError | undefined;
-  private renumbers = false;
+  private renumbers: boolean;
   /** The sequence number of a batch that failed with an unknown outcome. */
   private unknownSequence: number | undefined;
   /** Partitions were added to the topic. Nothing new is sent, and the unwritten events can be repartitioned. */
@@ -94,7 +100,11 @@ export class Pipeline {
     private readonly partitioner: Partitioner,
     /** Called when partitions were added, and again when all unwritten events can be repartitioned. */
     private readonly onSuperseded: () => void,
-  ) {}
+    private readonly identity?: Identity,
+  ) {
+    this.id = identity?.id ?? crypto.getRandomValues(new Uint8Array(16));
+    this.renumbers = identity !== undefined;
+  }
 
   /** Whether any events are not in a batch yet. */
   get hasWaiting(): boolean {
@@ -161,7 +171,10 @@ export class Pipeline {
       this.onSuperseded();
       return;
     }
-    this.beginEpoch();
+    if (this.beginEpoch() && this.identity) {
+      this.pauseUntil(this.identity.requestEpoch().then((epoch) => (this.epoch = epoch)));
+      return;
+    }
     while (this.hasWork) {
       const connection = this.source.live;
       if (!connection?.hasCapacity) {
@@ -214,10 +227,12 @@ export class Pipeline {
     }
   }
 
-  private beginEpoch(): void {
-    if (!this.renumbers || this.batches.some(({ sequence }) => sequence !== undefined)) return;
+  /** Returns whether a new epoch has begun. */
+  private beginEpoch(): boolean {
+    if (!this.renumbers || this.batches.some(({ sequence }) => sequence !== undefined)) return false;
     this.epoch += 1;
     [this.sequence, this.unknownSequence, this.renumbers] = [0, undefined, false];
+    return true;
   }
 
   private gather({ frameSizeMax, batchLimit }: Connection): Batch | undefined {
@@ -251,10 +266,11 @@ export class Pipeline {
       stamp,
     );
     const { topic, partition, partitionCount, partitioner } = this;
+    const value = { topic, partition, partitionCount, partitioner, producerId: new Uint8Array() };
     batch.isSent = true;
     this.sentCount += 1;
     connection
-      .request({ $case: "produce", value: { topic, partition, partitionCount, partitioner } }, bytes)
+      .request({ $case: "produce", value }, bytes)
       .then(({ body }) => {
         if (body.$case !== "produced") throw new BusError("BAD_DATA", `unexpected response ${body.$case} to produce`);
         connection.batchLimit = body.value.batchLimit;
@@ -278,7 +294,7 @@ export class Pipeline {
     this.pump();
   }
 
-  private written(batch: Batch, { baseOffset, timeMs, known }: Omit<Produced, "batchLimit">): void {
+  private written(batch: Batch, { baseOffset, timeMs, known }: Omit<Produced, "batchLimit" | "producerEpoch">): void {
     this.backoff.reset();
     batch.isWritten = true;
     this.settle();

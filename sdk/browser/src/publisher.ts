@@ -1,7 +1,7 @@
 import { clearType } from "./batch.js";
 import { Partitioner } from "./codes.js";
 import { BusError } from "./error.js";
-import { murmur2, xxh3 } from "./hash.js";
+import { partitionOf } from "./hash.js";
 import { Pipeline, type Entry } from "./pipeline.js";
 import type { Link } from "./link.js";
 import { sleep } from "./retry.js";
@@ -69,6 +69,11 @@ export class Publisher {
           // The broker refuses keys if the topic has a partitioner that this version does not know.
           this.partitioner = partitioner === Partitioner.MURMUR2 ? partitioner : Partitioner.XXH3;
           this.isEventsTopic = topicClass === "events";
+          // Not an error, because `subscribe` delivers such events.
+          if (topicClass === "streams" && known === 0) {
+            const problem = `publish() to ${this.topic} writes plain events, which stream readers in Python and Rust skip`;
+            console.warn(`arqonbus: ${problem}; use beginStream() to write chunks`);
+          }
           break;
         }
         await sleep(GROWTH_RETRY_MS);
@@ -98,8 +103,7 @@ export class Publisher {
   }
 
   private partitionOf(key: Uint8Array): number {
-    if (key.length > 0 && this.partitioner === Partitioner.MURMUR2) return murmur2(key) % this.partitionCount;
-    if (key.length > 0) return Number(xxh3(key) % BigInt(this.partitionCount));
+    if (key.length > 0) return partitionOf(key, this.partitionCount, this.partitioner);
     // Events published in the same tick go to the same partition.
     if (!this.pipeline(this.roundRobin % this.partitionCount).hasWaiting) this.roundRobin += 1;
     return this.roundRobin % this.partitionCount;

@@ -59,6 +59,8 @@ export class Subscription implements AsyncIterableIterator<BusEvent, undefined> 
     private readonly link: Link,
     private readonly describe: (topic: string, signal: AbortSignal) => Promise<TopicDescription>,
     private readonly options: SubscribeOptions,
+    /** For a stream reader, which reports deleted events as gaps. */
+    private readonly skipsDeleted = false,
   ) {
     const { signal } = options;
     this.topic = options.topic;
@@ -192,7 +194,8 @@ export class Subscription implements AsyncIterableIterator<BusEvent, undefined> 
         fetched = await this.fetch(partition, next, recoveries, waitMs);
       } catch (error) {
         const { logStart = 0 } = asBusError(error);
-        if (!isAtOldest || waitMs > 0 || logStart <= next) throw error;
+        const maySkip = this.skipsDeleted || (isAtOldest && waitMs === 0);
+        if (!maySkip || logStart <= next) throw error;
         // Retention has moved the log start since it was looked up.
         this.follow([[partition, { offset: logStart, recoveries }]], true);
         return;

@@ -41,7 +41,7 @@ class Partition {
       });
       return rejection("DUPLICATE", duplicates);
     }
-    if (counted < count) return rejection("PARTITIONS_ADDED");
+    if (counted > 0 && counted < count) return rejection("PARTITIONS_ADDED");
     if (this.layouts.at(-1)?.partitionCount !== count) this.layouts.push({ partitionCount: count, offset: this.end });
     const baseOffset = this.end;
     this.end += records;
@@ -55,7 +55,10 @@ class Partition {
     placed.setBigUint64(72, BigInt(baseOffset), true);
     placed.setUint32(124, crc32(stored.subarray(0, 124)), true);
     this.log.push({ bytes: stored, next: this.end });
-    return { $case: "produced", value: { baseOffset, timeMs: 1_000 + baseOffset, known: [], batchLimit: undefined } };
+    return {
+      $case: "produced",
+      value: { baseOffset, timeMs: 1_000 + baseOffset, known: [], batchLimit: undefined, producerEpoch: 0 },
+    };
   }
 }
 
@@ -95,6 +98,9 @@ export class Broker {
   cuts = 0;
   /** Only fetches see it, as if retention had run just after every lookup. */
   logStart = 0;
+  /** How long a connection to each host takes to open. */
+  readonly openMs = new Map<string, number>();
+  private epoch = 0;
 
   constructor(
     readonly random: () => number,
@@ -121,13 +127,13 @@ export class Broker {
 
   async answer(body: Body): Promise<[Body, Uint8Array?]> {
     switch (body.$case) {
-      case "ping":
-        return [{ $case: "pong", value: {} }];
       case "describeTopic": {
         const partitions = this.partitions.map((_, partition) => ({ partition, recoveries: 0 }));
         const topicId = new Uint8Array(16);
         const rest = { resultsTopic: "", topicId, identified: true, firstPartitionCount: 1, format: 5 };
-        const value = { topic: body.value.topic, class: "", partitions, partitioner: 0 as const, ...rest };
+        const { topic } = body.value;
+        const named = { topic, class: topic.replace(/.*\./, ""), artifactsTopic: "t.artifacts" };
+        const value = { ...named, partitions, partitioner: 0 as const, retentionBytes: 0, ...rest };
         return [{ $case: "topicDescription", value }];
       }
       case "listOffsets": {
@@ -142,6 +148,10 @@ export class Broker {
   }
 
   produce({ partition, partitionCount }: Produce, batch: Uint8Array): Body {
+    if (batch.length === 0) {
+      const value = { baseOffset: 0, timeMs: 0, known: [], batchLimit: undefined, producerEpoch: ++this.epoch };
+      return { $case: "produced", value };
+    }
     const chance = this.random();
     if (chance < this.faultRate / 3) return rejection("OVERLOADED");
     if (new TextDecoder().decode(batch).includes(BAD_SCHEMA)) return rejection("VALIDATION_ERROR");
@@ -182,6 +192,7 @@ export class Socket {
   onclose: ((event: { code: number; reason: string }) => void) | null = null;
   readonly url: string;
   private isOpen = true;
+  private held: Uint8Array[] | undefined;
   /** Writes are applied in arrival order. */
   private writeQueue = Promise.resolve();
 
@@ -192,15 +203,27 @@ export class Socket {
   ) {
     this.url = String(url);
     broker.sockets.add(this);
-    setTimeout(() => this.onopen?.(), 1);
+    setTimeout(() => this.onopen?.(), broker.openMs.get(url.host) ?? 1);
+  }
+
+  /** Reads no requests until the returned function is called. */
+  stall(): () => void {
+    const held: Uint8Array[] = (this.held = []);
+    return () => {
+      this.held = undefined;
+      for (const message of held) this.send(message);
+    };
   }
 
   send(message: Uint8Array): void {
+    if (this.held?.push(message)) return;
     const { frame, batches } = decodeFrame(message);
     const { requestId, body } = frame;
     if (!body || body.$case === "credit") return;
     if (body.$case === "hello") {
       this.greet(requestId, body.value.token || (this.protocols[1] ?? "").replace("arqonbus.bearer.", ""));
+    } else if (body.$case === "ping") {
+      this.respond(requestId, { $case: "pong", value: {} });
     } else if (body.$case === "produce") {
       const { value } = body;
       this.writeQueue = this.writeQueue.then(async () => {

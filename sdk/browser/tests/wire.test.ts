@@ -1,9 +1,10 @@
 import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { decodeBatches, encodeBatch, encodeRecord } from "../src/batch.js";
 import { decodeFrame, encodeFrame } from "../src/frame.js";
-import { murmur2, xxh3 } from "../src/hash.js";
+import { murmur2, xxh128, xxh3 } from "../src/hash.js";
 import { encodePayload } from "../src/payload.js";
 
 const fixture = (name: string): Uint8Array => new Uint8Array(readFileSync(`../../proto/fixtures/${name}.bin`));
@@ -23,6 +24,14 @@ for (const name of ["plain", "lz4", "zstd", "stamped"]) {
     assert.equal(event.cause?.offset, name === "stamped" ? 21 : undefined);
   });
 }
+
+test("XXH3-128 agrees with libxxhash for stream ids of every size class", () => {
+  const bytes = Uint8Array.from({ length: 4_096 }, (_, at) => (at * 131 + 7) % 251);
+  const sizes = [...Array.from({ length: 300 }, (_, index) => index + 1), 1_024, 1_025, 4_096];
+  const all = createHash("sha256");
+  for (const size of sizes) all.update(xxh128(bytes.subarray(0, size)));
+  assert.equal(all.digest("hex"), "e0f24e79138d35915b68a7f24cc9405a44cf2c22cc942d1e07767cd4b5953fd1");
+});
 
 test("a flipped bit is noticed", () => {
   const batch = fixture("batch-v1-plain");
