@@ -94,6 +94,11 @@ impl Incoming {
         partial.size = partial.size.saturating_sub(CONTROL_HEADER_SIZE + payload_size);
     }
 
+    /// The bytes of it that have arrived.
+    pub(crate) fn size(&self) -> usize {
+        self.lock().size
+    }
+
     pub(crate) fn is_out_of_memory(&self) -> bool {
         self.lock().is_out_of_memory
     }

@@ -2,6 +2,7 @@
 
 use std::{
     convert::Infallible,
+    future::poll_fn,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -35,6 +36,8 @@ type Socket = WebSocketStream<MeteredStream>;
 const QUEUE_CAPACITY: usize = 256;
 /// The writer flushes after at most this many bytes.
 const FLUSH_SIZE: usize = 256 << 10;
+/// How often a client gets a heartbeat while its pings cannot be read: under backpressure, or behind a large message.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// On shutdown, sessions close one per millisecond, and all within this time.
 const STOPPING_MS_MAX: u64 = 3_000;
 /// Caps the session lifetime, since a token that never expires would overflow the clock.
@@ -48,6 +51,8 @@ pub(crate) enum Out {
         permits: [Option<OwnedSemaphorePermit>; 3],
     },
     Ping,
+    /// An unsolicited WebSocket pong, which needs no response (RFC 6455, section 5.5.3).
+    Heartbeat,
     Close(Close),
 }
 
@@ -130,6 +135,15 @@ async fn token_invalid(shared: &Shared, mut latest: watch::Receiver<Session>) ->
     }
 }
 
+/// Ends only when the writer has.
+async fn send_heartbeats(out: &mpsc::Sender<Out>) {
+    while !out.is_closed() {
+        sleep(HEARTBEAT_INTERVAL).await;
+        // A full queue makes a heartbeat unnecessary.
+        let _ = out.try_send(Out::Heartbeat);
+    }
+}
+
 struct Reader {
     shared: Arc<Shared>,
     address: std::net::IpAddr,
@@ -182,7 +196,12 @@ impl Reader {
                 self.send(frame.request_id, renewed.map_or_else(Body::Error, Body::Welcome)).await?;
                 continue;
             }
-            if !requests.handle(frame.request_id, body, payload, memory).await {
+            let is_connected = tokio::select! {
+                biased;
+                is_connected = requests.handle(frame.request_id, body, payload, memory) => is_connected,
+                () = send_heartbeats(&self.out) => false,
+            };
+            if !is_connected {
                 return Err(End::Disconnected);
             }
         }
@@ -224,11 +243,29 @@ impl Reader {
         self.out.send(Out::small(message)).await.map_err(|_| End::Disconnected)
     }
 
+    /// Reads the next message, and sends heartbeats while parts of it keep arriving.
+    async fn next_message(&mut self) -> Option<Result<Message, tungstenite::Error>> {
+        let mut last_heartbeat: Option<Instant> = None;
+        poll_fn(|context| {
+            let size = self.incoming.size();
+            let polled = self.messages.poll_next_unpin(context);
+            if polled.is_pending()
+                && self.incoming.size() > size
+                && last_heartbeat.get_or_insert_with(Instant::now).elapsed() >= HEARTBEAT_INTERVAL
+            {
+                last_heartbeat = Some(Instant::now());
+                let _ = self.out.try_send(Out::Heartbeat);
+            }
+            polled
+        })
+        .await
+    }
+
     /// Reads the next frame, with its memory permit. Pings the client if it is idle.
     async fn frame(&mut self) -> Result<(wire::Frame, Bytes, Option<OwnedSemaphorePermit>), End> {
         let mut is_pinged = false;
         loop {
-            let message = match timeout(self.shared.config.limits.ping(), self.messages.next()).await {
+            let message = match timeout(self.shared.config.limits.ping(), self.next_message()).await {
                 Ok(message) => message,
                 Err(_) if is_pinged => return Err(End::Close(Close::Silent)),
                 Err(_) => {
@@ -287,6 +324,7 @@ async fn write(shared: Arc<Shared>, mut sink: SplitSink<Socket, Message>, mut qu
                         Message::Binary(message)
                     }
                     Out::Ping => Message::Ping(Bytes::new()),
+                    Out::Heartbeat => Message::Pong(Bytes::new()),
                     Out::Close(close) => {
                         closes = true;
                         Message::Close(Some(close.frame()))

@@ -2,6 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
+#[path = "gateway/failover.rs"]
+mod failover;
+
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use arqon_proto::{

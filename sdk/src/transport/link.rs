@@ -62,6 +62,8 @@ pub(crate) struct Link {
     has_refused: AtomicBool,
     opened: Instant,
     last_received_ms: AtomicU64,
+    /// On a link to a Shield: when bytes last arrived.
+    last_read: Option<Arc<Mutex<Instant>>>,
 }
 
 /// One frame to be written.
@@ -180,6 +182,10 @@ impl Link {
             has_refused: AtomicBool::new(false),
             opened: Instant::now(),
             last_received_ms: AtomicU64::new(0),
+            last_read: match &reader {
+                FrameReader::WebSocket(reader) => Some(reader.last_read()),
+                FrameReader::Tcp(..) => None,
+            },
         });
         let tasks = [
             tokio::spawn(read(link.clone(), reader)).abort_handle(),
@@ -322,13 +328,19 @@ impl Link {
         }
     }
 
-    /// Asks the node about itself, even if the link is full. `None` if the link ends first.
+    /// Asks the node about itself, or pings the Shield, even if the link is full. `None` if the link ends first.
     pub(crate) async fn check(&self) -> Option<wire::NodeChecked> {
         let (sender, receiver) = oneshot::channel();
-        let request = Body::CheckNode(wire::CheckNode { node: 0 });
+        let request = match self.address {
+            Address::Tcp(_) => Body::CheckNode(wire::CheckNode { node: 0 }),
+            Address::WebSocket(_) => Body::Ping(wire::Ping {}),
+        };
         self.queue(self.own.register(Reply::Waiter(sender), request, &[]).ok()?.1);
-        let Ok(Ok((Body::NodeChecked(checked), _))) = receiver.await else { return None };
-        Some(checked)
+        match receiver.await {
+            Ok(Ok((Body::NodeChecked(checked), _))) => Some(checked),
+            Ok(Ok((Body::Pong(_), _))) => Some(wire::NodeChecked::default()),
+            _ => None,
+        }
     }
 
     /// Returns once the link is lost. Only one task may wait for that.
@@ -359,8 +371,11 @@ impl Link {
         Error::Lost { server: self.address.to_string(), reason: reason.to_owned() }
     }
 
-    /// The time since the last frame arrived.
+    /// The time since the last frame arrived from a node, or the last byte from a Shield.
     pub(crate) fn silence(&self) -> Duration {
+        if let Some(last_read) = &self.last_read {
+            return last_read.lock().unwrap_or_else(PoisonError::into_inner).elapsed();
+        }
         let last = Duration::from_millis(self.last_received_ms.load(Ordering::Relaxed));
         self.opened.elapsed().saturating_sub(last)
     }
@@ -425,16 +440,23 @@ async fn read(link: Arc<Link>, mut reader: FrameReader) {
 
 async fn write(link: Arc<Link>, keepalive: Duration) {
     let mut last_ping = Duration::ZERO;
+    let is_shield = link.address.is_websocket();
+    // Counted, because time also passes while this process is suspended.
+    let mut unanswered_ping_count = 0_u32;
     let reason = loop {
         if let Ok(reason) = timeout(keepalive / 2, poll_fn(|context| link.poll_writing(context))).await {
             break reason;
         }
         let stalled = link.lock_outbox().stalled;
-        if stalled.is_some_and(|since| since.elapsed() >= keepalive * 3) {
+        // A Shield stops reading as backpressure, and sends heartbeats meanwhile.
+        if !is_shield && stalled.is_some_and(|since| since.elapsed() >= keepalive * 3) {
             break "the server stopped reading".to_owned();
         }
         let silence = link.silence();
-        if silence >= keepalive * 3 {
+        if silence < link.opened.elapsed() - last_ping {
+            unanswered_ping_count = 0;
+        }
+        if silence >= keepalive * 3 && (!is_shield || unanswered_ping_count >= 2) {
             break match link.own.is_empty() {
                 true => format!("silent for {} s", silence.as_secs()),
                 false => "the server stopped responding".to_owned(),
@@ -442,6 +464,7 @@ async fn write(link: Arc<Link>, keepalive: Duration) {
         }
         if silence >= keepalive && link.opened.elapsed() - last_ping >= keepalive {
             last_ping = link.opened.elapsed();
+            unanswered_ping_count += 1;
             match Outgoing::new(0, 0, Body::Ping(wire::Ping {}), &[]) {
                 Ok(ping) => link.queue(ping),
                 Err(error) => break error.to_string(),

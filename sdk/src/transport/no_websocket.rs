@@ -2,10 +2,12 @@
 
 use std::{
     convert::Infallible,
+    sync::{Arc, Mutex},
     task::{Context, Poll},
 };
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use super::tls::TlsConnector;
 use crate::error::Error;
@@ -15,6 +17,10 @@ pub(crate) struct Reader(Infallible);
 pub(crate) struct Writer(Infallible);
 
 impl Reader {
+    pub(crate) fn last_read(&self) -> Arc<Mutex<Instant>> {
+        match self.0 {}
+    }
+
     pub(crate) async fn next(&mut self) -> Result<Bytes, String> {
         match self.0 {}
     }

@@ -2,6 +2,9 @@
 
 use std::{
     collections::VecDeque,
+    io,
+    pin::Pin,
+    sync::{Arc, Mutex, PoisonError},
     task::{Context, Poll, ready},
 };
 
@@ -10,6 +13,10 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{
     SinkExt, StreamExt,
     stream::{SplitSink, SplitStream},
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    time::Instant,
 };
 use tokio_tungstenite::{
     WebSocketStream, client_async_with_config,
@@ -27,15 +34,52 @@ const CODE_HEADER: &str = "arqonbus-code";
 const PORT_ADVICE: &str =
     "check the address: a Shield is at ws://HOST:7710/v1/ws by default, and a node needs HOST:PORT";
 
-type Socket = WebSocketStream<Box<dyn Stream>>;
+type Socket = WebSocketStream<TimedStream>;
+
+/// Records when bytes last arrived. A heartbeat, or part of a large frame, shows that the Shield is running.
+struct TimedStream {
+    stream: Box<dyn Stream>,
+    last_read: Arc<Mutex<Instant>>,
+}
+
+impl AsyncRead for TimedStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
+        *self.last_read.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for TimedStream {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
 
 /// The receiving half.
-pub(crate) struct Reader(SplitStream<Socket>);
+pub(crate) struct Reader(SplitStream<Socket>, Arc<Mutex<Instant>>);
 
 /// The sending half, with its unwritten messages.
 pub(crate) struct Writer(SplitSink<Socket, Message>, VecDeque<Message>);
 
 impl Reader {
+    /// When bytes last arrived.
+    pub(crate) fn last_read(&self) -> Arc<Mutex<Instant>> {
+        self.1.clone()
+    }
+
     /// The next frame, or the reason why the connection ended.
     pub(crate) async fn next(&mut self) -> Result<Bytes, String> {
         loop {
@@ -112,10 +156,12 @@ pub(crate) async fn open(url: &str, token: &str, tls: Option<&TlsConnector>) -> 
     let is_secure = tls.is_some();
     let host = request.uri().authority().map(ToString::to_string).unwrap_or_default();
     let stream = open_stream(&host, tls).await.map_err(unreachable)?;
+    let last_read = Arc::new(Mutex::new(Instant::now()));
+    let stream = TimedStream { stream, last_read: last_read.clone() };
     match client_async_with_config(request, stream, Some(config)).await {
         Ok((socket, _)) => {
             let (sink, stream) = socket.split();
-            Ok((Reader(stream), Writer(sink, VecDeque::new())))
+            Ok((Reader(stream, last_read), Writer(sink, VecDeque::new())))
         }
         Err(tungstenite::Error::Http(response)) => {
             let status = response.status();

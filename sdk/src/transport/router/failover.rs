@@ -1,4 +1,4 @@
-//! Leaves a node that has failed without closing its connections: it is frozen, has lost power or is cut off.
+//! Leaves a node or Shield that has failed without closing its connections: it is frozen, has lost power or is cut off.
 //!
 //! A slow node looks the same to its clients, so a delay only prompts a question to another node.
 //!
@@ -9,6 +9,9 @@
 //! | is silent | does not hear from it | closes the connection |
 //! | is isolated | does not hear from it | closes the connection, and again when leaders have moved or after a growing pause |
 //! | is slow to connect, or isolated | names another leader | goes there |
+//!
+//! Shields know nothing about each other, so a silent one is probed with a new connection, which backpressure does not
+//! delay. The client leaves if that gets no response while another Shield responds twice.
 //!
 //! Pending requests then fail as after a reset, so the usual retries and deduplication apply.
 
@@ -27,13 +30,17 @@ use crate::{
     error::Error,
     limits,
     options::Address,
-    transport::{connection::Connection, link::Link, staggered::Staggered},
+    transport::{connection::Connection, link::Link, staggered::Staggered, websocket},
 };
 
 /// How often a node is checked while requests wait for it or fail. An election takes longer than this.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often other nodes are asked about a suspect one.
 const INQUIRY_INTERVAL: Duration = Duration::from_millis(100);
+/// A Shield that has been silent for this long is probed. Under backpressure it sends two heartbeats in this time.
+const SHIELD_SILENCE_TIME: Duration = Duration::from_secs(1);
+/// The pause before each of the two probes of other Shields.
+const PROBE_PAUSE: Duration = Duration::from_millis(750);
 /// How long other servers are preferred to a suspect one.
 const SUSPECT_TIME: Duration = Duration::from_secs(10);
 /// The first pause before the connection to an isolated node is closed again. It doubles each time.
@@ -106,11 +113,12 @@ impl Router {
         (self.is_suspect(address), !is_open)
     }
 
-    /// Starts to watch the node behind a new connection. A shared connection is watched once, by its owner.
+    /// Starts to watch the server behind a new connection. A shared connection is watched once, by its owner.
     pub(super) fn watch(&self, connection: &Connection) {
         let (welcome, address) = (connection.welcome(), connection.address());
         self.set_suspect(address, welcome.isolated);
-        let Some(link) = connection.own_link().filter(|_| !welcome.peer_addresses.is_empty()) else { return };
+        let has_peers = if self.is_websocket() { self.seeds.len() > 1 } else { !welcome.peer_addresses.is_empty() };
+        let Some(link) = connection.own_link().filter(|_| has_peers) else { return };
         let peers = welcome.peer_addresses.iter().take(limits::ADDRESS_COUNT_MAX).cloned().map(Address::Tcp);
         self.shared_nodes().discovered = peers.chain([address.clone()]).collect();
         link.is_isolated.store(welcome.isolated, Ordering::Relaxed);
@@ -191,6 +199,30 @@ impl Router {
             _ => None,
         }
     }
+
+    /// Opens a WebSocket and closes it. Without a `Hello`, it involves no node and no connections quota.
+    async fn probe(&self, shield: &Address) -> Result<(), Error> {
+        let token = self.keyring.token().await?;
+        let tls = self.keyring.tls();
+        let (_reader, mut writer) = websocket::open(shield.as_str(), &token, tls.as_ref()).await?;
+        writer.close().await.ok();
+        Ok(())
+    }
+
+    /// Whether a Shield other than `silent` accepts a probe.
+    async fn probe_others(&self, silent: &Address) -> bool {
+        let mut others = self.servers();
+        others.retain(|shield| shield != silent);
+        let probes =
+            others.iter().map(|shield| timeout(self.options.connect_timeout, self.probe(shield)).boxed()).collect();
+        let mut probes = Staggered::new(probes);
+        while let Some(outcome) = probes.next().await {
+            if matches!(outcome, Ok(Ok(()))) {
+                return true;
+            }
+        }
+        false
+    }
 }
 
 /// The task that watches one link until it ends.
@@ -229,7 +261,10 @@ impl Watch {
                 checked = link.check() => checked?.isolated,
                 () = self.confirmed_silence() => {
                     self.router.upgrade()?.set_suspect(&link.address, true);
-                    return Some("it does not respond, neither to this client nor to other nodes");
+                    return Some(match link.address {
+                        Address::Tcp(_) => "it does not respond, neither to this client nor to other nodes",
+                        Address::WebSocket(_) => "it does not respond, and another Shield does",
+                    });
                 }
             };
             link.is_isolated.store(is_isolated, Ordering::Relaxed);
@@ -246,13 +281,43 @@ impl Watch {
         }
     }
 
-    /// Waits until neither this client nor another node hears from the node.
+    /// Waits until neither this client nor another node hears from the node, or until the Shield is found frozen.
     async fn confirmed_silence(&self) {
+        if self.link.address.is_websocket() {
+            loop {
+                sleep(SHIELD_SILENCE_TIME).await;
+                if self.link.silence() >= SHIELD_SILENCE_TIME && self.is_frozen_shield().boxed().await {
+                    return;
+                }
+            }
+        }
         let is_silent = || self.link.silence() >= limits::SLOW_SERVER_TIME;
         sleep(limits::SLOW_SERVER_TIME).await;
         // The node may respond during the inquiry.
         while !(is_silent() && Box::pin(self.inquire()).await.is_some() && is_silent()) {
             sleep(INQUIRY_INTERVAL).await;
+        }
+    }
+
+    /// Whether the Shield ignores a probe and stays silent. The deadline is set by other Shields' responses, so it
+    /// stretches when the network is slow or this process is starved.
+    async fn is_frozen_shield(&self) -> bool {
+        let Some(router) = self.router.upgrade() else { return false };
+        let started = Instant::now();
+        let others_respond = async {
+            for _ in 0..2 {
+                sleep(PROBE_PAUSE).await;
+                if !router.probe_others(&self.link.address).await {
+                    return false;
+                }
+            }
+            true
+        };
+        tokio::select! {
+            biased;
+            // A rejection is a response too.
+            _ = router.probe(&self.link.address) => false,
+            do_respond = others_respond => do_respond && self.link.silence() >= started.elapsed(),
         }
     }
 
