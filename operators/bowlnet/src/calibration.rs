@@ -13,6 +13,7 @@ use arqon_daemon::{Config, Failure, SelfTest};
 
 use crate::{
     KIND, RATE_HZ,
+    background::{Background, LEAD_LENGTH, with_lead},
     features::{Welch, decay_seconds, peak, sum_of_squares},
     limits,
     settings::{BowlConfig, Settings},
@@ -131,10 +132,15 @@ fn sweep(settings: &Settings, device: &Device, ring_seconds: f64) -> Result<Vec<
     limits::check("--ring-seconds", ring_seconds, limits::RING_SECONDS)?;
     let device = device.with_inputs(settings.physical_bowls().filter_map(|bowl| bowl.input_channel))?;
     let sweep = Sweep::new(settings.volume);
-    let length = sweep.sound.duration() + Duration::from_secs_f64(ring_seconds);
-    let recordings = device.exchange(Some(&sweep.sound), length, || false)?;
+    let played = with_lead(sweep.sound.samples.iter().copied());
+    let length = played.duration() + Duration::from_secs_f64(ring_seconds);
+    let recordings = device.exchange(Some(&played), length, || false)?;
     let response = |recording: &Recording| {
-        let Measured { response, delay_ms } = sweep.deconvolve(&recording.clean()?.resample(RATE_HZ).samples)?;
+        let samples = recording.clean()?.resample(RATE_HZ).samples;
+        let Measured { response, delay_ms } = sweep.deconvolve(&samples[LEAD_LENGTH..])?;
+        if Background::of(&samples).is_ringing {
+            return Err("the bowl was ringing before the sweep; wait until it is at rest, and try again".to_owned());
+        }
         if recordings.iter().filter(|other| other.sound == recording.sound).count() > 1 {
             return Err("another bowl's channel has the same samples; turn off the sound server's remixing".to_owned());
         }

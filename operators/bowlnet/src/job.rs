@@ -7,7 +7,7 @@ use arqon_operators::JobError;
 use arqon_sdk::Event;
 use serde::{Deserialize, de::IgnoredAny};
 
-use crate::{KIND, Network, limits, stream::StreamRange};
+use crate::{KIND, Network, flag::Flag, limits, stream::StreamRange};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -20,6 +20,10 @@ struct Fields {
     stream: Option<StreamRange>,
     capture: Option<Capture>,
     bowls: Option<Vec<String>>,
+    #[serde(default)]
+    input_simulated: bool,
+    #[serde(default)]
+    input_flags: Vec<Flag>,
 }
 
 #[derive(Deserialize)]
@@ -39,11 +43,14 @@ pub(crate) struct Job {
     pub(crate) source: Source,
     /// Indexes into the network.
     pub(crate) bowls: Vec<usize>,
+    /// Whether the audio comes from a simulation. The result inherits this and the flags.
+    pub(crate) input_simulated: bool,
+    pub(crate) input_flags: Vec<Flag>,
 }
 
 impl Job {
     pub(crate) fn parse(event: &Event, network: &Network) -> Result<Self, JobError> {
-        let Fields { audio, stream, capture, bowls, .. } = parse_job(KIND, event)?;
+        let Fields { audio, stream, capture, bowls, input_simulated, input_flags, .. } = parse_job(KIND, event)?;
         let bowls =
             network.select(bowls.as_deref()).map_err(|problem| JobError::failed(format!("bowls: {problem}")))?;
         let source = match (audio, stream, capture) {
@@ -64,6 +71,6 @@ impl Job {
             },
             _ => return Err(JobError::failed("payload: set only one of audio, stream and capture")),
         };
-        Ok(Self { source, bowls })
+        Ok(Self { source, bowls, input_simulated, input_flags })
     }
 }

@@ -5,17 +5,19 @@
 //!                          ├─ stream.rs ─┤       ▲
 //!                          └─ capture ───┘    bowl.rs ◄─ settings.rs
 //!
-//!   real bowls:  operator.rs ─► sound card ─► physical.rs ─► features.rs
+//!   real bowls:  operator.rs ─► sound card ─► physical.rs ─► background.rs, features.rs
 //!                calibration.rs ─► sound card ─► sweep.rs ─► impulse response
 //! ```
 //!
 //! Replays must give the same bits on every processor. So the signal processing uses scalar FFTs in `f32` and the `libm`
 //! crate, and never methods such as `f64::sin`, which call the C library.
 
+mod background;
 mod bowl;
 mod calibration;
 mod convolution;
 mod features;
+mod flag;
 mod job;
 mod limits;
 mod network;

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_audio::{Device, DeviceConfig, Flag, Recording, Sound, fire_and_exchange};
+use arqon_audio::{Device, DeviceConfig, Recording, Sound, fire_and_exchange};
 use arqon_daemon::{Artifacts, Config, Daemon, Failure, Kind, json_result};
 use arqon_operators::{AttemptError, JobError, Rig, RigJob};
 use arqon_sdk::{Client, NewEvent, SilenceHook};
@@ -16,9 +16,10 @@ use tokio::sync::watch;
 
 use crate::{
     Features, Network, RATE_HZ,
+    flag::Flag,
     job::{Job, Source},
     limits,
-    physical::{PhysicalBowl, stimulus},
+    physical::{PhysicalBowl, Selection, stimulus},
     settings::Settings,
 };
 
@@ -91,18 +92,24 @@ async fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -
 
 impl Rig for BowlNet {
     async fn run(&self, job: RigJob<'_>) -> Result<NewEvent, AttemptError> {
-        let Job { source, bowls } = Job::parse(job.event(), &self.network)?;
-        let (mut result, mut artifact) = (JobResult::default(), None);
+        let Job { source, bowls, input_simulated, input_flags } = Job::parse(job.event(), &self.network)?;
+        let mut result = JobResult { simulated: input_simulated, ..JobResult::default() };
+        result.flags.extend(input_flags);
+        let mut artifact = None;
         let sound = match source {
             Source::Artifact(name) => self.read_wav(&name).await?,
-            Source::Stream(range) => range.read(&self.client, job.attempt()).await?,
+            Source::Stream(range) => {
+                let (sound, is_simulated) = range.read(&self.client, job.attempt()).await?;
+                result.simulated |= is_simulated;
+                sound
+            }
             Source::Capture(duration) => {
                 let Recording { sound, flags } = self.capture(job, duration).await?;
-                result.flags.extend(flags);
+                result.flags.extend(flags.into_iter().map(Flag::from));
                 let (file, sound) = compute(|| (sound.to_wav(), sound)).await?;
                 let stored = self.artifacts.store(&file).await;
                 let stored = stored.inspect_err(|error| tracing::warn!(%error, "cannot store the capture"));
-                result.simulated = !job.has_effects() || !self.device.as_ref().is_some_and(Device::is_hardware);
+                result.simulated |= !job.has_effects() || !self.device.as_ref().is_some_and(Device::is_hardware);
                 result.capture = stored.as_ref().ok().map(ToString::to_string);
                 result.capture_error = stored.as_ref().err().map(ToString::to_string);
                 artifact = stored.ok();
@@ -166,10 +173,9 @@ impl BowlNet {
         audio: Arc<Vec<f32>>,
         bowls: &[usize],
     ) -> Result<BTreeMap<usize, BowlResult>, AttemptError> {
-        let bowls: Vec<_> =
-            bowls.iter().filter_map(|index| Some((*index, self.physical.get(index)?.clone()))).collect();
-        let (volume, ring_time) = (self.volume, bowls.iter().map(|(_, bowl)| bowl.ring_time()).max());
-        let Some((device, ring_time)) = self.device.as_ref().zip(ring_time) else { return Ok(BTreeMap::new()) };
+        let Selection { bowls, ring_time } = Selection::new(&self.physical, bowls);
+        let Some(device) = self.device.as_ref().filter(|_| !bowls.is_empty()) else { return Ok(BTreeMap::new()) };
+        let volume = self.volume;
         let played = compute(move || stimulus(&audio, volume)).await?.map_err(JobError::failed)?;
         let Some(played) = played.filter(|_| job.has_effects()) else { return Ok(BTreeMap::new()) };
         let device = device.with_inputs(bowls.iter().map(|(_, bowl)| bowl.channel)).map_err(JobError::failed)?;

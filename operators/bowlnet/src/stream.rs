@@ -12,6 +12,7 @@ use crate::limits;
 /// Chunks are mono, 32-bit little-endian floats.
 const CHUNK_SCHEMA: &str = "arqonbus.nvm.chunk.v1";
 const RATE_HEADER: &str = "sample-rate";
+const SIMULATED_HEADER: &str = "simulated";
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// A half-open range of chunk numbers. Without `to`, it lasts until the stream ends.
@@ -26,10 +27,12 @@ pub(crate) struct StreamRange {
 }
 
 impl StreamRange {
+    /// Returns the audio, and whether the stream is marked as simulated.
+    ///
     /// # Errors
     /// The job fails unless every chunk of the range is there and valid. It is retried if the stream has yet to reach the
     /// end of the range, and waits during an outage.
-    pub(crate) async fn read(&self, client: &Client, attempt: u32) -> Result<Sound, AttemptError> {
+    pub(crate) async fn read(&self, client: &Client, attempt: u32) -> Result<(Sound, bool), AttemptError> {
         let Self { topic, id, from, to } = self;
         if let Some(to) = to.filter(|to| to <= from) {
             return Err(JobError::failed(format!("stream.to: is {to}, it must be above from ({from})")).into());
@@ -37,10 +40,14 @@ impl StreamRange {
         let options = StreamReaderOptions { stream: Some(id.clone()), stop_at_end: true, ..Default::default() };
         let mut reader = client.stream_reader(topic, options).await.map_err(classify)?;
         let mut sound = None;
+        let mut is_simulated = false;
         while let Some(item) = reader.next().await.map_err(classify)? {
+            if let StreamItem::Start { headers, .. } = &item {
+                is_simulated = headers.get(SIMULATED_HEADER).is_some_and(|value| value == "true");
+            }
             let is_complete = self.collect(item, &mut sound).map_err(failed)?;
             if let Some(sound) = sound.take_if(|_| is_complete) {
-                return Ok(sound);
+                return Ok((sound, is_simulated));
             }
         }
         if sound.is_none() {

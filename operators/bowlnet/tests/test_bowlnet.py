@@ -52,6 +52,22 @@ def test_a_tone_excites_its_bowl(bowlnet, bus, prefix):
     assert silence["bowls"] == [{"name": "a2", "energy": 0, "centroid_hz": None, "decay_seconds": None}]
 
 
+def test_features_inherit_the_marks_of_their_input(bowlnet, bus, prefix):
+    queue = bowlnet()
+    job = {"audio": queue.put(wav(tone(880))), "bowls": ["a5"], "job_id": 1}
+    plain = queue.run(job | {"input_simulated": False, "input_flags": []})
+    assert (plain["simulated"], plain.get("flags")) == (False, None)
+    marked = queue.run(job | {"input_simulated": True, "input_flags": ["weak", "gap"]})
+    assert marked == plain | {"simulated": True, "flags": ["gap", "weak"]}
+
+    topic = bus.create_topic(f"{prefix}.streams").name
+    for mark in ["true", "false"]:
+        headers = {"sample-rate": str(RATE), "simulated": mark}
+        with bus.begin_stream(topic, mark, schema=CHUNK_SCHEMA, headers=headers) as writer:
+            writer.write(tone(880).astype("<f4").tobytes())
+        assert queue.run({"stream": {"topic": topic, "id": mark}, "bowls": ["a5"]})["simulated"] == (mark == "true")
+
+
 def test_bad_jobs_fail_and_name_the_field(bowlnet, prefix):
     queue = bowlnet()
     name = queue.put(wav(tone(440)))
@@ -63,6 +79,7 @@ def test_bad_jobs_fail_and_name_the_field(bowlnet, prefix):
         ({"audio": name, "bowls": []}, "bowls: the number of names is 0, it must be from 1 to 32"),
         ({"audio": name, "bowls": ["a2", "a2"]}, 'bowls: "a2" is listed twice'),
         ({"audio": name, "bowls": ["gong"]}, 'bowls: "gong" is unknown; the bowls are a2, e3,'),
+        ({"audio": name, "input_flags": ["faint"]}, "input_flags[0]: unknown variant"),
         ({"audio": "sound.wav"}, "audio: "),
         ({"audio": queue.put(b"fLaC" + bytes(40))}, "audio: FLAC is not supported"),
         ({"audio": queue.put(wav(np.zeros(484_000), 4000))}, "audio: the sound lasts 121 s, the limit is 120 s"),
