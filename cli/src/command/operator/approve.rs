@@ -7,7 +7,7 @@ use arqon_admin::lifecycle::{VersionName, list_versions};
 use arqon_proto::lifecycle::MILLION;
 use arqon_proto::wire::{self, Stage};
 
-use super::records::{document, latency_text, slo_text};
+use super::records::{document, evidence_lines, latency_text, slo_text};
 use crate::connect::ConnectControl;
 use crate::time::{millis, parse_duration};
 use crate::{Failure, change, output};
@@ -150,10 +150,11 @@ pub async fn approve(args: ApproveArgs) -> Result<(), Failure> {
     let is_demoted = stage == Stage::Staging && before.is_some_and(|known| known.stage() == Stage::Production);
     let demoted = if is_demoted { " and no longer for production" } else { "" };
     match is_changed {
-        _ if args.json => change::json(document, Some(is_changed)),
-        true => output::line(format_args!("approved {name} for {}{demoted}{slo}", stage.name())),
-        false => change::unchanged(format_args!("{name} is already approved for {}{slo}", stage.name())),
+        _ if args.json => return change::json(document, Some(is_changed)),
+        true => output::line(format_args!("approved {name} for {}{demoted}{slo}", stage.name()))?,
+        false => change::unchanged(format_args!("{name} is already approved for {}{slo}", stage.name()))?,
     }
+    evidence_lines(&record).iter().try_for_each(|line| output::line(format_args!("{line}")))
 }
 
 /// Returns a version to the prototype stage.

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use arqon_proto::{lifecycle::percent, wire};
+use arqon_admin::lifecycle::Evidence;
+use arqon_proto::{lifecycle::percent, limits::LOAD_TEST_JOB_COUNT_MAX, wire};
 use serde_json::{Value, json};
 
 use crate::output::counted;
@@ -43,6 +44,55 @@ pub(super) fn load_test_text(test: &wire::LoadTest) -> String {
     )
 }
 
+/// What the load test shows about the SLO, one line per objective. Empty unless the record has both.
+pub(super) fn evidence_lines(record: &wire::OperatorVersion) -> Vec<String> {
+    let Some((slo, test)) = record.slo.as_ref().zip(record.load_test.as_ref()) else { return Vec::new() };
+    let line = |evidence: Evidence, objective: &str| {
+        let shown = format!(
+            "the load test of {} shows with {} confidence that at least {} {objective}",
+            counted(test.job_count, "job"),
+            percent(Evidence::CONFIDENCE_PPM),
+            percent(evidence.lower_bound_ppm),
+        );
+        if evidence.is_sufficient() {
+            return format!("{shown}, which confirms the SLO's {}", percent(evidence.objective_ppm));
+        }
+        let count = evidence.needed_job_count();
+        let remedy = if count > LOAD_TEST_JOB_COUNT_MAX {
+            format!(", and a load test runs at most {LOAD_TEST_JOB_COUNT_MAX}")
+        } else if count > test.job_count {
+            format!(" (`arqon operator load-test {} --count {count}`)", record.name())
+        } else {
+            ", and more if some do not".to_owned()
+        };
+        format!(
+            "{shown}; confirming {} takes {} if all do{remedy}",
+            percent(evidence.objective_ppm),
+            counted(count, "job")
+        )
+    };
+    let in_time = format!("finish within {}", format_duration(Duration::from_millis(slo.latency_ms)));
+    let mut lines = vec![line(Evidence::of_success(slo, test), "succeed")];
+    lines.extend(Evidence::of_latency(slo, test).map(|evidence| line(evidence, &in_time)));
+    lines
+}
+
+fn evidence_document(record: &wire::OperatorVersion) -> Option<Value> {
+    let (slo, test) = record.slo.as_ref().zip(record.load_test.as_ref())?;
+    let objective = |evidence: Evidence| {
+        json!({
+            "ratio_lower_bound": f64::from(evidence.lower_bound_ppm) / 1e6,
+            "sufficient": evidence.is_sufficient(),
+            "jobs_needed": evidence.needed_job_count(),
+        })
+    };
+    Some(json!({
+        "confidence": f64::from(Evidence::CONFIDENCE_PPM) / 1e6,
+        "success": objective(Evidence::of_success(slo, test)),
+        "latency": Evidence::of_latency(slo, test).map(objective),
+    }))
+}
+
 pub(super) fn document(record: &wire::OperatorVersion) -> Value {
     let slo = |slo: wire::Slo| {
         let has_latency = slo.latency_ms > 0;
@@ -70,5 +120,39 @@ pub(super) fn document(record: &wire::OperatorVersion) -> Value {
         "changed_ms": is_changed.then_some(record.changed_ms),
         "slo": record.slo.map(slo),
         "load_test": record.load_test.as_ref().map(load_test),
+        "slo_evidence": evidence_document(record),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record(job_count: u64) -> wire::OperatorVersion {
+        wire::OperatorVersion {
+            operator_type: "words".to_owned(),
+            version: "2".to_owned(),
+            slo: Some(wire::Slo { success_ppm: 999_000, latency_ms: 2_000, latency_ppm: 990_000 }),
+            load_test: Some(wire::LoadTest { job_count, ..Default::default() }),
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn an_approval_says_what_its_number_of_jobs_can_show() {
+        assert_eq!(
+            evidence_lines(&record(4))[0],
+            "the load test of 4 jobs shows with 95% confidence that at least 47.287% succeed; confirming 99.9% takes \
+             2995 jobs if all do (`arqon operator load-test words@2 --count 2995`)"
+        );
+        assert_eq!(
+            document(&record(4))["slo_evidence"]["success"],
+            json!({ "ratio_lower_bound": 0.47287, "sufficient": false, "jobs_needed": 2_995 })
+        );
+        assert!(evidence_lines(&record(299))[1].ends_with("finish within 2s, which confirms the SLO's 99%"));
+
+        let untested = wire::OperatorVersion { load_test: None, ..record(0) };
+        assert!(evidence_lines(&untested).is_empty());
+        assert!(document(&untested)["slo_evidence"].is_null());
+    }
 }
