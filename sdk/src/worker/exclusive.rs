@@ -51,6 +51,8 @@ pub(super) struct LeaseState {
     pub(super) is_pulse_over: bool,
     /// A pulse has ended without confirmation, so the job may not fire again.
     pub(super) has_left_open: bool,
+    /// The job's result reports a failure.
+    pub(super) has_failed: bool,
     /// The report of the latest pulse, which must reach the leader before the next request about the job.
     pub(super) report: Option<JoinHandle<()>>,
 }
@@ -67,6 +69,12 @@ impl ExclusiveLease {
 
     pub(super) fn valid_until(&self) -> Option<Instant> {
         self.state().valid_until
+    }
+
+    /// For an acknowledged job: whether it has succeeded without trying to fire.
+    pub(super) fn has_succeeded_unfired(&self) -> bool {
+        let state = self.state();
+        state.pulse_count == 0 && !state.has_failed
     }
 
     pub(super) fn has_run_out(&self) -> bool {

@@ -307,6 +307,7 @@ impl Job {
         // Report the pulse first, so that a client that has read the result finds the actual cost in the budget.
         if let Some(lease) = &self.grant.exclusive {
             Box::pin(lease.reported()).await;
+            lease.state().has_failed = !arqon_proto::Outcome::of(outcome, &result.schema, &result.payload).is_success();
         }
         let (token, run_time) = (self.token.clone(), self.delivered_at.map(|at| at.elapsed()).unwrap_or_default());
         if let Some(reporter) = self.unflushed_reporter() {
@@ -464,6 +465,13 @@ impl Job {
         self.retry(delay, "").await
     }
 
+    fn warn_if_unfired(&self) {
+        if self.grant.exclusive.as_ref().is_some_and(|lease| lease.has_succeeded_unfired()) && self.has_effects() {
+            let shared = &self.shared;
+            shared.idle_limits.report_unfired(&shared.queue.topic, shared.silencer(), &shared.reports.runtime);
+        }
+    }
+
     async fn settle(&self, settlement: Settlement) -> Result<(), Error> {
         if self.grant.has_ended(self.index) {
             return Err(Error::LeaseLost);
@@ -512,6 +520,10 @@ async fn settle(jobs: &[impl Borrow<Job>], settlement: Settlement) -> Vec<Result
     let unflushed: Vec<_> = jobs.iter().map(Borrow::borrow).filter_map(Job::unflushed_reporter).collect();
     if !unflushed.is_empty() {
         Box::pin(join_all(unflushed.into_iter().map(Reporter::flush))).await;
+    }
+    if settlement == Settlement::Ack {
+        // An exclusive queue leases one job at a time.
+        first.warn_if_unfired();
     }
     let (reply, outcome) = oneshot::channel();
     first.shared.settle(SettleRequest {
