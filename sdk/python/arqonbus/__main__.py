@@ -1,37 +1,54 @@
-"""`python -m arqonbus worker tasks:app`."""
+"""`python -m arqonbus worker tasks:app`, and `python -m arqonbus schema tasks:app`."""
 
 from __future__ import annotations
 
 import argparse
+import json
 import os
 import socket
 import sys
+from contextlib import redirect_stdout
 
-from .errors import BusError
-from .tasks.serving import serve
+from .errors import BusError, Invalid
+from .tasks.serving import load, serve
 from .tasks.supervisor import SOCKET_VARIABLE, supervise
 
 PROCESS_COUNT_MAX = 1_024
+APP_HELP = "the module or file, and the name of its App (default: app)"
 
 
 def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m arqonbus")
     about = "Run the tasks of an App. The bus is given by ARQONBUS_URL and ARQONBUS_TOKEN, which `arqon up` prints."
-    worker = parser.add_subparsers(dest="command", required=True).add_parser(
+    commands = parser.add_subparsers(dest="command", required=True)
+    worker = commands.add_parser(
         "worker",
         help="run tasks",
         description=about,
         epilog="Example: python -m arqonbus worker tasks:app --processes 4",
     )
     add = worker.add_argument
-    add("app", metavar="MODULE:APP", help="the module or file, and the name of its App (default: app)")
+    add("app", metavar="MODULE:APP", help=APP_HELP)
     add("--processes", type=int, default=1, metavar="N", help="number of processes, to use N cores (default: 1)")
     add("--task", action="append", default=[], metavar="NAME", help="run only this task; may be repeated")
     add("--label", action="append", default=[], help="a label that tasks and jobs may need; may be repeated")
     add("--replays", choices=("no", "also", "only"), help="whether to take replayed jobs (default: as each task says)")
     add("--drain", type=float, default=20.0, metavar="SECONDS", help="time for running jobs at a stop (default: 20)")
     add("--log-level", type=str.lower, choices=("debug", "info", "warning", "error"), default="info")
+    schema = commands.add_parser(
+        "schema",
+        help="print the JSON Schema of a task's jobs",
+        description="Print the JSON Schema of a task's jobs. This needs no bus.",
+        epilog="Example: python -m arqonbus schema tasks:app --task count > count.schema.json",
+    )
+    schema.add_argument("app", metavar="MODULE:APP", help=APP_HELP)
+    schema.add_argument("--task", metavar="NAME", help="the task (default: the app's only one)")
+    schema.add_argument(
+        "--joined", action="store_true", help="also accept a join's job, which lacks the first argument"
+    )
     arguments = parser.parse_args()
+    if arguments.command == "schema":
+        return arguments
     if not 1 <= arguments.processes <= PROCESS_COUNT_MAX:
         worker.error(f"--processes is {arguments.processes}; expected 1 to {PROCESS_COUNT_MAX}")
     if not arguments.drain >= 0:
@@ -39,12 +56,26 @@ def parse() -> argparse.Namespace:
     return arguments
 
 
+def print_schema(arguments: argparse.Namespace) -> None:
+    # What the module prints must not end up in the schema's file.
+    with redirect_stdout(sys.stderr):
+        tasks = load(arguments.app).tasks
+    name = arguments.task or (next(iter(tasks)) if len(tasks) == 1 else "")
+    if name not in tasks:
+        problem = f"there is no task {name}" if name else "choose a task with --task"
+        raise Invalid(f"{problem}; the app has {', '.join(tasks) or 'none'}", "INVALID", field="task")
+    print(json.dumps(tasks[name].json_schema(joined=arguments.joined), indent=2))
+
+
 def main() -> int:
     arguments = parse()
-    if (descriptor := os.environ.pop(SOCKET_VARIABLE, None)) is None:
-        return supervise(arguments.processes, arguments.drain)
     try:
-        serve(arguments, socket.socket(fileno=int(descriptor)))
+        if arguments.command == "schema":
+            print_schema(arguments)
+        elif (descriptor := os.environ.pop(SOCKET_VARIABLE, None)) is None:
+            return supervise(arguments.processes, arguments.drain)
+        else:
+            serve(arguments, socket.socket(fileno=int(descriptor)))
     except BusError as problem:
         print(f"arqonbus: {problem}", file=sys.stderr)
         return os.EX_TEMPFAIL if problem.retryable else os.EX_CONFIG

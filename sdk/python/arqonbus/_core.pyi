@@ -178,12 +178,14 @@ class Client:
         instance: str | None = None,
         labels: Sequence[str] = (),
         silence: Silence | None = None,
+        schemas: Sequence[str] = (),
+        operator_limits: tuple[int, float] = ...,
     ) -> Pending[Worker]:
         """Opens a worker.
 
         Without `group` it joins `default_group`, or else `default`, and warns if that is an additional group of the
         queue. With `keeps_slots`, a settled job holds its slot until `Job.release` is called. On an exclusive queue,
-        `instance` is the default for `name`.
+        `instance` is the default for `name`. `operator_limits` are the registered `max_runs` and `max_energy_joules`.
         """
     def check_worker(self, topic: str, group: str) -> Pending[None]:
         """Raises `AccessDenied` unless the token may lease the jobs and publish their results."""

@@ -453,6 +453,7 @@ class AsyncBusClient(
             operator_id=operator_id,
             replays=replays,
             instance=self._operator.instance_of(operator_id),
+            operator_limits=self._operator.limits_of(operator_id),
             labels=labels_of(labels),
             silence=serve_hook(topic, silence),
         )
@@ -494,11 +495,13 @@ class AsyncBusClient(
         return budget_of(await outcome(_core.acknowledge_pulses(self._core, topic, through, reason)))
 
     async def stop_operator(self, operator_type: str, *, now: bool = False, reason: str = "") -> StopStatus:
+        """Stops an operator type, an exclusive queue, or with `*` all rigs. See `BusClient.stop_operator`."""
         return stop_status_of(
             operator_type, now, await outcome(_core.stop_operator(self._core, operator_type, now, reason))
         )
 
     async def resume_operator(self, operator_type: str) -> bool:
+        """Lifts the stop with this name: an operator type, an exclusive queue or `*`. `False` if there was none."""
         require_effects("resume an operator", self)
         return await outcome(_core.resume_operator(self._core, operator_type))
 

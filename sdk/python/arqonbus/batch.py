@@ -11,17 +11,17 @@ from ._effects import current_replay
 from .connection import logger
 from .job import CANCEL_DELAY, LAST_REQUEST_SECONDS, AsyncJobMessage, Execution, JobMessage, Retry, blocking, current
 from .process import exit_child
-from .running import Run, Subscription
+from .running import Routes, Run
 
 Ends = list[tuple[Execution, object]]
 """Jobs, each with what its handler returned or raised."""
 
 
 class WorkerLoop:
-    """Processes one subscription's jobs. `work` runs in one thread per handler slot, or in one asyncio task."""
+    """Processes one topic's jobs. `work` runs in one thread per handler slot, or in one asyncio task."""
 
-    def __init__(self, bus: object, run: Run, subscription: Subscription, worker: _core.Worker) -> None:
-        self._bus, self._run, self._subscription, self._worker = bus, run, subscription, worker
+    def __init__(self, bus: object, run: Run, routes: Routes, worker: _core.Worker) -> None:
+        self._bus, self._run, self._routes, self._worker = bus, run, routes, worker
         self._is_blocking = run.wait is blocking
         self._take_lock = run.semaphore(1)
         self._other_slots = asyncio.Semaphore(run.job_count_max - 1)
@@ -48,15 +48,16 @@ class WorkerLoop:
         self._other_slots.release()
 
     def _take(self) -> list[_core.Job]:
-        if self._subscription.batch_size:
+        if self._routes.default.batch_size:
             return self._worker.take_batch()
         return [] if (job := self._worker.take()) is None else [job]
 
     async def _gather(self) -> list[_core.Job]:
         """Waits for a job, then up to the linger time for more. Empty once the worker has stopped."""
-        size, linger = self._subscription.batch_size or 1, self._subscription.linger
+        size, linger = self._routes.default.batch_size or 1, self._routes.default.linger
         # Finished jobs keep their slots until their results are stored.
-        self._subscription.result_publisher.flush()
+        for subscription in self._routes.by_schema.values():
+            subscription.result_publisher.flush()
         # One thread gathers at a time, so that batches fill up.
         async with self._take_lock:
             while not (jobs := self._take()):
@@ -67,25 +68,29 @@ class WorkerLoop:
     async def _process(self, jobs: list[_core.Job]) -> None:
         """Settles all jobs."""
         run = self._run
-        singles: list[_core.Job] = []
-        while jobs:
+        batches = self._routes.split(jobs)
+        while batches:
+            jobs = batches.pop(0)
+            singles: list[_core.Job] = []
             if run.slots is None:
                 ends = await self._attempt(jobs, singles)
             else:
                 async with run.slots:
                     ends = await self._attempt(jobs, singles)
-            while singles and (run.is_stopping or run.shutdown.has_begun):
-                ends.append((Execution(run, self._subscription, singles.pop()), Unstarted(LAST_REQUEST_SECONDS)))
+            if singles:
+                batches += [[job] for job in singles]
+            while batches and (run.is_stopping or run.shutdown.has_begun):
+                for job in batches.pop():
+                    ends.append((Execution(run, self._routes.of(job), job), Unstarted(LAST_REQUEST_SECONDS)))
             if self._is_blocking or len(ends) == 1:
                 for execution, returned in ends:
                     await execution.end(returned)
             else:
                 await asyncio.gather(*(execution.end(returned) for execution, returned in ends))
-            jobs = [singles.pop(0)] if singles else []
 
     async def _attempt(self, jobs: Sequence[_core.Job], singles: list[_core.Job]) -> Ends:
         """Calls the handler once. Adds to `singles` the jobs that must run alone, under the leases that they have."""
-        subscription, batch_id = self._subscription, id(jobs) if len(jobs) > 1 else 0
+        subscription, batch_id = self._routes.of(jobs[0]), id(jobs) if len(jobs) > 1 else 0
         executions: list[Execution] = []
         ends: Ends = []
         for job in jobs:
@@ -110,7 +115,7 @@ class WorkerLoop:
 
     async def _call(self, executions: Sequence[Execution]) -> list[object] | BaseException:
         """Returns one result per job, or what the handler raised."""
-        subscription, kind = self._subscription, JobMessage if self._is_blocking else AsyncJobMessage
+        subscription, kind = executions[0].subscription, JobMessage if self._is_blocking else AsyncJobMessage
         given: object
         if subscription.batch_size:
             bus, given = self._bus, [kind._of(execution) for execution in executions]

@@ -363,6 +363,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
             operator_id=operator_id,
             replays=replays,
             instance=self._operator.instance_of(operator_id),
+            operator_limits=self._operator.limits_of(operator_id),
             labels=labels_of(labels),
             silence=serve_hook(topic, silence),
         )
@@ -438,14 +439,17 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         return budget_of(_core.acknowledge_pulses(self._core, topic, through, reason).wait())
 
     def stop_operator(self, operator_type: str, *, now: bool = False, reason: str = "") -> StopStatus:
-        """Stops all operators of a type until `resume_operator`: they get no jobs and may not fire.
+        """Stops operators or rigs until `resume_operator`: they get no jobs and may not fire.
+
+        `operator_type` is an operator type (`lamp`), an exclusive queue (`lamp.jobs`), or `*` for all of the tenant's
+        rigs. A rig that is reported as silent stays stopped for workers of any type. It also works through a Shield.
 
         With `now`, pulses in progress are interrupted too. Check `StopStatus.silent`. Requires `admin:operators`.
         """
         return stop_status_of(operator_type, now, _core.stop_operator(self._core, operator_type, now, reason).wait())
 
     def resume_operator(self, operator_type: str) -> bool:
-        """Lifts the stop of an operator type. Returns `False` if there was none."""
+        """Lifts the stop with this name: an operator type, an exclusive queue or `*`. `False` if there was none."""
         require_effects("resume an operator", self)
         return _core.resume_operator(self._core, operator_type).wait()
 

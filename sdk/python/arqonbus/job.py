@@ -86,10 +86,10 @@ def run_blocking(steps: Coroutine[Any, Any, T]) -> T:
     raise RuntimeError("a blocking coroutine tried to suspend")
 
 
-def read(event: _core.Event, schema: str, is_exclusive: bool = False) -> dict[str, Any]:
+def read(event: _core.Event, schemas: Sequence[str], is_exclusive: bool = False) -> dict[str, Any]:
     """Decodes a job's payload. Raises `ValueError` for another schema, or if it is no JSON object or array."""
-    if schema and event.schema and event.schema != schema:
-        raise ValueError(f"the job has schema {event.schema}, but this operator expects {schema}")
+    if schemas and event.schema and event.schema not in schemas:
+        raise ValueError(f"the job has schema {event.schema}, but this operator expects {' or '.join(schemas)}")
     try:
         content = event.payload
         encoding = "utf-8" if content[:2] == b'{"' else json.detect_encoding(content)
@@ -165,7 +165,7 @@ class Execution:
         self.rejection = ""
         """Why the job must not reach the handler, or empty."""
         try:
-            self.payload = read(job.event, subscription.schema, subscription.is_exclusive)
+            self.payload = read(job.event, subscription.schemas, subscription.is_exclusive)
         except ValueError as problem:
             self.rejection = str(problem)
         if not subscription.options.get("replay_safe", True) and job.replay and not Replay(*job.replay).effects:
@@ -384,7 +384,7 @@ class MessageBase(Reporting):
             options["job_id"] = job_id
         event = new_event(payload, **options).as_event("test.jobs")
         try:
-            self.payload = read(event, "")
+            self.payload = read(event, ())
         except ValueError as problem:
             raise Invalid(str(problem), "INVALID", field="payload") from None
         self._execution = OfflineJob(event, attempt, replay)

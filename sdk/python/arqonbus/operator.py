@@ -18,6 +18,7 @@ from .batch import WorkerLoop
 from .connection import Connection, logger
 from .errors import BusError, Invalid
 from .event import Seconds, seconds
+from .handlers import ANY_SCHEMA, Subscribed, TopicHandlers, schemas_of
 from .job import (
     BACKOFF,
     BACKOFF_MAX,
@@ -31,7 +32,7 @@ from .job import (
     run_blocking,
 )
 from .log_capture import capture_logging
-from .running import Run, Subscription
+from .running import Routes, Run, Subscription
 from .signals import is_main_task, stop_handlers
 from .silence import SilenceHook, check_hook, serve_hook
 from .worker import labels_of
@@ -72,11 +73,12 @@ class OperatorOptions(TypedDict, total=False):
     hardware_profile: str
     """`cpu` (the default), `gpu`, `fpga`, `audio` or `optical`."""
     supported_schemas: Sequence[str]
+    """For routing, on topics that have a handler without `schema=`."""
     resource_limits: Mapping[str, float]
     """`max_parallel_jobs` limits concurrent handlers (default 4).
 
     `max_energy_joules` and `max_runs` limit what an exclusive queue may have spent when this operator fires, in
-    addition to the queue's own budget.
+    addition to the queue's own budget. Only `job.fire` counts; a warning is logged where they have no effect.
     """
     capabilities: Sequence[str]
     """Free-form labels. Like `hardware_profile`, they count for routing."""
@@ -93,8 +95,11 @@ class OperatorOptions(TypedDict, total=False):
 class SubscribeOptions(TypedDict, total=False):
     """Options of `subscribe`."""
 
-    schema: str
-    """Jobs with a different schema get an error result. Default: any schema is accepted."""
+    schema: str | Sequence[str]
+    """The schemas that the handler accepts. Default: any for which the topic has no other handler.
+
+    The bus prefers the workers that declare a job's schema. A job that no handler accepts gets an error result.
+    """
     group: str
     """Each group gets every job, and its operators share them. Default in every SDK: the operator type."""
     result_schema: str
@@ -153,6 +158,7 @@ def check_subscription(options: Mapping[str, Any]) -> None:
         raise Invalid("linger: needs batch_size", "INVALID", field="linger")
     if (size := options.get("batch_size", 1)) not in range(1, BATCH_SIZE_MAX + 1):
         raise Invalid(f"batch_size is {size!r}, it must be 1 to {BATCH_SIZE_MAX}", "INVALID", field="batch_size")
+    schemas_of(options)
     labels_of(options.get("labels", ()))
     check_hook(options.get("silence"))
 
@@ -172,7 +178,7 @@ class Operator:
     """Workers need the registration until their pulses are closed."""
 
     def __init__(self, connection: Connection) -> None:
-        self.subscriptions: dict[str, tuple[Callable[[Any, Any], Any], Mapping[str, Any]]] = {}
+        self.subscriptions: dict[str, TopicHandlers] = {}
         self.results_topics: set[str] = set()
         self.run: Run | None = None
         self.ended: Run | None = None
@@ -188,23 +194,38 @@ class Operator:
         """Set when a slot may be free for another run, or when the operator is stopped."""
 
     def subscribe(self, topic: str, handler: Callable[[Any, Any], Any], options: Mapping[str, Any]) -> None:
-        """Sets the topic's handler, even if the operator is already running."""
+        """Sets the handler for the schemas in `options`. A running operator can only swap existing handlers."""
         check_subscription(options)
         # Not an error, because released versions accept any option.
         for name in sorted(options.keys() - SubscribeOptions.__optional_keys__ - {"batch_size", "linger"}):
             advice = "; use register_operator(resource_limits={'max_parallel_jobs': N})" * (name == "parallelism")
             logger.warning("subscribe: unknown option %s is ignored%s", name, advice)
         self.results_topics.add(topic.removesuffix(".jobs") + ".results")
-        self.subscriptions[topic] = handler, options
-        if self.run is None:
-            return
-        for subscription, _ in self.run.workers:
+        self.subscriptions.setdefault(topic, TopicHandlers(topic)).add(Subscribed(handler, options))
+        if not self._update_run(topic):
+            logger.warning("subscribe: new schemas and options for %s take effect after `stop` and a restart", topic)
+
+    def replace_handler(self, topic: str, handler: Callable[[Any, Any], Any]) -> None:
+        """Replaces the topic's handlers without a warning, for a task that is defined again."""
+        handlers = self.subscriptions[topic]
+        handlers.by_schema = {schema: old._replace(handler=handler) for schema, old in handlers.by_schema.items()}
+        self._update_run(topic)
+
+    def _update_run(self, topic: str) -> bool:
+        """Swaps the topic's running handlers. Returns `False` if other changes need a restart."""
+        if (run := self.run) is None:
+            return True
+        running = {
+            key: it for routes, _ in run.workers if routes.topic == topic for key, it in routes.by_schema.items()
+        }
+        is_applied = True
+        for schema, (handler, options) in self.subscriptions[topic].by_schema.items():
+            subscription = running.get(schema)
             # A handler for batches cannot replace one for single jobs, nor the reverse.
-            if subscription.topic == topic and bool(subscription.batch_size) == ("batch_size" in options):
+            if subscription is not None and bool(subscription.batch_size) == ("batch_size" in options):
                 subscription.handler = handler
-                if subscription.options == options:
-                    return
-        logger.warning("subscribe: changes to %s other than its handler take effect after `stop` and a restart", topic)
+            is_applied &= subscription is not None and subscription.options == options
+        return is_applied
 
     def identities(self) -> dict[str, tuple[object, ...]]:
         """Returns an identity key per topic. Operators with the same key are duplicates."""
@@ -215,10 +236,10 @@ class Operator:
                 self._connection.target,
                 registered["operator_id"],
                 topic,
-                options.get("group", registered["operator_type"]),
-                options.get("replays") == "only",
+                handlers.worker_options.get("group", registered["operator_type"]),
+                handlers.worker_options.get("replays") == "only",
             )
-            for topic, (_, options) in self.subscriptions.items()
+            for topic, handlers in self.subscriptions.items()
         }
 
     def hand_over(self, topic: str) -> None:
@@ -232,10 +253,10 @@ class Operator:
         """Stops the workers of replaced topics, and the whole operator if it is no longer needed."""
         if self.run is None:
             return
-        for subscription, worker in self.run.workers:
-            if subscription.topic in self._replaced:
+        for routes, worker in self.run.workers:
+            if routes.topic in self._replaced:
                 worker.stop()
-        if not self._is_wanted or all(subscription.topic in self._replaced for subscription, _ in self.run.workers):
+        if not self._is_wanted or all(routes.topic in self._replaced for routes, _ in self.run.workers):
             self.stop()
 
     async def register(self, wait: Wait, names: tuple[str, str], options: OperatorOptions) -> None:
@@ -265,6 +286,11 @@ class Operator:
         """The name under which this client is registered as `operator_id`, if it is."""
         is_registered = self._registration.get("operator_id") == operator_id
         return self._presence.instance if self._presence is not None and is_registered else None
+
+    def limits_of(self, operator_id: str | None) -> tuple[int, float]:
+        """`max_runs` and `max_energy_joules`, if this client is registered as `operator_id`. 0 means no limit."""
+        registered = self._registration if self.instance_of(operator_id) else {}
+        return registered.get("max_runs", 0), registered.get("max_energy_joules", 0.0)
 
     def counted(self, operator_id: str | None, worker: _core.Worker) -> _core.Worker:
         """Includes the worker's jobs in the heartbeats, if this client is registered as `operator_id`."""
@@ -303,12 +329,12 @@ class Operator:
         presence = self._presence or await self._announce(wait)
         topics = [topic for topic in self.subscriptions if topic not in self._replaced]
         # Validate all subscriptions before leasing any job.
-        subscriptions = [await self._subscription(wait, topic) for topic in topics]
-        workers = [(one, await wait(self._worker(one, presence.instance, job_count_max))) for one in subscriptions]
-        for subscription, worker in workers:
-            if subscription.batch_size and not subscription.is_exclusive:
+        checked = [await self._routes(wait, topic) for topic in topics]
+        workers = [(one, await wait(self._worker(one, presence.instance, job_count_max))) for one in checked]
+        for routes, worker in workers:
+            if routes.default.batch_size and not routes.default.is_exclusive:
                 # The next batch is leased while the handlers run and their results are written.
-                worker.prefetch(subscription.batch_size)
+                worker.prefetch(routes.default.batch_size)
         self.run = Run(presence, workers, job_count_max, drain, self._wakeup, wait)
         return self.run
 
@@ -344,8 +370,10 @@ class Operator:
         self._retire()
         return run
 
-    async def _subscription(self, wait: Wait, topic: str) -> Subscription:
-        core, (handler, options) = self._connection.core, self.subscriptions[topic]
+    async def _routes(self, wait: Wait, topic: str) -> Routes:
+        core = self._connection.core
+        handlers = dict(self.subscriptions[topic].by_schema)
+        options = self.subscriptions[topic].worker_options
         operator_type = self._registration["operator_type"]
         queue = await wait(core.describe_topic(topic))
         results_topic = queue.results_topic
@@ -359,16 +387,24 @@ class Operator:
         await wait(core.check_worker(topic, group))
         await wait(core.describe_topic(results_topic))
         self.results_topics.add(results_topic)
+        schemas = () if ANY_SCHEMA in handlers else tuple(handlers)
+        return Routes({schema: self._subscription(queue, group, schemas, it) for schema, it in handlers.items()})
+
+    def _subscription(
+        self, queue: _core.Topic, group: str, schemas: Sequence[str], subscribed: Subscribed
+    ) -> Subscription:
+        handler, options = subscribed
+        operator_type = self._registration["operator_type"]
         has_job_logs = queue._has_job_logs
         if captures_logging := has_job_logs and options.get("capture_logging", False):
             capture_logging()
         batch_size = int(options.get("batch_size", 0))
         return Subscription(
-            topic=topic,
-            results_topic=results_topic,
+            topic=queue.name,
+            results_topic=queue.results_topic,
             handler=handler,
             options=options,
-            schema=options.get("schema", ""),
+            schemas=schemas,
             group=group,
             result_schema=options.get("result_schema", f"arqonbus.{operator_type}.result.v1"),
             job_timeout=seconds(options.get("job_timeout", HOUR)),
@@ -381,8 +417,13 @@ class Operator:
             captures_logging=captures_logging,
         )
 
-    def _worker(self, subscription: Subscription, instance: str, job_count_max: int) -> _core.Pending[_core.Worker]:
+    def _worker(self, routes: Routes, instance: str, job_count_max: int) -> _core.Pending[_core.Worker]:
+        subscription = routes.default
         options = subscription.options
+        schemas = routes.by_schema.keys() - {ANY_SCHEMA}
+        if schemas and ANY_SCHEMA in routes.by_schema:
+            # The worker's list overrides the registration's, which the handler without a schema still serves.
+            schemas.update(self._registration.get("supported_schemas", ()))
         parallelism = min(job_count_max * (subscription.batch_size or 1), HELD_JOBS_MAX)
         return self._connection.core.worker(
             subscription.topic,
@@ -395,6 +436,8 @@ class Operator:
             replays=options.get("replays", "no"),
             keeps_slots=True,
             labels=[*self._labels, *options.get("labels", ())],
+            schemas=sorted(schemas),
+            operator_limits=self.limits_of(self._registration["operator_id"]),
             silence=serve_hook(subscription.topic, options.get("silence")),
         )
 
@@ -444,7 +487,7 @@ class OperatorBase:
             raise NoJob(f"{topic} only accepts job results: {advice}", "NO_JOB", field="topic")
 
     def _loops(self, run: Run) -> list[WorkerLoop]:
-        return [WorkerLoop(self, run, subscription, worker) for subscription, worker in run.workers]
+        return [WorkerLoop(self, run, routes, worker) for routes, worker in run.workers]
 
 
 class OperatorMixin(OperatorBase):
@@ -483,7 +526,12 @@ class OperatorMixin(OperatorBase):
 
         The job's result is what the handler publishes to the results topic, or else what it returns. An exception
         produces a result with `error`; raising `Retry` requeues the job, and `DeviceUnavailable` makes it wait.
-        Subscribing again replaces the handler for subsequent jobs. See `SubscribeOptions`.
+        See `SubscribeOptions`.
+
+        A topic can have one handler per `schema`. They share one worker, so pass each the same `group`, `lease`,
+        `replays`, `labels`, `silence`, `batch_size` and `linger`. Subscribing again for the same schema, or with other
+        values of these, replaces the earlier handler and logs a warning. A job without a schema goes to the handler
+        without one, or else to the first handler.
 
         With `batch_size`, the handler gets a list of up to that many jobs: those that arrive within `linger` (default
         10 ms) of the first. It returns one result per job, in order; an exception in that list fails only its job. If

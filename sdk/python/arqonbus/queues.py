@@ -34,6 +34,8 @@ class QueueChange(TypedDict, total=False):
     """Payloads and results above 1 MiB are moved as artifacts."""
     require_silence: bool
     """Exclusive queues: no job starts while a pulse is open."""
+    require_idempotence: bool
+    """Exclusive queues: refuses a job with neither a producer sequence nor a job id, whose retry could fire twice."""
 
 
 @dataclass(frozen=True)
@@ -47,6 +49,7 @@ class QueueSettings:
     fair: bool
     large_payloads: bool
     require_silence: bool = False
+    require_idempotence: bool = False
 
 
 def _plain(change: QueueChange) -> dict[str, Any]:

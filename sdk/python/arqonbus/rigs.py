@@ -60,7 +60,7 @@ class _StopTuple(NamedTuple):
     confirmed: list[str]
     """The operator instances that have confirmed the stop. A standby does so even if the hardware is on."""
     unconfirmed: list[str]
-    """The instances whose hardware may be on, or the operator type if they are unknown. Empty only if `silent`."""
+    """The instances whose hardware may be on, or the stop's name if they are unknown. Empty only if `silent`."""
     seconds: float
     """The time until the last confirmation."""
     not_stored: str | None

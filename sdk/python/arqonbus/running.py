@@ -13,13 +13,14 @@ from typing import Any
 from . import _core
 from .connection import logger
 from .errors import TimedOut
+from .handlers import ANY_SCHEMA
 from .job import Execution, Wait, blocking
 from .signals import is_main_thread, stop_handlers
 
 
 @dataclass
 class Subscription:
-    """The handler and settings for one topic's jobs."""
+    """The handler and settings for a topic's jobs of one schema."""
 
     topic: str
     results_topic: str
@@ -27,7 +28,8 @@ class Subscription:
     """The only setting that can change during a run."""
     options: Mapping[str, Any]
     """The options as passed to `subscribe`."""
-    schema: str
+    schemas: Sequence[str]
+    """Those that any of the topic's handlers accepts. Empty if one accepts all."""
     group: str
     result_schema: str
     job_timeout: float
@@ -44,6 +46,28 @@ class Subscription:
     last_warning: tuple[str, float] = ("", 0.0)
     """Why jobs last had to wait, and when that was logged."""
     result_publisher: _core.ResultPublisher = field(init=False)
+
+
+class Routes:
+    """The subscriptions of one topic, which share a worker."""
+
+    def __init__(self, by_schema: Mapping[str, Subscription]) -> None:
+        self.by_schema = by_schema
+        self.default = by_schema.get(ANY_SCHEMA) or next(iter(by_schema.values()))
+        """Gets the jobs without a schema, and handles or rejects those with an unknown one."""
+        self.topic = self.default.topic
+
+    def of(self, job: _core.Job) -> Subscription:
+        return self.default if len(self.by_schema) == 1 else self.by_schema.get(job.event.schema, self.default)
+
+    def split(self, jobs: list[_core.Job]) -> list[list[_core.Job]]:
+        """One batch per subscription."""
+        if len(self.by_schema) == 1:
+            return [jobs]
+        batches: dict[int, list[_core.Job]] = {}
+        for job in jobs:
+            batches.setdefault(id(self.of(job)), []).append(job)
+        return list(batches.values())
 
 
 class BlockingSemaphore:
@@ -65,7 +89,7 @@ class Run:
     def __init__(
         self,
         presence: _core.Presence,
-        workers: Sequence[tuple[Subscription, _core.Worker]],
+        workers: Sequence[tuple[Routes, _core.Worker]],
         job_count_max: int,
         drain: float,
         wakeup: threading.Event,
@@ -78,7 +102,8 @@ class Run:
         self.drain = drain
         self.job_count_max = job_count_max
         self.shutdown = _core.Shutdown([worker for _, worker in workers], drain)
-        for subscription, worker in workers:
+        subscriptions = [(one, worker) for routes, worker in workers for one in routes.by_schema.values()]
+        for subscription, worker in subscriptions:
             subscription.result_publisher = _core.ResultPublisher(
                 worker,
                 subscription.results_topic,

@@ -52,7 +52,7 @@ class Reader:
     def __init__(self, kind: Any, root: str, rules: Rules = "default") -> None:
         self._kind = kind
         self._root = root
-        self._validator = _validator(kind, rules)
+        self._validator = adapter_of(kind, rules).validator
 
     def read(self, payload: bytes, *, raw: bool = False) -> Any:
         """Reads JSON in pydantic's strict mode, in which a text is no number. A model keeps its own mode."""
@@ -91,7 +91,8 @@ def _errors(problem: Any) -> list[dict[str, Any]]:
     return list(problem.errors(include_url=False))
 
 
-def _validator(kind: Any, rules: Rules) -> Any:
+def adapter_of(kind: Any, rules: Rules) -> Any:
+    """The pydantic `TypeAdapter` that reads a type."""
     from pydantic import PydanticUserError, TypeAdapter
 
     try:
@@ -102,7 +103,7 @@ def _validator(kind: Any, rules: Rules) -> Any:
     except (NameError, PydanticUserError) as problem:
         message = f"cannot use the type {kind}: {str(problem).splitlines()[0]}; define its parts at module level"
         raise Invalid(message, "INVALID", field="kind") from None
-    return adapter.validator
+    return adapter
 
 
 def object_type(name: str, fields: dict[str, Any], required: abc.Container[str], **config: Any) -> Any:
@@ -127,7 +128,7 @@ def _supported(kind: Any, enclosing: tuple[Any, ...], rules: Rules) -> Any:
     if origin is Literal or hasattr(origin, "__pydantic_fields__") or hasattr(origin, "__get_pydantic_core_schema__"):
         return kind
     if (constructor := _constructor(origin, arguments)) is not None:
-        return Annotated[Any, PlainValidator(partial(_construct, kind, constructor))]
+        return Annotated[Any, PlainValidator(partial(construct, kind, constructor))]
     if rules == "0.3" and hints.is_typed_dict(kind):
         return dict[str, Any]
     if (declared := hints.fields_of(kind)) is not None:
@@ -184,10 +185,7 @@ def _constructor(kind: Any, arguments: tuple[Any, ...]) -> abc.Callable[[Any], A
     if not isinstance(kind, type):
         return None
     if issubclass(kind, class_of("numpy", "ndarray")):
-        numpy = importlib.import_module("numpy")
-        # `NDArray[float32]` is `ndarray[shape, dtype[float32]]`.
-        dtype = next(iter(get_args(arguments[-1])), None) if arguments else None
-        return partial(_array, numpy, dtype if dtype in numpy.sctypeDict.values() else None)
+        return partial(_array, importlib.import_module("numpy"), dtype_of(arguments))
     if issubclass(kind, class_of("torch", "Tensor")):
         return partial(importlib.import_module("torch").as_tensor)
     pandas_kinds = tuple(class_of("pandas", name) for name in ("Series", "DataFrame", "Timestamp", "Timedelta"))
@@ -195,6 +193,13 @@ def _constructor(kind: Any, arguments: tuple[Any, ...]) -> abc.Callable[[Any], A
         return lambda value: value if isinstance(value, kind) else kind(value)
     # pydantic would read "20261224" as a number of seconds.
     return kind.fromisoformat if issubclass(kind, date | time) else None
+
+
+def dtype_of(arguments: tuple[Any, ...]) -> Any:
+    """The concrete scalar type in an array's type arguments, or `None`."""
+    # `NDArray[float32]` is `ndarray[shape, dtype[float32]]`.
+    dtype = next(iter(get_args(arguments[-1])), None) if arguments else None
+    return dtype if dtype in importlib.import_module("numpy").sctypeDict.values() else None
 
 
 def _array(numpy: Any, dtype: Any, value: Any) -> Any:
@@ -206,7 +211,7 @@ def _array(numpy: Any, dtype: Any, value: Any) -> Any:
     return array
 
 
-def _construct(kind: Any, constructor: abc.Callable[[Any], Any], value: Any) -> Any:
+def construct(kind: Any, constructor: abc.Callable[[Any], Any], value: Any) -> Any:
     with suppress(TypeError, ValueError, OverflowError, RuntimeError):
         if value is not None:
             return constructor(value)

@@ -265,7 +265,8 @@ impl Client {
 
     #[pyo3(signature = (
         topic, *, group = None, default_group = None, name = None, operator_id = None, parallelism = 4, lease = None,
-        replays = "no", keeps_slots = false, instance = None, labels = Vec::new(), silence = None
+        replays = "no", keeps_slots = false, instance = None, labels = Vec::new(), silence = None,
+        schemas = Vec::new(), operator_limits = (0, 0.0)
     ))]
     #[expect(clippy::too_many_arguments, reason = "Python passes them as keyword arguments")]
     fn worker(
@@ -282,6 +283,8 @@ impl Client {
         instance: Option<String>,
         labels: Vec<String>,
         silence: Option<&Silence>,
+        schemas: Vec<String>,
+        operator_limits: (u64, f64),
     ) -> PyResult<Pending> {
         let (client, hook) = (self.0.get()?.clone(), silence.and_then(Silence::take));
         let replays = match replays {
@@ -304,8 +307,10 @@ impl Client {
                 true => Some(Gateway::open(client.clone(), &topic, &options, replays, hook).await?),
                 false => None,
             };
-            let mut worker = client.replay_worker(&topic, options, replays).await?;
+            let mut worker = client.schema_worker(&topic, options, replays, schemas).await?;
             worker.set_labels(labels)?;
+            let (max_runs, max_energy_joules) = operator_limits;
+            worker.check_operator_limits(max_runs, max_energy_joules);
             worker.set_group_named(is_group_named);
             if keeps_slots {
                 worker.isolate_without_timeout();

@@ -19,6 +19,7 @@ pub struct Settings {
     fair: Option<bool>,
     large_payloads: Option<bool>,
     require_silence: Option<bool>,
+    require_idempotence: Option<bool>,
 }
 
 impl From<wire::QueueSettings> for Settings {
@@ -32,6 +33,7 @@ impl From<wire::QueueSettings> for Settings {
             fair: Some(settings.fair),
             large_payloads: Some(settings.large_payloads),
             require_silence: Some(settings.require_silence),
+            require_idempotence: Some(settings.require_idempotence),
         }
     }
 }
@@ -54,6 +56,7 @@ pub fn configure_queue(client: &Client, topic: String, change: Settings) -> PyRe
         fair: change.fair,
         large_payloads: change.large_payloads,
         require_silence: change.require_silence,
+        require_idempotence: change.require_idempotence,
     };
     Ok(Pending::new(async move { client.configure_queue(&topic, change).await.map(Settings::from) }))
 }

@@ -86,13 +86,15 @@ def test_a_schedule_sets_or_refuses_every_job_option(bus: BusClient, jobs: str, 
 
 def test_every_queue_setting_can_be_set_and_read(jobs: str, call: Any) -> None:
     limits = {"concurrency": 4, "rate": "10/s", "key_concurrency": 2, "key_rate": "5/m"}
-    change = limits | {"fair": True, "large_payloads": True, "require_silence": False}
+    change = limits | {"fair": True, "large_payloads": True, "require_silence": False, "require_idempotence": False}
     assert fields_of("QueueSettings") == change.keys() == QueueChange.__annotations__.keys()
     call("configure_queue", jobs, **change)
     assert dataclasses.asdict(call("queue_settings", jobs)) == change
     rig = call("create_topic", f"rig-{jobs}", exclusive=True).name
     call("configure_queue", rig, require_silence=True)
     assert call("queue_settings", rig).require_silence
+    call("configure_queue", rig, require_idempotence=True)
+    assert call("queue_settings", rig).require_idempotence
 
 
 def test_every_topic_setting_can_be_set(local_bus: LocalBus, jobs: str, call: Any) -> None:

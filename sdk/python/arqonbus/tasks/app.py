@@ -135,9 +135,7 @@ class App:
     def _replace_running(self, task: Task[..., Any, Any]) -> None:
         for started, client in self._running.items():
             if (started.name, started._options) == (task.name, task._options):
-                client._operator.subscribe(
-                    task.topic, Handler(task).call, client._operator.subscriptions[task.topic][1]
-                )
+                client._operator.replace_handler(task.topic, Handler(task).call)
             elif started.name == task.name:
                 logger.warning("%s has new options; its earlier definition runs until the next start()", task.name)
 

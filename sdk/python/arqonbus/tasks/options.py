@@ -27,6 +27,8 @@ class TaskOptions(QueueChange, total=False):
     """The operator type. Jobs go to `NAME.jobs`. Default: the function's name."""
     version: str
     """Recorded on every result, and selects the workers of a replay. Default: `1`."""
+    schema: str
+    """The schema name of its jobs, such as `count.job.v1`. Its workers declare it, and fail jobs with another."""
     needs: Sequence[str]
     """Only a worker with all these labels runs the task."""
     priority: int
@@ -62,11 +64,12 @@ def _pick(options: Mapping[str, Any], *names: str) -> Any:
 
 
 def job_options(options: TaskOptions) -> JobOptions:
-    return cast(JobOptions, _pick(options, "needs", "priority", "ttl"))
+    return cast(JobOptions, _pick(options, "schema", "needs", "priority", "ttl"))
 
 
 def subscribe_options(options: TaskOptions) -> dict[str, Any]:
     same = (
+        "schema",
         "backoff",
         "backoff_max",
         "lease",
@@ -90,7 +93,7 @@ def check(options: TaskOptions) -> None:
     known = sorted({*TaskOptions.__annotations__, "batch_size"})
     for name in options.keys() - known:
         raise Invalid(f"{name} is not a task option; expected one of {', '.join(known)}", "INVALID", field=name)
-    for name, text in _pick(options, "name", "version", "schedule").items():
+    for name, text in _pick(options, "name", "version", "schema", "schedule").items():
         if not isinstance(text, str):
             raise Invalid(f"{name} is {text!r}, it must be a string", "INVALID", field=name)
     for name in () if "schedule" in options else _pick(options, "zone", "overlap", "catch_up"):

@@ -51,6 +51,7 @@ class Signature:
         self.is_first_untyped = next(iter(kinds.values()), None) in (Any, list, list[Any])
         if self._variadic:
             kinds[self._variadic] = list.__class_getitem__(kinds[self._variadic])
+        self._kinds = kinds
         self._arguments = Reader(object_type(name, kinds, ()), "")
         self._others_kind = dict.__class_getitem__((str, hints.get(self._keywords or "", Any)))
         self._others = Reader(self._others_kind, "")
@@ -162,6 +163,19 @@ class Signature:
         for name in self._required:
             if name not in arguments:
                 raise Invalid(f"{name} is missing, and {self._name} requires it", "INVALID", field=name)
+
+    def json_schema(self, is_joined: bool) -> dict[str, Any]:
+        """The schema of what `encode` writes."""
+        from ..json_schema import json_schema
+
+        # `**kwargs` is generated as a field, so that it shares the definitions of the others.
+        others = {"**": get_args(self._others_kind)[1]} if self._keywords else {}
+        required = set(self._required) - set(self.names[:1] if is_joined else ())
+        schema = json_schema(object_type(self._name, self._kinds | others, required))
+        schema["additionalProperties"] = schema["properties"].pop("**", False)
+        if not self._keywords:
+            schema["properties"].setdefault("job_id", {})
+        return schema
 
     def columns(self, batch: Sequence[Arguments]) -> Arguments:
         """The arguments of a batched function. A default is written for a batch of one, such as `(2,)`."""

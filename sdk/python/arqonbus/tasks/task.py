@@ -161,6 +161,13 @@ class Task(Generic[P, R_co, Direct_co]):
             return TaskHandle(self, bus.job_at(self.topic, partition, latest or offset))
         return TaskHandle(self, bus.job_by_id(self.topic, reference))
 
+    def json_schema(self, *, joined: bool = False) -> dict[str, Any]:
+        """Returns the JSON Schema (draft 2020-12) of one job's payload, as it is encoded on the bus. Needs no bus.
+
+        With `joined`, it also accepts the jobs of `join`, which lack the first argument.
+        """
+        return self._signature.json_schema(joined)
+
     def __reduce__(self) -> str:
         """Like a function, it is passed to a process pool by name."""
         return self.function.__qualname__

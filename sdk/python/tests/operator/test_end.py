@@ -177,7 +177,9 @@ def test_subscribing_again_replaces_the_handler(
         assert bus.submit(jobs, {}).result(timeout=30).json() == {"version": 2}
         with pytest.raises(Invalid, match="^start: .* already running"):
             own.start()
-        assert not caplog.records
+        assert caplog.messages == [
+            f"subscribe: this replaces the earlier handler of {jobs}; to keep both, give each its own schema="
+        ]
         own.subscribe(jobs, lambda _, job: {"version": 3}, group="another")
         assert "take effect after `stop`" in caplog.text
         assert bus.submit(jobs, {}).result(timeout=30).json() == {"version": 3}

@@ -20,6 +20,7 @@ from fastapi.encoders import jsonable_encoder
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 from hypothesis.extra.numpy import array_shapes, arrays
+from jsonschema import Draft202012Validator
 from numpy.typing import NDArray
 from pydantic import BaseModel, Field, SecretStr
 
@@ -149,6 +150,10 @@ def test_a_value_comes_back_equal_or_is_refused(app, bus, jobs):
                 assert same(send(box), box), name
 
     check()
+    for task in echo, echo_all, only:
+        validator = Draft202012Validator(task.json_schema(joined=task is only))
+        for job in bus.consume(task.topic, stop_at_end=True):
+            validator.validate(job.json(raw=True))
     for result in bus.consume(f"{echo.name}.results", stop_at_end=True):
         json.loads(result.payload, parse_constant=pytest.fail)
 
