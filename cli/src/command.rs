@@ -26,6 +26,7 @@ mod queue;
 mod quota;
 mod replay;
 mod schedule;
+mod schema;
 mod shield;
 mod tenant;
 mod token;
@@ -128,6 +129,9 @@ enum Command {
     /// Submit jobs at the times of a cron expression
     #[command(subcommand)]
     Schedule(schedule::ScheduleCommand),
+    /// Make a topic accept only events that fit its JSON Schemas
+    #[command(subcommand)]
+    Schema(schema::SchemaCommand),
     /// List, inspect, retry or drop dead-lettered jobs
     #[command(subcommand)]
     Dead(DeadCommand),
@@ -209,7 +213,7 @@ fn check_replayed_command() -> Result<(), arqon_sdk::Error> {
         | ["queue", "set"]
         | ["audit" | "completions" | "consume" | "doctor" | "export" | "health" | "token" | "trace"]
         | [_, "backtest" | "budget" | "check" | "describe" | "diff" | "graph" | "history"]
-        | [_, "list" | "revoked" | "show" | "status" | "stop"] => Ok(()),
+        | [_, "list" | "revoked" | "show" | "status" | "stop" | "watch"] => Ok(()),
         _ if has_flag("dry_run") => Ok(()),
         ["archive", "verify"] if !has_flag("repair") => Ok(()),
         names => JobScope::require_effects(&format!("run `arqon {}`", names.join(" "))),
@@ -264,6 +268,7 @@ async fn dispatch(command: Command, log: LogArgs) -> Result<(), Failure> {
         Command::Job(command) => job::job(command).await,
         Command::Queue(command) => queue::queue(command).await,
         Command::Schedule(command) => schedule::schedule(command).await,
+        Command::Schema(command) => schema::schema(command).await,
         Command::Dead(command) => dead::dead(command).await,
         Command::Replay(command) => replay::replay(command).await,
         Command::Trace(args) => trace::trace(args).await,

@@ -76,6 +76,9 @@ features! {
     17  Compaction         "Compacted topics."
     18  ResumablePasses    "The plan of a compaction pass, so that it continues after an interruption."
     18  KeptReplication    "New partitions, artifacts and replay results keep a replication factor above the node count."
+    18  RigStops           "Stops that hold exclusive queues."
+    18  RequireIdempotence "The queue setting `require_idempotence`."
+    18  Schemas            "The JSON Schemas of topics."
 }
 
 /// The constants that releases up to 0.4.0 exported.

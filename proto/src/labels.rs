@@ -8,6 +8,22 @@ use crate::limits;
 /// queue's artifact, a colon and its topic follow.
 pub const LARGE_PAYLOAD_LABEL: &str = "arqonbus:large-payloads";
 
+/// Followed by a schema name, the label that the broker gives a worker for each schema that it declares.
+pub const SCHEMA_LABEL_PREFIX: &str = "arqonbus:schema:";
+
+/// The schemas that a worker with these labels declares.
+pub fn declared_schemas(labels: &[String]) -> impl Iterator<Item = &str> {
+    labels.iter().filter_map(|label| label.strip_prefix(SCHEMA_LABEL_PREFIX))
+}
+
+/// Whether a worker with these labels is meant for a job of `schema`. A worker that declares none is meant for all jobs,
+/// and a job without a schema for all workers.
+#[must_use]
+pub fn handles_schema(labels: &[String], schema: &str) -> bool {
+    let mut declared = declared_schemas(labels).peekable();
+    schema.is_empty() || declared.peek().is_none() || declared.any(|name| name == schema)
+}
+
 /// Checks one label, such as `gpu` or `model=llama-3`.
 ///
 /// # Errors

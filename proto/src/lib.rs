@@ -80,6 +80,7 @@ mod record;
 mod replay;
 mod settings;
 mod stamp;
+mod stop;
 #[cfg(feature = "tls")]
 mod tls;
 #[cfg(feature = "server")]
@@ -112,7 +113,7 @@ pub use job::{
     previous_sweep_id, retried_run, retry_headers, share_of,
 };
 pub use join::JoinedJobs;
-pub use labels::{LARGE_PAYLOAD_LABEL, check_label, labels_in};
+pub use labels::{LARGE_PAYLOAD_LABEL, SCHEMA_LABEL_PREFIX, check_label, declared_schemas, handles_schema, labels_in};
 #[cfg(feature = "server")]
 pub use lease::{LEASE_KEY_SIZE, LeaseKey, LeaseRejected};
 pub use name::{NameError, TopicClass, check_schema, check_tenant, check_topic, results_topic_of};
@@ -135,6 +136,7 @@ pub use stamp::{
     StampIndex, StampView, cause_offsets, decode_job_stamps, decode_stamps, encode_job_stamps, encode_stamps,
     may_have_causes,
 };
+pub use stop::{ALL_RIGS, check_stop_name};
 #[cfg(feature = "tls")]
 pub use tls::{TlsError, TlsIdentity, TlsValidity, tls_client, tls_server};
 #[cfg(feature = "server")]

@@ -82,6 +82,14 @@ pub const LABEL_SIZE_MAX: usize = 64;
 pub const NEEDS_COUNT_MAX: usize = 8;
 /// Labels of one worker.
 pub const WORKER_LABEL_COUNT_MAX: usize = 64;
+/// Schemas that a worker declares for one queue, and JSON Schemas of one topic.
+pub const SCHEMA_COUNT_MAX: usize = 64;
+/// Total size of a topic's JSON Schemas, without white space.
+pub const TOPIC_SCHEMAS_SIZE_MAX: usize = 64 << 10;
+/// Total size of the JSON Schemas of all of a tenant's topics.
+pub const TENANT_SCHEMAS_SIZE_MAX: usize = 1 << 20;
+/// Names that a tenant has ever given to JSON Schemas.
+pub const TENANT_SCHEMA_COUNT_MAX: usize = 10_000;
 /// Different sets of needs among the retained jobs of a partition.
 pub const ROUTE_COUNT_MAX: usize = 1_024;
 /// Combinations of needs, priority and fairness key among the open jobs of a partition. Further keys share a turn.

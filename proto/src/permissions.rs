@@ -3,6 +3,8 @@
 use crate::token::{OPERATOR_TOPIC, SYSTEM_PREFIX, Session, Verb};
 use crate::wire::{self, frame::Body};
 
+const FOLLOW_OPERATORS: &str = "follow your tenant's operators with `arqon operator watch`";
+
 /// A required permission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need<'a> {
@@ -315,8 +317,11 @@ impl<'a> Need<'a> {
             Self::Token => "a token is needed".to_owned(),
             Self::Topic(Verb::Publish, OPERATOR_TOPIC) | Self::AnyOfTopic(OPERATOR_TOPIC) => {
                 format!(
-                    "the token does not allow execute:TYPE, where TYPE is the operator's type; an operator needs that to register in {topic}"
+                    "the token does not allow execute:TYPE, where TYPE is the operator's type; an operator needs that to register in {topic}; {FOLLOW_OPERATORS}"
                 )
+            }
+            Self::Read(OPERATOR_TOPIC) | Self::Group(Verb::Subscribe, OPERATOR_TOPIC, _) => {
+                format!("no token may read {topic}, which all tenants share; {FOLLOW_OPERATORS}")
             }
             Self::Topic(verb, _) | Self::Group(verb, _, "") => format!("the token does not allow {verb}:{topic}"),
             Self::Read(_) => format!("the token does not allow subscribe:{topic} or read:{topic}"),

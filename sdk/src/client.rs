@@ -194,6 +194,22 @@ impl Client {
     /// # Errors
     /// Same as [`Client::worker`].
     pub async fn replay_worker(&self, topic: &str, options: WorkerOptions, replays: Replays) -> Result<Worker, Error> {
+        self.schema_worker(topic, options, replays, Vec::new()).await
+    }
+
+    /// Like [`Client::replay_worker`], for a worker that handles only these `schemas`, whatever its operator has
+    /// registered. It gets a job of another schema only if no worker declares that one, and the topic has no JSON Schemas.
+    /// Brokers before 0.5.0 ignore the list.
+    ///
+    /// # Errors
+    /// Same as [`Client::worker`].
+    pub async fn schema_worker(
+        &self,
+        topic: &str,
+        options: WorkerOptions,
+        replays: Replays,
+        schemas: Vec<String>,
+    ) -> Result<Worker, Error> {
         arqon_proto::check_topic(topic).map_err(invalid_name)?;
         JobScope::require_effects("take jobs")?;
         if replays != Replays::No && options.operator_id.is_none() {
@@ -201,7 +217,7 @@ impl Client {
         }
         // A re-created topic may have more partitions than the cached metadata says.
         let description = self.router().describe_fresh(topic).await?;
-        Worker::open(self.session.clone(), &description, options, replays)
+        Worker::open(self.session.clone(), &description, options, replays, schemas)
     }
 
     /// Checks that the token may lease the jobs of `topic` for `group` and publish their results. Takes no job and creates

@@ -175,7 +175,12 @@ impl Error {
     pub(crate) fn blocked(event: &wire::BlockedRecord) -> Self {
         let action = if event.quarantined { "a policy quarantined the event" } else { "a policy blocked the event" };
         let reasons = event.reasons.join("; ");
-        let message = if reasons.is_empty() { action.to_owned() } else { format!("{action}: {reasons}") };
+        let message = match &*reasons {
+            "" => action.to_owned(),
+            // A topic's JSON Schemas refuse an event in the same way.
+            _ if !event.quarantined && reasons.starts_with("schema ") => reasons,
+            _ => format!("{action}: {reasons}"),
+        };
         let (code, field) = (ErrorCode::PolicyBlocked.into(), "payload".to_owned());
         wire::Error { code, message, field, blocked: vec![event.clone()], ..Default::default() }.into()
     }

@@ -4,7 +4,7 @@
 //! latched: it holds until a server says that it was lifted, whatever happens to the server that reported it.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -24,22 +24,44 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Limits the latched stops, and the lifted ones that are remembered.
 const STOP_COUNT_MAX: usize = 16;
 
-/// The emergency stop as one process of an operator sees it.
+/// The emergency stop as one process of an operator sees it for one queue.
 #[derive(Debug, Default)]
-pub(crate) struct Interlock(watch::Sender<State>);
+pub(crate) struct Interlock {
+    /// Shared with the other queues of the process.
+    state: watch::Sender<State>,
+    topic: String,
+}
 
 #[derive(Debug, Default)]
 struct State {
-    /// The queues of this gateway.
-    topics: BTreeSet<String>,
-    /// The tokens of the emergency stops in effect, by id.
-    latched: BTreeMap<u64, Bytes>,
+    /// The queues of this gateway, by name.
+    rigs: BTreeMap<String, RigState>,
+    /// The emergency stops in effect, by id.
+    latched: BTreeMap<u64, Latch>,
     /// A server that is cut off goes on reporting these.
     lifted: VecDeque<u64>,
-    /// How many emergency stops were heard of. A pulse ends when this changes, even if the stop is lifted at once.
+}
+
+#[derive(Debug, Default)]
+struct RigState {
+    /// Grows when the rig is stopped. A pulse ends when this changes, even if the stop is lifted at once.
     stop_count: u64,
     /// Existing [`Activity`] values.
     activity_count: usize,
+}
+
+#[derive(Debug, Default)]
+struct Latch {
+    token: Bytes,
+    stop: wire::OperatorStop,
+    /// The stop is not of this gateway's type, so its other rigs continue.
+    only_queues: bool,
+}
+
+impl Latch {
+    fn holds(&self, topic: &str) -> bool {
+        !self.only_queues || self.stop.holds(topic)
+    }
 }
 
 impl State {
@@ -53,18 +75,29 @@ impl State {
         }
         self.lifted.drain(..self.lifted.len().saturating_sub(STOP_COUNT_MAX));
         if let Some(stop) = status.stop.filter(|stop| stop.now && !self.lifted.contains(&stop.id))
-            && !self.latched.contains_key(&stop.id)
-            && self.latched.len() < STOP_COUNT_MAX
+            && (self.latched.contains_key(&stop.id) || self.latched.len() < STOP_COUNT_MAX)
         {
-            self.latched.insert(stop.id, status.latch);
-            self.stop_count += 1;
+            let new = || Latch { token: status.latch, stop: stop.clone(), only_queues: status.only_queues };
+            let latch = self.latched.entry(stop.id).or_insert_with(new);
+            latch.stop.hold(stop.queues);
+            self.rigs.iter_mut().filter(|(topic, _)| latch.holds(topic)).for_each(|(_, rig)| rig.stop_count += 1);
         }
     }
 
-    /// What a request says: whether it confirms a stop, and the latches.
-    fn request(&self) -> (bool, Vec<wire::StopLatch>) {
-        let latches = self.latched.iter().map(|(id, token)| wire::StopLatch { id: *id, token: token.clone() });
-        (!self.latched.is_empty() && self.activity_count == 0, latches.collect())
+    fn is_stopped(&self, topic: &str) -> bool {
+        self.latched.values().any(|latch| latch.holds(topic))
+    }
+
+    fn stop_count(&self, topic: &str) -> u64 {
+        self.rigs.get(topic).map_or(0, |rig| rig.stop_count)
+    }
+
+    /// What a request says: whether it confirms the stop `known`, and the latches.
+    fn request(&self, known: u64) -> (bool, Vec<wire::StopLatch>) {
+        let latches = self.latched.iter().map(|(id, latch)| wire::StopLatch { id: *id, token: latch.token.clone() });
+        let is_silent =
+            |latch: &Latch| self.rigs.iter().all(|(topic, rig)| rig.activity_count == 0 || !latch.holds(topic));
+        (self.latched.get(&known).is_some_and(is_silent), latches.collect())
     }
 }
 
@@ -74,37 +107,37 @@ pub(crate) struct Activity(Arc<Interlock>);
 
 impl Activity {
     pub(crate) fn is_stopped(&self) -> bool {
-        !self.0.0.borrow().latched.is_empty()
+        self.0.state.borrow().is_stopped(&self.0.topic)
     }
 }
 
 impl Drop for Activity {
     fn drop(&mut self) {
-        self.0.0.send_modify(|state| state.activity_count -= 1);
+        self.0.state.send_modify(|state| state.rigs.entry(self.0.topic.clone()).or_default().activity_count -= 1);
     }
 }
 
 impl Interlock {
-    /// Begins an activity. Also returns the number of stops so far, or `None` while one is in effect.
+    /// Begins an activity. Also returns the rig's stop count, or `None` while a stop is in effect.
     pub(crate) fn begin(self: &Arc<Self>) -> (Activity, Option<u64>) {
         let mut stop_count = None;
-        self.0.send_modify(|state| {
-            state.activity_count += 1;
-            stop_count = state.latched.is_empty().then_some(state.stop_count);
+        self.state.send_modify(|state| {
+            state.rigs.entry(self.topic.clone()).or_default().activity_count += 1;
+            stop_count = (!state.is_stopped(&self.topic)).then(|| state.stop_count(&self.topic));
         });
         (Activity(self.clone()), stop_count)
     }
 
     pub(crate) fn has_stopped_since(&self, stop_count: u64) -> bool {
-        self.0.borrow().stop_count != stop_count
+        self.state.borrow().stop_count(&self.topic) != stop_count
     }
 
     pub(crate) async fn stopped_since(&self, stop_count: u64) {
-        self.wait_for(|state| state.stop_count != stop_count).await;
+        self.wait_for(|state| state.stop_count(&self.topic) != stop_count).await;
     }
 
     async fn wait_for(&self, holds: impl FnMut(&State) -> bool) {
-        drop(self.0.subscribe().wait_for(holds).await.expect("the sender is in `self`"));
+        drop(self.state.subscribe().wait_for(holds).await.expect("the sender is in `self`"));
     }
 
     /// Polls one server until dropped.
@@ -113,12 +146,12 @@ impl Interlock {
         F: Future<Output = Result<wire::StopStatus, Error>>,
     {
         loop {
-            (request.silent, request.latches) = self.0.borrow().request();
-            request.topics = self.0.borrow().topics.iter().cloned().collect();
+            (request.silent, request.latches) = self.state.borrow().request(request.known);
+            request.topics = self.state.borrow().rigs.keys().cloned().collect();
             // A server keeps a confirmation, so a new activity is no reason to give up on its response.
             let has_news = |state: &State| {
-                let (is_silent, latches) = state.request();
-                (is_silent && !request.silent) || latches != request.latches
+                let (is_silent, latches) = state.request(request.known);
+                (is_silent && !request.silent) || latches != request.latches || state.rigs.len() != request.topics.len()
             };
             let polled = tokio::select! {
                 biased;
@@ -128,7 +161,7 @@ impl Interlock {
             match polled {
                 Ok(status) => {
                     let known = std::mem::replace(&mut request.known, status.stop.as_ref().map_or(0, |stop| stop.id));
-                    self.0.send_modify(|state| state.update(known, status));
+                    self.state.send_modify(|state| state.update(known, status));
                 }
                 Err(error) => {
                     tracing::debug!(%error, "cannot watch for an emergency stop; retrying");
@@ -155,7 +188,7 @@ pub(crate) struct Interlocks(Mutex<BTreeMap<(String, String), Watched>>);
 
 #[derive(Default)]
 struct Watched {
-    interlock: Arc<Interlock>,
+    state: watch::Sender<State>,
     servers: Vec<Address>,
     polls: JoinSet<()>,
 }
@@ -172,17 +205,18 @@ impl Interlocks {
         let (operator_id, worker) = (operator_id.to_owned(), worker.to_owned());
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let watched = all.entry((operator_id.clone(), worker.clone())).or_default();
-        watched.interlock.0.send_modify(|state| _ = state.topics.insert(queue.topic.clone()));
+        watched.state.send_modify(|state| _ = state.rigs.entry(queue.topic.clone()).or_default());
+        let interlock = Arc::new(Interlock { state: watched.state.clone(), topic: queue.topic.clone() });
         let request = wire::WatchStop { operator_id, worker, wait_ms: WAIT.as_millis() as u32, ..Default::default() };
         for server in router.servers_of(queue) {
             if !watched.servers.contains(&server) {
                 watched.servers.push(server.clone());
                 let router = router.clone();
                 let poll = move |request| poll(router.clone(), server.clone(), request);
-                watched.polls.spawn(watched.interlock.clone().follow(request.clone(), poll));
+                watched.polls.spawn(interlock.clone().follow(request.clone(), poll));
             }
         }
-        watched.interlock.clone()
+        interlock
     }
 }
 
@@ -195,12 +229,32 @@ mod tests {
         let none = wire::StopStatus { checks_latches: true, ..Default::default() };
         let stop = Some(wire::OperatorStop { id: 7, now: true, ..Default::default() });
         let (stopped, mut state) = (wire::StopStatus { stop, ..none.clone() }, State::default());
+        state.rigs.insert("lamp.jobs".into(), RigState::default());
         state.update(0, stopped.clone());
         state.update(7, none.clone());
         assert_eq!(state.latched.len(), 1, "a server that has lost the stop does not lift it");
         state.update(0, wire::StopStatus { lifted: vec![7], ..none });
         state.update(7, stopped);
-        assert_eq!((state.latched.len(), state.stop_count), (0, 1), "a stale server does not bring it back");
+        assert_eq!(
+            (state.latched.len(), state.stop_count("lamp.jobs")),
+            (0, 1),
+            "a stale server does not bring it back"
+        );
+    }
+
+    #[test]
+    fn the_stop_of_one_rig_leaves_the_others_running() {
+        let state = watch::Sender::new(State::default());
+        let open = |topic: &str| Arc::new(Interlock { state: state.clone(), topic: topic.into() });
+        let (lamp, _) = open("lamp.jobs").begin();
+        let (pump, _) = open("pump.jobs").begin();
+        let stop =
+            Some(wire::OperatorStop { operator_type: "lamp.jobs".into(), id: 7, now: true, ..Default::default() });
+        state.send_modify(|state| state.update(0, wire::StopStatus { stop, only_queues: true, ..Default::default() }));
+        assert!(lamp.0.has_stopped_since(0) && !pump.0.has_stopped_since(0) && !pump.is_stopped());
+        assert!(!state.borrow().request(7).0);
+        drop(lamp);
+        assert!(state.borrow().request(7).0);
     }
 
     /// Regression: each job that a stopped gateway leased and returned restarted its poll, so it never heard of a resume.
@@ -212,8 +266,8 @@ mod tests {
             }
         };
         let interlock = Arc::new(Interlock::default());
-        interlock.0.send_modify(|state| _ = state.latched.insert(7, Bytes::new()));
-        let follow = interlock.clone().follow(wire::WatchStop::default(), |_| async {
+        interlock.state.send_modify(|state| _ = state.latched.insert(7, Latch::default()));
+        let follow = interlock.clone().follow(wire::WatchStop { known: 7, ..Default::default() }, |_| async {
             pause(20).await;
             Ok(wire::StopStatus { lifted: vec![7], checks_latches: true, ..Default::default() })
         });
@@ -227,7 +281,7 @@ mod tests {
         };
         tokio::select! {
             () = follow => unreachable!(),
-            () = jobs => assert!(interlock.0.borrow().latched.is_empty()),
+            () = jobs => assert!(interlock.state.borrow().latched.is_empty()),
         }
     }
 }

@@ -5,6 +5,7 @@ mod cancellations;
 mod denial;
 mod exclusive;
 mod expiry;
+mod idle_limits;
 mod isolation;
 pub(crate) mod job;
 mod large_payloads;
@@ -105,6 +106,7 @@ impl Worker {
         description: &wire::TopicDescription,
         options: WorkerOptions,
         replays: Replays,
+        schemas: Vec<String>,
     ) -> Result<Self, Error> {
         options.check()?;
         let router = session.router.clone();
@@ -139,10 +141,12 @@ impl Worker {
             results,
             isolation: Arc::new(Isolation::new(router.suspect_slot.clone())),
             second_group: SecondGroup::new(&queue.topic, &queue.group),
+            idle_limits: Default::default(),
             watched,
             reports: Arc::new(Destination { router: router.clone(), queue: queue.clone(), runtime: Handle::current() }),
             stores_reports: false.into(),
             labels: Default::default(),
+            schemas,
         });
         let (name, leases) = (options.worker.clone(), Arc::downgrade(&shared.leases));
         tokio::spawn(cancellations::watch(router.clone(), queue.clone(), name, leases, watch_queue));
@@ -193,6 +197,13 @@ impl Worker {
         }
         *self.shared.labels.lock().unwrap_or_else(PoisonError::into_inner) = labels;
         Ok(())
+    }
+
+    /// Logs a warning, once per process, if the limits that the worker's operator has registered have no effect: now if the
+    /// queue is not exclusive, or else when a job succeeds without [`Job::fire`]. 0 means no limit.
+    pub fn check_operator_limits(&self, max_runs: u64, max_energy_joules: f64) {
+        let is_exclusive = self.shared.gateway.is_some();
+        self.shared.idle_limits.declare(&self.shared.queue.topic, is_exclusive, max_runs, max_energy_joules);
     }
 
     /// States whether the user chose the group. If not, and the queue already has another group, the worker logs a warning

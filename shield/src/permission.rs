@@ -17,8 +17,7 @@ pub(crate) fn check(session: &Session, request: &Body) -> Result<(), wire::Error
     | Body::ListDeadLetters(_)
     | Body::HandleDeadLetters(_)
     | Body::ChangeBudget(wire::ChangeBudget { change: Some(_), .. })
-    | Body::AcknowledgePulses(_)
-    | Body::StopOperator(_) = request
+    | Body::AcknowledgePulses(_) = request
     {
         return Err(wire::Error {
             code: ErrorCode::AuthorizationDenied.into(),

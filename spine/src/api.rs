@@ -24,6 +24,7 @@ mod records;
 mod replays;
 mod rigs;
 mod schedules;
+pub(crate) mod schemas;
 mod stops;
 mod tokens;
 mod topics;

@@ -8,7 +8,7 @@ use prost::Message;
 use wire::{metadata_command::Command, schedule_command::Change};
 
 use crate::{
-    api::{check_schedule, job_options},
+    api::{check_schedule, job_options, schemas},
     error::Error,
     metadata::MetadataState,
 };
@@ -48,7 +48,11 @@ impl DryRun {
         let mut warnings = Vec::new();
         match &mut command {
             Command::AlterTopic(alter) => {
-                alter.topic_id = self.0.topic(&alter.tenant, &alter.name).map_or(0, |topic| topic.id);
+                let topic = self.0.topic(&alter.tenant, &alter.name);
+                alter.topic_id = topic.map_or(0, |topic| topic.id);
+                if let Some((topic, change)) = topic.zip(alter.schemas.as_mut()) {
+                    schemas::prepare(topic, change)?;
+                }
             }
             Command::DeleteCircuit(delete) => {
                 delete.circuit_id = self.0.circuit(&delete.tenant, &delete.name)?.circuit_id;
@@ -61,8 +65,9 @@ impl DryRun {
                     warnings.extend(job_options::warning(&self.0, &circuit.tenant, edge));
                 }
             }
-            Command::Schedule(wire::ScheduleCommand { time_ms, change: Some(Change::Set(set)), .. }) => {
+            Command::Schedule(wire::ScheduleCommand { tenant, time_ms, change: Some(Change::Set(set)), .. }) => {
                 check_schedule(set, *time_ms)?;
+                schemas::check_schedule(self.0.topic(tenant, &set.topic).and_then(|it| it.schemas.as_deref()), set)?;
                 warnings.extend(arqon_proto::cron_step_warning(&set.cron));
             }
             _ => {}

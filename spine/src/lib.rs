@@ -25,6 +25,7 @@
 //!   metadata    the cluster-wide Raft group and its state machine: nodes, topics, placement
 //!   state       a partition's state machine (`arqon_state`), shared between Raft and the leader
 //!   peer        typed requests to other nodes
+//!   schemas     checks events against JSON Schemas
 //!   cron        cron expressions in a time zone
 //!   capacity, panics, error, config, extensions, clock
 //! ```
@@ -60,6 +61,7 @@ mod quotas;
 mod replicas;
 mod restore;
 mod routing;
+mod schemas;
 mod state;
 mod stops;
 mod traces;
@@ -75,3 +77,4 @@ pub use error::StartError;
 pub use extensions::{ExportError, Extensions, PolicyEngine, Providers, SpanExporter};
 pub use node::{Listeners, Node};
 pub use restore::{IfStale, RestoreError, RestoreSource, restore, restore_into};
+pub use schemas::{CheckedEvent, TopicSchemas, prepare_schema};

@@ -70,8 +70,9 @@ struct Entry {
     has_left: bool,
     // The id of the emergency stop that it has confirmed to this node; 0 for none.
     confirmed_stop: u64,
-    /// The queues that it named in that confirmation.
+    /// The exclusive queues that it watches stops for.
     rig_topics: Vec<String>,
+    first_seen: Instant,
     last_seen: Instant,
     last_heartbeat_ms: u64,
     /// As of the last heartbeat.
@@ -80,6 +81,14 @@ struct Entry {
     polls: Vec<Poll>,
     /// When each worker that is named like an instance, but matches none, first asked to act for this operator.
     unmatched: BTreeMap<String, Instant>,
+}
+
+/// A live process that may want a queue's jobs, although it is not asking for any.
+pub struct BusyOperator {
+    pub(crate) operator_id: String,
+    pub(crate) operator_type: String,
+    pub(crate) version: String,
+    pub(crate) schemas: Vec<String>,
 }
 
 /// How a worker asks for jobs.
@@ -194,6 +203,7 @@ impl Operators {
             has_left: false,
             confirmed_stop,
             rig_topics,
+            first_seen: entries.get(&key).map_or(seen.at, |known| known.first_seen),
             last_seen: seen.at,
             last_heartbeat_ms: seen.time_ms,
             // Operators periodically send a registration in place of a heartbeat.
@@ -297,8 +307,10 @@ impl Operators {
             siblings.max_by_key(|(key, entry)| (key.instance == worker, key.instance.is_empty(), entry.last_seen));
         let (key, entry) = best.ok_or_else(|| not_found("operator", id))?;
         may_execute(session, &entry.registration)?;
-        if stop != 0 && (key.instance == worker || key.instance.is_empty()) {
-            entry.confirmed_stop = stop;
+        if key.instance == worker || key.instance.is_empty() {
+            if stop != 0 {
+                entry.confirmed_stop = stop;
+            }
             entry.rig_topics = topics
                 .iter()
                 .filter(|topic| arqon_proto::check_topic(topic).is_ok())
@@ -316,10 +328,15 @@ impl Operators {
         let lease_max = Duration::from_millis(limits::LEASE_MS_MAX.into());
         let concerned = entries.iter().filter(|(key, entry)| {
             let may_run = !entry.has_left && entry.last_seen.elapsed() < lease_max;
-            key.tenant == stop.tenant && entry.registration.operator_type == stop.operator_type && may_run
+            let is_held = || entry.live && entry.rig_topics.iter().any(|queue| stop.holds(queue));
+            key.tenant == stop.tenant
+                && may_run
+                && (entry.registration.operator_type == stop.operator_type || is_held())
         });
         for (key, entry) in concerned.collect::<BTreeMap<_, _>>() {
-            status.topics.extend_from_slice(&entry.rig_topics);
+            if entry.registration.operator_type == stop.operator_type {
+                status.topics.extend_from_slice(&entry.rig_topics);
+            }
             let list = if entry.confirmed_stop == stop.id { &mut status.confirmed } else { &mut status.unconfirmed };
             list.push(wire::Gateway { operator_id: key.operator_id.clone(), instance: key.instance.clone() });
         }
@@ -339,6 +356,26 @@ impl Operators {
             }
             polls.push(Poll { topic: topic.clone(), labels: labels.clone(), replays });
         }
+    }
+
+    /// The live processes that run jobs or have just registered, except those known to work only on other queues.
+    pub(crate) fn busy(&self, queue: &wire::TopicConfig) -> Vec<BusyOperator> {
+        let entries = self.lock();
+        let of_tenant = entries.iter().filter(|(key, entry)| key.tenant == queue.tenant && entry.live);
+        let busy = of_tenant.filter(|(_, entry)| entry.running_jobs > 0 || entry.first_seen.elapsed() < EXPIRY);
+        let describe = |(_, entry): (_, &Entry)| {
+            let poll = entry.polls.iter().rfind(|poll| poll.topic == queue.name);
+            let declared = poll.into_iter().flat_map(|poll| arqon_proto::declared_schemas(&poll.labels));
+            let declared: Vec<_> = declared.map(str::to_owned).collect();
+            let known = &entry.registration;
+            (poll.is_some() || entry.polls.is_empty()).then(|| BusyOperator {
+                operator_id: known.operator_id.clone(),
+                operator_type: known.operator_type.clone(),
+                version: known.version.clone(),
+                schemas: if declared.is_empty() { known.supported_schemas.clone() } else { declared },
+            })
+        };
+        busy.filter_map(describe).collect()
     }
 
     /// The offers of the operators that work on a replay's source.

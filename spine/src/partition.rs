@@ -263,6 +263,11 @@ impl Partition {
         &self.parts.replica
     }
 
+    /// See [`Replica::non_idempotent_count`].
+    pub(crate) fn non_idempotent_count(&self) -> u64 {
+        self.replica().non_idempotent_count.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// The Raft group of the replica.
     #[must_use]
     pub fn group(&self) -> &Group {

@@ -64,22 +64,41 @@ impl Stops {
         });
     }
 
-    /// The stops that are in effect for a tenant, one for each operator type.
+    /// The stops that are in effect for a tenant, one for each name, oldest first.
     pub(crate) fn of_tenant(&self, tenant: &str) -> Vec<OperatorStop> {
         // In this order, because a stop is committed before its announcement is removed.
         let announced = self.announced.borrow().clone();
         let state = &self.metadata.published().state;
         let mut stops: Vec<_> = state.operator_stops().filter(|stop| stop.tenant == tenant).cloned().collect();
-        for stop in announced.into_iter().filter(|stop| stop.tenant == tenant && !state.has_operator_stop(stop)) {
-            match stops.iter_mut().find(|last| last.operator_type == stop.operator_type) {
-                Some(last) => *last = OperatorStop { now: stop.now || last.now, ..stop },
-                None => stops.push(stop),
+        for mut stop in announced.into_iter().filter(|stop| stop.tenant == tenant && !state.has_operator_stop(stop)) {
+            if let Some(index) = stops.iter().position(|last| last.operator_type == stop.operator_type) {
+                let last = stops.remove(index);
+                stop.now |= last.now;
+                stop.hold(last.queues);
             }
+            stops.push(stop);
         }
         stops
     }
 
-    /// The stop that is in effect for an operator type.
+    /// The stops that apply to a gateway of this type on these exclusive queues, oldest first.
+    pub(crate) fn of_gateway(&self, tenant: &str, operator_type: &str, queues: &[String]) -> Vec<OperatorStop> {
+        let mut stops = self.of_tenant(tenant);
+        // Gateways before 0.4.0 do not name their queues.
+        stops.retain(|stop| stop.names(operator_type) || queues.iter().any(|queue| stop.holds(queue)));
+        stops
+    }
+
+    /// `stop` with the queues that are committed under its name, once it is committed itself.
+    pub(crate) fn with_queues(&self, stop: &OperatorStop) -> OperatorStop {
+        let state = &self.metadata.published().state;
+        let mut of_tenant = state.operator_stops().filter(|known| known.tenant == stop.tenant);
+        let current =
+            of_tenant.find(|known| known.operator_type == stop.operator_type && state.has_operator_stop(stop));
+        OperatorStop { queues: current.unwrap_or(stop).queues.clone(), ..stop.clone() }
+    }
+
+    /// The stop with this name that is in effect.
     pub(crate) fn current(&self, tenant: &str, operator_type: &str) -> Option<OperatorStop> {
         self.of_tenant(tenant).into_iter().find(|stop| stop.operator_type == operator_type)
     }

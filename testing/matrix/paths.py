@@ -164,6 +164,17 @@ def policy(run):
     direct(run)
 
 
+def schemas(run):
+    run.settings = run.settings | {"large_payloads": False}
+    run.create_queue()
+    definition = run.directory / "schema.json"
+    definition.write_text('{"type": "object"}')
+    for topic, kind in (run.jobs, "job"), (run.results, "result"):
+        run.arqon("schema", "add", topic, f"arqonbus.{run.name}.{kind}.v1", definition)
+    run.submit_all()
+    run.work()
+
+
 def quota(run):
     run.use(run.clusters.limited)
     direct(run)
@@ -235,6 +246,7 @@ def export_and_apply(run):
 
 PATHS = {
     "policy": policy,
+    "schemas": schemas,
     "Shield": shield,
     "console API": console,
     "Python operator": direct,

@@ -24,6 +24,7 @@ class Run:
         self.stack, self.kind, self.kind_time_ms = ExitStack(), None, 0
         self.use(clusters.main)
         # A path changes these where it differs from the direct way.
+        self.settings = SETTINGS
         self.send = lambda payload, **options: self.bus.submit(self.jobs, payload, **options)
         self.payload_of = lambda event: event.payload
         self.group, self.first_offset, self.schedule_needs = "workers", 0, ["gpu"]
@@ -61,7 +62,7 @@ class Run:
     def create_queue(self, jobs=None, **options):
         options["compression"] = "zstd" if self.queue_kind == "compressed" else None
         self.admin.create_topic(jobs or self.jobs, partitions=1, exclusive=self.queue_kind == "exclusive", **options)
-        self.admin.configure_queue(jobs or self.jobs, **SETTINGS)
+        self.admin.configure_queue(jobs or self.jobs, **self.settings)
 
     def expect(self, kind, payload=None, **options):
         case = f"{kind}/{len(self.sent[kind])}"
@@ -135,7 +136,7 @@ class Run:
             jobs.append(job)
         assert jobs, "nothing was submitted"
         settings = self.admin.queue_settings(self.jobs)
-        assert {name: getattr(settings, name) for name in SETTINGS} == SETTINGS, settings
+        assert {name: getattr(settings, name) for name in SETTINGS} == self.settings, settings
         if self.is_retry and kind.first_run_only:
             assert not any(f"arqonbus-{header}" in job.event.headers for header in kind.headers for job in jobs)
         else:

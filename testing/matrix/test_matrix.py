@@ -42,6 +42,7 @@ MATRIX = """
                      | | | | | | | | | | | | | | | | | | compressed
                      | | | | | | | | | | | | | | | | | | | task map
 policy               + P P + + + + + + + + + + + + + + + + +
+schemas              + S S + J + + + + + + + + + + + + + + +
 Shield               + + + + + + + + + + + + + + + + + + + +
 console API          + + + + + + + + + + + + + + + + + + + +
 Python operator      + + + + + + + + + + + + + + + + + + + +
@@ -70,6 +71,14 @@ REASONS = {
     "P": (
         "cannot read",
         "A policy cannot read an artifact, so the write is refused. Attach the content as an artifact, and let the policy check the event that references it.",
+    ),
+    "S": (
+        "the limit is",
+        "A schema cannot check an artifact, so a queue cannot have both schemas and large payloads. Attach the content as an artifact.",
+    ),
+    "J": (
+        "not JSON",
+        "A JSON Schema cannot check a raw array, so the write is refused. Put the array into a JSON object.",
     ),
     "C": (
         "is an exclusive queue",

@@ -55,6 +55,10 @@ pub async fn apply(args: ApplyArgs) -> Result<(), Failure> {
     let files = Files::read(&args.paths)?;
     let request = Request { connector: &args.connect, files: &files, prune: args.prune, dry_run: dry_run::start };
     let mut plan = Plan::new(request).await?;
+    if args.dry_run {
+        let refusals = super::schema::dry_run::warnings(&args.connect, &plan).await;
+        plan.warnings.extend(refusals);
+    }
     if !args.json {
         // A closed pipe would otherwise count as success.
         print(&plan).map_err(|failure| if args.dry_run { failure } else { failure.followed_by(UNCHANGED) })?;

@@ -6,7 +6,7 @@ use clap::Command;
 
 const GROUPS: &[(&str, &[&str])] = &[
     ("Getting started", &["demo", "up", "completions"]),
-    ("Events", &["topic", "publish", "consume", "group", "circuit", "artifact", "trace"]),
+    ("Events", &["topic", "schema", "publish", "consume", "group", "circuit", "artifact", "trace"]),
     ("Jobs", &["work", "operator", "job", "queue", "schedule", "dead", "replay"]),
     ("Servers", &["node", "shield", "console"]),
     ("Operations", &["cluster", "apply", "export", "archive", "health", "doctor", "log"]),

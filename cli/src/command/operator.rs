@@ -7,6 +7,7 @@ mod load_test;
 mod records;
 mod shim;
 mod stop;
+mod watch;
 
 use self::list::ListArgs;
 use crate::Failure;
@@ -25,6 +26,10 @@ pub enum OperatorCommand {
     /// List registered operators
     #[command(after_help = "Example: arqon operator list --json")]
     List(ListArgs),
+    /// Follow the tenant's operators: registrations, changes of health, stops and resumes
+    #[command(after_help = "Example: arqon operator watch --json\n\n\
+        It starts with the operators that are known, and checks for changes twice a second.")]
+    Watch(watch::WatchArgs),
     /// Show the stage, jobs, errors, latency and SLO state of each operator version
     #[command(after_help = "Examples:\n  arqon operator describe\n  arqon operator describe genesis@2 --since 10m\n\n\
         The figures cover live jobs, and are read from the results topics. Errors are failed and dead-lettered\n\
@@ -47,14 +52,15 @@ pub enum OperatorCommand {
     #[command(after_help = "Example: arqon operator withdraw genesis@2\n\n\
         With auth.require_approval, its workers get no more live jobs and may not fire. Running jobs may finish.")]
     Withdraw(approve::WithdrawArgs),
-    /// Stop all operators of a type: they get no jobs and may not fire hardware
+    /// Stop an operator type, a rig or all rigs: no job starts and no hardware fires
     #[command(
-        after_help = "Examples:\n  arqon operator stop nvm --now --reason \"smoke in the lab\"\n  arqon operator stop helios\n\n\
+        after_help = "Examples:\n  arqon operator stop nvm --now --reason \"smoke in the lab\"\n  arqon operator stop helios\n  \
+        arqon operator stop lamp.jobs --now\n  arqon operator stop --all-rigs --now\n\n\
         The stop holds until `arqon operator resume`, also over restarts. With --now, the exit code is 0 only if\n\
         the log shows that every pulse has ended. Otherwise the stop is unconfirmed: check the hardware."
     )]
     Stop(stop::StopArgs),
-    /// Lift the stop of an operator type
+    /// Lift a stop
     #[command(after_help = "Example: arqon operator resume nvm")]
     Resume(stop::TypeArgs),
 }
@@ -68,6 +74,7 @@ pub async fn operator(command: OperatorCommand, log: LogArgs) -> Result<(), Fail
         OperatorCommand::Http(args) => shim::http(args, log).await,
         OperatorCommand::Grpc(args) => shim::grpc(args, log).await,
         OperatorCommand::List(args) => list::list(args).await,
+        OperatorCommand::Watch(args) => watch::watch(args).await,
         OperatorCommand::Describe(args) => describe::describe(args).await,
         OperatorCommand::LoadTest(args) => load_test::load_test(args).await,
         OperatorCommand::Approve(args) => approve::approve(args).await,

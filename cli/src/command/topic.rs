@@ -198,6 +198,7 @@ fn description(topic: &wire::TopicDescription) -> Value {
         "partitioner": topic.partitioner().name(),
         "compression": Compression::of_setting(topic.compression).name(),
         "queue": (topic.class == TopicClass::Jobs.name()).then(|| super::queue::settings::document(&topic.queue.as_deref().copied().unwrap_or_default())),
+        "schemas": arqon_admin::schemas::names(&topic.schemas),
         "results_topic": topic.results_topic,
         "artifacts_topic": topic.artifacts_topic,
         "artifacts_of": topic.artifacts_of,

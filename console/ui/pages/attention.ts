@@ -73,7 +73,7 @@ export function circuitFindings({ circuit, edges }: Schemas["CircuitStatus"]): F
 export function stopFinding({ operator_type, subject, reason }: Schemas["OperatorStop"]): Finding {
   return {
     severity: "bad",
-    text: `Operator ${operator_type} was stopped by ${subject}${reason && `: ${reason}`}`,
+    text: `${operator_type === "*" ? "Every rig" : `Operator ${operator_type}`} was stopped by ${subject}${reason && `: ${reason}`}`,
     href: link("operators"),
   };
 }

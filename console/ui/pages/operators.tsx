@@ -15,6 +15,10 @@ import { useCan } from "../session";
 import { Budgets } from "./budgets";
 import { describePulse } from "./open-pulses";
 
+function stopName(type: string): string {
+  return type === "*" ? "all rigs" : type;
+}
+
 /** Why an emergency stop is not silent. */
 function doubts(type: string, { open, unchecked, unconfirmed, not_stored }: Schemas["StopStatus"]): string[] {
   const gateways = unconfirmed.map((gateway) => gateway.instance).filter(Boolean);
@@ -42,13 +46,13 @@ async function stop(type: string, now: boolean, reason?: string): Promise<void> 
 function Commands({ type, stopped }: { type: string; stopped?: Schemas["OperatorStop"] }): JSX.Element {
   const askToStop = (now: boolean) => (): void =>
     ask({
-      title: `${now ? "Emergency stop of" : "Stop"} ${type}?`,
+      title: `${now ? "Emergency stop of" : "Stop"} ${stopName(type)}?`,
       confirm: now ? "Stop now" : "Stop",
       tone: "danger",
       body: (
         <>
           <p>
-            No version of {type} gets jobs until you resume.{" "}
+            No worker of {stopName(type)} gets jobs until you resume.{" "}
             {now ? "Pulses in progress are interrupted." : "Running jobs can finish."}
           </p>
           <Field name="reason" label="Reason" value={stopped?.reason} placeholder="optional" />
@@ -58,10 +62,10 @@ function Commands({ type, stopped }: { type: string; stopped?: Schemas["Operator
     });
   const resume = (): void =>
     ask({
-      title: `Resume ${type}?`,
+      title: `Resume ${stopName(type)}?`,
       confirm: "Resume",
       body: <p>Waiting jobs start at once, and may fire hardware.</p>,
-      run: async () => done(`Resumed ${type}.`, await post("/operators/{type}/resume", { type })),
+      run: async () => done(`Resumed ${stopName(type)}.`, await post("/operators/{type}/resume", { type })),
     });
   return (
     <>
@@ -166,7 +170,7 @@ export function Operators(): JSX.Element {
         key={type}
         title={
           <>
-            {type} {stopped && <Badge state="stopped" />}
+            {stopName(type)} {stopped && <Badge state="stopped" />}
           </>
         }
         aside={canChange && <Commands type={type} stopped={stopped} />}
@@ -176,6 +180,7 @@ export function Operators(): JSX.Element {
           <Notice severity="bad">
             {stopped.now ? "Emergency stop" : "Stopped"} by {stopped.subject}, <Ago ms={stopped.time_ms} />
             {stopped.reason && `: ${stopped.reason}`}
+            {stopped.queues.length > 0 && `. It holds ${stopped.queues.join(", ")} for every type.`}
           </Notice>
         )}
         <Versions type={type} rows={reports.filter(({ record }) => record.operator_type === type)} />
@@ -197,6 +202,7 @@ export function Operators(): JSX.Element {
                   title: "Offers",
                   cell: (row) => [row.hardware_profile, ...row.capabilities].filter(Boolean).join(", "),
                 },
+                { title: "Schemas", cell: (row) => row.supported_schemas.join(", ") },
                 { title: "Running", kind: "number", cell: (row) => <Count of={row.running_jobs} /> },
                 { title: "Heartbeat", cell: (row) => <Ago ms={row.last_heartbeat_ms} /> },
               ]}

@@ -71,6 +71,7 @@ function Partitions({
               Exclusive: topic.exclusive && "one job at a time",
               "Require silence":
                 topic.exclusive && (topic.queue?.require_silence ? "on: no job starts while a pulse is open" : "off"),
+              "Require idempotence": topic.exclusive && (topic.queue?.require_idempotence ? "on" : "off"),
               Concurrency: topic.queue?.concurrency || undefined,
               "Rate limit": rateLimit(topic.queue?.rate),
               "Concurrency per key": topic.queue?.key_concurrency || undefined,
@@ -81,6 +82,20 @@ function Partitions({
           />
         </Card>
       </div>
+      {topic.schemas.length > 0 && (
+        <Card title="Schemas">
+          {topic.schemas.map(({ name, definition }, index) => (
+            <details key={name}>
+              <summary>
+                {name} {index === 0 && <span class="muted">(also for events that name none)</span>}
+              </summary>
+              <pre class="code" tabIndex={0}>
+                {JSON.stringify(JSON.parse(definition), undefined, 2)}
+              </pre>
+            </details>
+          ))}
+        </Card>
+      )}
       <Card flush>
         <Table
           label="Partitions"

@@ -17,6 +17,13 @@ groups:
           summary: A gateway could not switch off the hardware of {{ $labels.tenant }}/{{ $labels.topic }}
           runbook_url: docs/operating/runbook.md#arqonrigsilencefailed
 
+      - alert: ArqonRigJobNotIdempotent
+        expr: max by (arqon_cluster, tenant, topic) (arqon_rig_non_idempotent_jobs) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A client's retry could fire {{ $labels.tenant }}/{{ $labels.topic }} twice
+          runbook_url: docs/operating/runbook.md#arqonrigjobnotidempotent
+
       - alert: ArqonOperatorStopUncommitted
         expr: max by (arqon_cluster, instance) (arqon_operator_stops_uncommitted) > 0
         for: 30s

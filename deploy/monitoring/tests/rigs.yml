@@ -48,6 +48,21 @@ tests:
               runbook_url: docs/operating/runbook.md#arqonrigsilencefailed
       - {alertname: ArqonRigSilenceFailed, eval_time: 2m, exp_alerts: []}
 
+  - name: ArqonRigJobNotIdempotent fires until the queue refuses such jobs
+    interval: 15s
+    input_series:
+      - {series: 'arqon_rig_non_idempotent_jobs{instance="bus1", tenant="lab", topic="nvm.jobs"}', values: 0 1x4 0x4}
+      - {series: 'arqon_rig_non_idempotent_jobs{instance="bus2", tenant="lab", topic="nvm.jobs"}', values: 0x10}
+    alert_rule_test:
+      - alertname: ArqonRigJobNotIdempotent
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: warning, tenant: lab, topic: nvm.jobs}
+            exp_annotations:
+              summary: A client's retry could fire lab/nvm.jobs twice
+              runbook_url: docs/operating/runbook.md#arqonrigjobnotidempotent
+      - {alertname: ArqonRigJobNotIdempotent, eval_time: 2m, exp_alerts: []}
+
   - name: ArqonOperatorStopUncommitted fires unless the stop is soon committed
     interval: 15s
     input_series:

@@ -30,6 +30,7 @@ pub mod lifecycle;
 mod progress;
 pub mod quantity;
 pub mod replay;
+pub mod schemas;
 pub mod settings;
 mod text;
 mod time;

@@ -35,6 +35,9 @@ pub struct TopicSettings {
     pub queue: wire::QueueSettingsChange,
     /// By name. `None` if they are not declared, or were not read.
     pub schedules: Option<BTreeMap<String, Schedule>>,
+    /// The name and definition of each JSON Schema. `None` leaves them as they are, or means that there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schemas: Option<Vec<(String, String)>>,
 }
 
 /// A schedule, without its name and topic.
@@ -84,6 +87,7 @@ impl From<wire::TopicDescription> for TopicSettings {
             strict_retention,
             artifacts_topic: _,
             identified: _,
+            schemas,
         } = topic;
         let config = wire::TopicConfig {
             tenant: String::new(),
@@ -104,8 +108,16 @@ impl From<wire::TopicDescription> for TopicSettings {
             partitioner,
             compaction: compaction.as_deref().copied(),
         };
-        let wire::QueueSettings { concurrency, rate, key_concurrency, key_rate, fair, large_payloads, require_silence } =
-            queue.as_deref().copied().unwrap_or_default();
+        let wire::QueueSettings {
+            concurrency,
+            rate,
+            key_concurrency,
+            key_rate,
+            fair,
+            large_payloads,
+            require_silence,
+            require_idempotence,
+        } = queue.as_deref().copied().unwrap_or_default();
         let queue = wire::QueueSettingsChange {
             concurrency: (concurrency > 0).then_some(concurrency),
             rate,
@@ -114,13 +126,27 @@ impl From<wire::TopicDescription> for TopicSettings {
             fair: fair.then_some(true),
             large_payloads: large_payloads.then_some(true),
             require_silence: require_silence.then_some(true),
+            require_idempotence: require_idempotence.then_some(true),
         };
         let strict_retention = (format >= Feature::StrictRetention.format() && !strict_retention).then_some(false);
-        Self { config, keeps_unworked, strict_retention, budget: wire::Budget::default(), queue, schedules: None }
+        let schemas = (!schemas.is_empty()).then(|| schemas.into_iter().map(|it| (it.name, it.definition)).collect());
+        Self {
+            config,
+            keeps_unworked,
+            strict_retention,
+            budget: wire::Budget::default(),
+            queue,
+            schemas,
+            schedules: None,
+        }
     }
 }
 
 impl TopicSettings {
+    pub(crate) fn schema_list(&self) -> Vec<wire::Schema> {
+        self.schemas.iter().flatten().cloned().map(|(name, definition)| wire::Schema { name, definition }).collect()
+    }
+
     /// Reads the settings of a topic that the token may read; to any other token, payloads of schedules look empty.
     /// A Shield reports neither schedules nor the budget, so `schedules` is `None` through one.
     ///
@@ -139,13 +165,13 @@ impl TopicSettings {
         Ok(settings)
     }
 
-    /// Gives a topic that was just created from `config` its other settings, except the schedules: see
+    /// Gives a topic that was just created from `config` its other settings, except schemas and schedules: see
     /// [`Schedule::set`]. Large payloads create the queue's artifacts topic if it has none. Idempotent.
     ///
     /// # Errors
     /// The cluster is unreachable or rejects a request.
     pub async fn configure(&self, client: &Client, control: &mut Control) -> Result<(), Error> {
-        let Self { config, keeps_unworked, budget, queue, schedules: _, strict_retention: _ } = self;
+        let Self { config, keeps_unworked, budget, queue, schedules: _, schemas: _, strict_retention: _ } = self;
         if config.class != TopicClass::Jobs.name() {
             return Ok(());
         }
@@ -289,6 +315,8 @@ struct Queue {
     large_payloads: Option<bool>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     require_silence: Option<bool>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    require_idempotence: Option<bool>,
 }
 
 #[derive(Serialize, Deserialize)]

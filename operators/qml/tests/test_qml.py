@@ -122,7 +122,7 @@ def test_the_daemon_solves_streams_refuses_and_cancels(bus, daemon, prefix):
         (H2 | {"layers": 17}, "layers: 17 .* 16"),
         (H2 | {"shots": 1}, "shots"),
         ({"hamiltonian": {"Z" * 13: 1}}, "hamiltonian: .* 13, the limit is 12"),
-        ({"hamiltonian": {"Z\n": 1}}, "hamiltonian: .* does not match"),
+        ({"hamiltonian": {"Z\n": 1}}, "hamiltonian: .* should not be valid"),
         ({"hamiltonian": {"ZZ": 1, "X": 1}}, "hamiltonian: X has 1 qubits, but ZZ has 2"),
         (job | {"labels": [1, 2]}, "labels: has 2 entries, but there are 9 points"),
         (job | {"labels": [1] * 9}, "labels: the number of classes is 1"),

@@ -141,6 +141,7 @@ pub(crate) struct SdkQueue {
     pub(super) is_group_named: bool,
     replays: Replays,
     metrics: Metrics,
+    limits: wire::ResourceLimits,
     worker: Option<Worker>,
     /// This queue holds one receiver, as does each worker that is still stopping.
     users: (watch::Sender<()>, watch::Receiver<()>),
@@ -175,6 +176,7 @@ impl SdkQueue {
             is_group_named: true,
             replays,
             metrics: options.metrics.clone(),
+            limits: registration.resource_limits.unwrap_or_default(),
             worker: None,
             users: watch::channel(()),
         })
@@ -190,6 +192,7 @@ impl SdkQueue {
             Some(worker) => worker,
             None => {
                 let worker = self.client.replay_worker(&self.topic, self.options.clone(), self.replays).await?;
+                worker.check_operator_limits(self.limits.max_runs, self.limits.max_energy_joules);
                 self.metrics.set_approval(worker.approval());
                 worker
             }

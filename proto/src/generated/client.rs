@@ -77,6 +77,13 @@ pub struct RecordExtension {
     #[prost(bool, tag = "18")]
     pub empty_key: bool,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Schema {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub definition: ::prost::alloc::string::String,
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum EventType {
@@ -262,6 +269,8 @@ pub struct QueueSettings {
     pub large_payloads: bool,
     #[prost(bool, tag = "7")]
     pub require_silence: bool,
+    #[prost(bool, tag = "8")]
+    pub require_idempotence: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Rate {
@@ -286,6 +295,8 @@ pub struct QueueSettingsChange {
     pub large_payloads: ::core::option::Option<bool>,
     #[prost(bool, optional, tag = "7")]
     pub require_silence: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "8")]
+    pub require_idempotence: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Schedule {
@@ -854,6 +865,8 @@ pub struct OperatorStop {
     pub time_ms: u64,
     #[prost(bool, tag = "8")]
     pub lifted: bool,
+    #[prost(string, repeated, tag = "9")]
+    pub queues: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TopicConfig {
@@ -1420,6 +1433,8 @@ pub struct TopicDescription {
     pub partitioner: i32,
     #[prost(message, optional, boxed, tag = "33")]
     pub compaction: ::core::option::Option<::prost::alloc::boxed::Box<Compaction>>,
+    #[prost(message, repeated, tag = "34")]
+    pub schemas: ::prost::alloc::vec::Vec<Schema>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionDescription {
@@ -1470,6 +1485,8 @@ pub struct Work {
     pub not_ready: ::prost::alloc::string::String,
     #[prost(bool, tag = "16")]
     pub reports_isolated_starts: bool,
+    #[prost(string, repeated, tag = "17")]
+    pub schemas: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Leased {
@@ -1715,6 +1732,10 @@ pub struct StopStatus {
     pub checks_latches: bool,
     #[prost(string, repeated, tag = "12")]
     pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "13")]
+    pub only_queues: bool,
+    #[prost(string, repeated, tag = "14")]
+    pub held_by: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueuePulse {

@@ -1,3 +1,12 @@
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SchemasChange {
+    #[prost(message, repeated, tag = "1")]
+    pub add: ::prost::alloc::vec::Vec<Schema>,
+    #[prost(string, repeated, tag = "2")]
+    pub remove: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "3")]
+    pub replace: bool,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetIssuerKeysCommand {
     #[prost(message, optional, tag = "1")]
@@ -2109,7 +2118,7 @@ pub struct DeleteTopicCommand {
     #[prost(uint64, tag = "3")]
     pub topic_id: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AlterTopicCommand {
     #[prost(string, tag = "1")]
     pub tenant: ::prost::alloc::string::String,
@@ -2143,6 +2152,8 @@ pub struct AlterTopicCommand {
     pub strict_retention: ::core::option::Option<bool>,
     #[prost(message, optional, tag = "33")]
     pub compaction: ::core::option::Option<Compaction>,
+    #[prost(message, optional, tag = "34")]
+    pub schemas: ::core::option::Option<SchemasChange>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddLeaseKeyCommand {
@@ -2319,6 +2330,17 @@ pub struct MetadataState {
     pub node_settings: ::prost::alloc::vec::Vec<NodeSettings>,
     #[prost(message, optional, tag = "25")]
     pub restore_hold: ::core::option::Option<RestoreHold>,
+    #[prost(message, repeated, tag = "31")]
+    pub schema_digests: ::prost::alloc::vec::Vec<SchemaDigest>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SchemaDigest {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub sha256: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeSettings {
@@ -2365,6 +2387,8 @@ pub struct TopicState {
     pub schedules: ::prost::alloc::vec::Vec<Schedule>,
     #[prost(bool, tag = "12")]
     pub strict_retention: bool,
+    #[prost(message, repeated, tag = "13")]
+    pub schemas: ::prost::alloc::vec::Vec<Schema>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PartitionPlacement {
@@ -3100,7 +3124,7 @@ pub struct DeleteTopicRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteTopicResponse {}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AlterTopicRequest {
     #[prost(string, tag = "1")]
     pub topic: ::prost::alloc::string::String,
@@ -3126,6 +3150,8 @@ pub struct AlterTopicRequest {
     pub strict_retention: ::core::option::Option<bool>,
     #[prost(message, optional, tag = "33")]
     pub compaction: ::core::option::Option<Compaction>,
+    #[prost(message, optional, tag = "34")]
+    pub schemas: ::core::option::Option<SchemasChange>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrimTopicRequest {

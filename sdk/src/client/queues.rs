@@ -49,6 +49,9 @@ impl Client {
         change: wire::QueueSettingsChange,
     ) -> Result<wire::QueueSettings, Error> {
         require_feature(self.router(), topic, Feature::QueueSettings, "a queue setting").await?;
+        if change.require_idempotence == Some(true) {
+            require_feature(self.router(), topic, Feature::RequireIdempotence, "require_idempotence").await?;
+        }
         let request = wire::ConfigureQueue { topic: topic.into(), change: Some(change) };
         let Body::TopicDescription(described) = self.admin_request(topic, Body::ConfigureQueue(request)).await? else {
             return Err(Error::unexpected(topic));

@@ -1,16 +1,13 @@
 //! Administration of hardware: budgets, open pulses and operator stops.
 
-use std::{convert::Infallible, time::Duration};
+use std::convert::Infallible;
 
 use arqon_proto::wire::{self, frame::Body};
-use futures_util::{StreamExt, stream::FuturesUnordered};
-use tokio::time::Instant;
 
 use super::Client;
 use crate::{
     error::{Error, invalid_name},
     job_scope::JobScope,
-    limits,
     silence::{HookGuard, SilenceHook},
     worker::{
         not_ready,
@@ -87,67 +84,46 @@ impl Client {
 
     /// Stops all operators of a type until [`Client::resume_operator`]: they get no jobs and may not fire. With `now`,
     /// pulses in progress are interrupted too, and only [`wire::StopStatus::silent`] says that the hardware is off.
-    /// Requires `admin:operators`.
+    /// The type's rigs then stay stopped for every type. Requires `admin:operators`.
+    ///
+    /// Instead of a type, `operator_type` may be an exclusive queue, or `*` for all of the tenant's.
     ///
     /// The request goes to all servers at once, so that an unresponsive one does not delay it. To avoid waiting for such a
     /// server when connecting, use [`Client::lazy`].
     ///
     /// # Errors
-    /// `AUTHORIZATION_DENIED` (also through a Shield), `UPGRADE_UNFINISHED`, or no server responds.
+    /// `AUTHORIZATION_DENIED`, `UPGRADE_UNFINISHED`, or no server responds.
     pub async fn stop_operator(&self, operator_type: &str, now: bool, reason: &str) -> Result<wire::StopStatus, Error> {
-        arqon_proto::check_tenant("operator_type", operator_type).map_err(invalid_name)?;
+        arqon_proto::check_stop_name(operator_type).map_err(invalid_name)?;
         let (operator_type, reason, id) =
             (operator_type.to_owned(), reason.to_owned(), rand::random_range(1..=u64::MAX));
         let stop = wire::OperatorStop { operator_type, id, now, reason, ..Default::default() };
         let request = Body::StopOperator(wire::StopOperator { stop: Some(stop) });
-        let deadline = Instant::now() + Duration::from_millis(limits::STOP_WAIT_MS.into());
-        let router = self.router();
-        let send = async |server| {
-            let connection = match router.connection(server).await {
-                Err(error) if error.is_quota_exceeded() => router.brief_connection(server).await?.into(),
-                connected => connected?,
-            };
-            match connection.exchange(request.clone(), &[], deadline).await? {
-                (Body::Error(error), _) => Err(Error::from(error)),
-                (response, _) => stop_status(response),
-            }
-        };
-        let mut responses: FuturesUnordered<_> = router.seeds().iter().map(send).collect();
-        let mut unstored = None;
-        while let Some(response) = responses.next().await {
-            match response {
-                Ok(status) if status.not_stored.is_empty() => return Ok(status),
-                Ok(status) => unstored = Some(status),
-                Err(error) => tracing::debug!(%error, "a server did not take the stop"),
-            }
-        }
-        match unstored {
-            Some(status) => Ok(status),
-            // This retries, and chooses the error to report.
-            None => stop_status(router.dispatch(request.clone(), &[]).await?.0),
-        }
+        stop_status(self.router().dispatch(request, &[]).await?.0)
     }
 
-    /// Lifts the stop of an operator type, and returns it; `None` if there was none. Requires `admin:operators`.
+    /// Lifts the stop with this name, and returns it; `None` if there was none. Requires `admin:operators`.
     ///
     /// # Errors
-    /// As [`Client::stop_operator`]; `OPERATOR_STOPPED` if the type was stopped again in the meantime.
+    /// As [`Client::stop_operator`]; `OPERATOR_STOPPED` if it was stopped again in the meantime, or is a queue that
+    /// another stop holds.
     pub async fn resume_operator(&self, operator_type: &str) -> Result<Option<wire::OperatorStop>, Error> {
         JobScope::require_effects("resume an operator")?;
-        arqon_proto::check_tenant("operator_type", operator_type).map_err(invalid_name)?;
+        arqon_proto::check_stop_name(operator_type).map_err(invalid_name)?;
         let request = wire::WatchStop { operator_type: operator_type.to_owned(), ..Default::default() };
-        let Some(stop) = stop_status(self.router().dispatch(Body::WatchStop(request.into()), &[]).await?.0)?.stop
-        else {
-            return Ok(None);
-        };
-        let request = wire::StopOperator { stop: Some(wire::OperatorStop { lifted: true, ..stop.clone() }) };
-        match stop_status(self.router().dispatch(Body::StopOperator(request), &[]).await?.0)?.stop {
-            Some(other) if other.id != stop.id => {
-                let message = format!("{operator_type} is still stopped, by another request from {}", other.subject);
-                Err(Error::server(wire::ErrorCode::OperatorStopped, message))
-            }
-            _ => Ok(Some(stop)),
+        let mut status = stop_status(self.router().dispatch(Body::WatchStop(request.into()), &[]).await?.0)?;
+        let lifted = status.stop.take();
+        if let Some(stop) = &lifted {
+            let request = wire::StopOperator { stop: Some(wire::OperatorStop { lifted: true, ..stop.clone() }) };
+            status = stop_status(self.router().dispatch(Body::StopOperator(request), &[]).await?.0)?;
+            status.stop.take_if(|current| current.id == stop.id);
         }
+        let cause = match (status.stop, status.held_by.first()) {
+            (Some(other), _) => format!("by another request from {}", other.subject),
+            (None, Some(name)) => format!("until `{}`", wire::OperatorStop::resume_command(name)),
+            (None, None) => return Ok(lifted),
+        };
+        Err(Error::server(wire::ErrorCode::OperatorStopped, format!("{operator_type} is still stopped, {cause}")))
     }
 
     /// Reports why `worker` takes no jobs from `topic`, such as a missing device, until the future is dropped. Waiting

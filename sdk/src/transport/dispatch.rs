@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use arqon_proto::wire;
 use bytes::Bytes;
+use futures_util::{StreamExt, stream::FuturesUnordered};
 use wire::frame::Body;
 
 use super::{
@@ -47,7 +48,15 @@ impl Router {
                 return Box::pin(self.watch_stop_hedged(watch)).await;
             }
             Body::WatchStop(ref watch) => (Target::Any, watch.wait_ms, "look up an operator's stop"),
-            Body::StopOperator(_) => (Target::Any, STOP_WAIT_MS, "stop or resume an operator"),
+            Body::StopOperator(ref request) => {
+                if request.stop.as_ref().is_some_and(|stop| !stop.lifted)
+                    && let Some(status) = Box::pin(self.broadcast_stop(&body)).await
+                {
+                    return Ok((Body::StopStatus(status), Bytes::new()));
+                }
+                // This retries, and chooses the error to report.
+                (Target::Any, STOP_WAIT_MS, "stop or resume an operator")
+            }
             Body::DescribeJob(ref d) => (leader(&d.topic, d.partition), 0, "describe a job of"),
             Body::CancelJob(ref c) => (leader(&c.topic, c.partition), 0, "cancel a job of"),
             Body::ListJobs(ref l) => (leader(&l.topic, l.partition), SCAN_WAIT_MS, "list jobs of"),
@@ -81,6 +90,34 @@ impl Router {
             pending.ended(&answer);
         }
         answer
+    }
+
+    /// Sends a stop to all servers at once, so that a frozen one does not delay it. `None` if none accepts it.
+    async fn broadcast_stop(&self, request: &Body) -> Option<Box<wire::StopStatus>> {
+        // A Shield may wait that long for a frozen node before it responds.
+        let wait_ms = u64::from(STOP_WAIT_MS) * if self.is_websocket() { 2 } else { 1 };
+        let deadline = tokio::time::Instant::now() + std::time::Duration::from_millis(wait_ms);
+        let send = |server| async move {
+            let connection = match self.connection(&server).await {
+                Err(error) if error.is_quota_exceeded() => self.brief_connection(&server).await?.into(),
+                connected => connected?,
+            };
+            match connection.exchange(request.clone(), &[], deadline).await? {
+                (Body::StopStatus(status), _) => Ok(status),
+                (Body::Error(error), _) => Err(Error::from(error)),
+                _ => Err(Error::unexpected("a node")),
+            }
+        };
+        let mut responses: FuturesUnordered<_> = self.seeds().iter().cloned().map(send).collect();
+        let mut unstored = None;
+        while let Some(response) = responses.next().await {
+            match response {
+                Ok(status) if status.not_stored.is_empty() => return Some(status),
+                Ok(status) => unstored = Some(status),
+                Err(error) => tracing::debug!(%error, "a server did not take the stop"),
+            }
+        }
+        unstored
     }
 
     /// Makes a single attempt on any server, because an older server may return `NOT_LEADER` forever.

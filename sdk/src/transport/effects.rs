@@ -80,6 +80,7 @@ fn keeps_settings(change: &wire::QueueSettingsChange, current: &wire::QueueSetti
         fair,
         large_payloads,
         require_silence,
+        require_idempotence,
     } = *change;
     let stored = |rate: wire::Rate| (rate.count > 0).then_some(rate);
     keeps(concurrency, current.concurrency)
@@ -89,6 +90,7 @@ fn keeps_settings(change: &wire::QueueSettingsChange, current: &wire::QueueSetti
         && keeps(fair, current.fair)
         && keeps(large_payloads, current.large_payloads)
         && keeps(require_silence, current.require_silence)
+        && keeps(require_idempotence, current.require_idempotence)
 }
 
 fn keeps_schedule(request: &wire::ChangeSchedule, current: &wire::Schedule) -> bool {

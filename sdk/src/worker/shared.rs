@@ -12,6 +12,7 @@ use tokio::sync::{Semaphore, mpsc};
 use super::{
     denial::Denial,
     exclusive::Gateway,
+    idle_limits::IdleLimits,
     isolation::Isolation,
     job::Job,
     leases::{Leases, QueueName, QueuePartition},
@@ -45,6 +46,7 @@ pub(crate) struct Shared {
     pub(super) isolation: Arc<Isolation>,
     /// Set for an exclusive queue.
     pub(super) gateway: Option<Arc<Gateway>>,
+    pub(super) idle_limits: IdleLimits,
     pub(super) second_group: SecondGroup,
     /// Queue partitions to watch for cancellations.
     pub(super) watched: mpsc::UnboundedSender<QueuePartition>,
@@ -53,12 +55,15 @@ pub(crate) struct Shared {
     pub(super) stores_reports: AtomicBool,
     /// The labels that the application gave the worker.
     pub(super) labels: Mutex<Vec<String>>,
+    /// The schemas that it declares; empty for those of its operator.
+    pub(super) schemas: Vec<String>,
 }
 
 impl Shared {
     /// See [`WorkerOptions::request`].
     pub(super) fn request(&self) -> wire::Work {
-        self.options.request(&self.queue.topic, self.labels.lock().unwrap_or_else(PoisonError::into_inner).clone())
+        let labels = self.labels.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        wire::Work { schemas: self.schemas.clone(), ..self.options.request(&self.queue.topic, labels) }
     }
 
     pub(super) fn silencer(&self) -> Arc<Silencer> {

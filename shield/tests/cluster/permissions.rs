@@ -15,7 +15,7 @@ use tokio_tungstenite::{
 use wire::{ErrorCode, frame::Body};
 
 /// Frames that only nodes accept.
-const NODES_ONLY: [&str; 9] = [
+const NODES_ONLY: [&str; 8] = [
     "ConfigureQueue",
     "ChangeSchedule",
     "ListSchedules",
@@ -23,7 +23,6 @@ const NODES_ONLY: [&str; 9] = [
     "PauseQueueRequest",
     "ListDeadLettersRequest",
     "HandleDeadLettersRequest",
-    "StopOperator",
     "AcknowledgePulses",
 ];
 

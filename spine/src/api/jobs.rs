@@ -1,7 +1,7 @@
 //! Operations on single jobs: lease, settle, renew, describe and cancel.
 
 use crate::error::invalid;
-use arqon_proto::{LARGE_PAYLOAD_LABEL, Need, artifacts_topic_of, check_label, limits};
+use arqon_proto::{LARGE_PAYLOAD_LABEL, Need, SCHEMA_LABEL_PREFIX, artifacts_topic_of, check_label, limits};
 use std::{
     collections::BTreeMap,
     sync::{
@@ -80,6 +80,12 @@ impl JobApi {
         }
         let checked = request.labels.iter().try_for_each(|label| check_label(label));
         checked.map_err(|problem| invalid("labels", format_args!("labels {problem}")))?;
+        if request.schemas.len() > limits::SCHEMA_COUNT_MAX
+            || request.schemas.iter().any(|name| name.len() > limits::SCHEMA_SIZE_MAX)
+        {
+            let limit = format!("{} schemas of {} bytes", limits::SCHEMA_COUNT_MAX, limits::SCHEMA_SIZE_MAX);
+            return Err(invalid("schemas", format_args!("a worker may declare at most {limit}")));
+        }
 
         // Look up the partition first: a starting node does not know the operators yet either.
         let expected =
@@ -94,11 +100,16 @@ impl JobApi {
             let others = partition.other_payload_topics().into_iter().filter(|topic| may_read(topic));
             request.labels.extend(others.map(|topic| format!("{LARGE_PAYLOAD_LABEL}:{topic}")));
         }
+        let schema_label = |name: &String| format!("{SCHEMA_LABEL_PREFIX}{name}");
+        request.labels.extend(request.schemas.iter().map(schema_label));
         if request.operator_id.is_empty() {
             return Ok((partition, named_operator(session)));
         }
         let registration = self.operators.admit(session, &request.operator_id, &request.worker)?;
         self.operators.note_worker(&session.tenant, &registration, request);
+        if request.schemas.is_empty() {
+            request.labels.extend(registration.supported_schemas.iter().map(schema_label));
+        }
         let wire::OperatorRegistration {
             operator_id: id, version, operator_type, hardware_profile, capabilities, ..
         } = registration;

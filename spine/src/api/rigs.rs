@@ -61,16 +61,17 @@ impl RigApi {
         }
         let operator = self.operators.admit(session, &request.operator_id, &request.worker)?;
         let name = &operator.operator_type;
-        let check_running = || match self.stops.current(&session.tenant, name) {
-            Some(_) => Err(error(
-                ErrorKind::OperatorStopped,
-                format!("{name} is stopped until `arqon operator resume {name}`"),
-            )),
+        let topic = request.topic.clone();
+        let check_running = || match self.stops.of_gateway(&session.tenant, name, std::slice::from_ref(&topic)).pop() {
+            Some(stop) => {
+                let stopped = if stop.operator_type == *name { name } else { &topic };
+                let command = wire::OperatorStop::resume_command(&stop.operator_type);
+                Err(error(ErrorKind::OperatorStopped, format!("{stopped} is stopped until `{command}`")))
+            }
             None => Ok(()),
         };
         let stopped =
             check_running().and_then(|()| self.approvals.check_worker(session, name, &operator.version)).err();
-        let topic = request.topic.clone();
         let rig = partition
             .fire(request, Clearance { limits: operator.resource_limits.unwrap_or_default(), stopped })
             .await?;

@@ -55,6 +55,9 @@ impl ScheduleApi {
                 authorize(session, &Need::Topic(Verb::Publish, &schedule.topic))?;
                 let schedule = wire::Schedule { name: name.clone(), ..schedule };
                 check(&schedule, time_ms)?;
+                if let Some(queue) = metadata.published().state.topic(&session.tenant, &schedule.topic) {
+                    super::schemas::check_schedule(queue.schemas.as_deref(), &schedule)?;
+                }
                 schedule_command::Change::Set(schedule)
             }
             _ if topic.is_none() => return Err(not_found("schedule", &name)),

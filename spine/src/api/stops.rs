@@ -4,7 +4,7 @@ mod evidence;
 
 use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
 
-use arqon_proto::{Feature, Session, check_tenant, limits, wire};
+use arqon_proto::{ALL_RIGS, Feature, Session, check_stop_name, limits, wire};
 use futures_util::future::join_all;
 use tokio::{
     sync::watch,
@@ -51,28 +51,38 @@ pub(crate) struct StopApi {
 }
 
 impl StopApi {
-    /// Stops an operator type, or lifts its stop. See [`wire::StopOperator`].
+    /// Stops an operator type or rigs, or lifts a stop. See [`wire::StopOperator`].
     ///
     /// # Errors
     /// VALIDATION_ERROR; UPGRADE_UNFINISHED; any error from the metadata group, except for an emergency stop.
     pub(crate) async fn stop(&self, session: &Session, request: wire::StopOperator) -> Result<wire::StopStatus, Error> {
         authorize(session, &request)?;
         let stop = request.stop.filter(|stop| stop.id != 0).ok_or_else(|| invalid("stop", "a stop needs an id"))?;
-        check_tenant("operator_type", &stop.operator_type)?;
+        check_stop_name(&stop.operator_type)?;
+        if !stop.lifted && (stop.operator_type == ALL_RIGS || self.is_rig(&session.tenant, &stop.operator_type)) {
+            self.router.metadata.published().state.require_feature(Feature::RigStops)?;
+        }
         match self.router.require_started() {
             Ok(()) => self.router.metadata.published().state.require_feature(Feature::Rigs)?,
             // A node that restarts without a quorum does not catch up, and must still take an emergency stop.
             Err(_) if stop.now && !stop.lifted => {}
             Err(starting) => return Err(starting),
         }
-        let stop = wire::OperatorStop {
+        let mut stop = wire::OperatorStop {
             tenant: session.tenant.clone(),
+            queues: Vec::new(),
             reason: truncated(&stop.reason, REASON_SIZE_MAX).to_owned(),
             subject: truncated(&session.subject, limits::NAME_SIZE_MAX).to_owned(),
             time_ms: self.health.now_ms(),
             now: stop.now || self.stops.current(&session.tenant, &stop.operator_type).is_some_and(|last| last.now),
             ..stop
         };
+        if stop.now && !stop.lifted && self.can_hold_rigs() {
+            // These are known without a quorum. The logs may show more.
+            let mut rigs = self.operators.confirmations(&stop).topics;
+            rigs.push(format!("{}.jobs", stop.operator_type));
+            stop.hold(rigs.into_iter().filter(|name| self.is_rig(&session.tenant, name)));
+        }
         let wire::OperatorStop { tenant, operator_type, subject, now, lifted, .. } = &stop;
         tracing::warn!(tenant, operator_type, subject, now, lifted, "operator stop requested");
 
@@ -92,7 +102,22 @@ impl StopApi {
             self.stops.announce(&stop);
             call_all::<AnnounceStop>(CONFIRMATION_TIMEOUT, &self.router.host, self.router.others(), &stop).await;
         }
-        Ok(wire::StopStatus { stop: self.stops.current(tenant, operator_type), ..Default::default() })
+        let held_by = self.other_stops(tenant, operator_type);
+        Ok(wire::StopStatus { stop: self.stops.current(tenant, operator_type), held_by, ..Default::default() })
+    }
+
+    fn can_hold_rigs(&self) -> bool {
+        self.router.metadata.published().state.format() >= Feature::RigStops.format()
+    }
+
+    fn is_rig(&self, tenant: &str, name: &str) -> bool {
+        self.router.metadata.published().state.topic(tenant, name).is_some_and(|topic| topic.config.exclusive)
+    }
+
+    /// If `name` is an exclusive queue, the other names under which it is stopped.
+    fn other_stops(&self, tenant: &str, name: &str) -> Vec<String> {
+        let holding = self.stops.of_tenant(tenant).into_iter().filter(|stop| stop.holds(name));
+        holding.map(|stop| stop.operator_type).filter(|other| other != name && self.is_rig(tenant, name)).collect()
     }
 
     /// Announces an emergency stop to the other nodes. Each is polled on its own, so that a frozen one delays no other.
@@ -119,6 +144,8 @@ impl StopApi {
         let not_stored = timeout(LOG_TIMEOUT, self.commit(stop)).await.unwrap_or_else(no_quorum).err();
         let mut silent_after = None;
         loop {
+            // Before the logs are read, so that a later pulse on any of these queues sees the stop.
+            let stop = &self.stops.with_queues(stop);
             let mut status = self.operators.confirmations(stop);
             let is_confirmed = |it: &mut wire::Gateway| {
                 elsewhere.borrow().gateways.contains(&(it.operator_id.clone(), it.instance.clone()))
@@ -127,7 +154,12 @@ impl StopApi {
             let mut topics = elsewhere.borrow().topics.clone();
             topics.extend(status.topics.drain(..));
             let evidence = self.read_logs(stop, &topics).await;
-            let wait = if evidence.is_complete() { CONFIRMATION_TIMEOUT } else { LOG_TIMEOUT };
+            let mut wait = if evidence.is_complete() { CONFIRMATION_TIMEOUT } else { LOG_TIMEOUT };
+            if self.can_hold_rigs() && not_stored.is_none() && !evidence.unheld.is_empty() {
+                status.unchecked.push(format!("the stop does not hold {} yet", evidence.unheld.join(", ")));
+                self.extend(stop, evidence.unheld.clone()).await;
+                wait = LOG_TIMEOUT;
+            }
             (status.stop, status.not_stored) = (Some(stop.clone()), not_stored.clone().unwrap_or_default());
             // Idle gateways cannot change the outcome, but the response names those that have confirmed.
             let have_all_confirmed = status.unconfirmed.is_empty();
@@ -161,12 +193,26 @@ impl StopApi {
         }
     }
 
-    /// Reads every exclusive queue of the tenant, since only a queue's log knows who has used its rig.
+    /// Makes one attempt to add `queues` to `stop`, or to the stop that has replaced it.
+    async fn extend(&self, stop: &wire::OperatorStop, queues: Vec<String>) {
+        let Some(mut current) = self.stops.current(&stop.tenant, &stop.operator_type) else { return };
+        current.hold(queues);
+        let extended = async {
+            self.router.metadata.submit(Command::StopOperator(current)).await.is_ok()
+                && self.router.metadata.refresh().await
+        };
+        let _is_checked_again = timeout(CALL_TIMEOUT, extended).await;
+    }
+
+    /// For a type, reads every exclusive queue of the tenant, since only a queue's log knows who has used its rig.
     async fn read_logs<'a>(&self, stop: &'a wire::OperatorStop, served: &BTreeSet<String>) -> Evidence<'a> {
         let state = &self.router.metadata.published().state;
-        let queues: Vec<_> = state.topics_of(&stop.tenant).filter(|topic| topic.config.exclusive).collect();
+        let mut queues: Vec<_> = state.topics_of(&stop.tenant).filter(|topic| topic.config.exclusive).collect();
+        if served.is_empty() && self.is_rig(&stop.tenant, &stop.operator_type) {
+            queues.retain(|topic| stop.holds(&topic.config.name));
+        }
         let reads = join_all(queues.iter().map(|topic| timeout(CALL_TIMEOUT, rigs::read(&self.router, topic)))).await;
-        let mut evidence = Evidence::new(&stop.operator_type, state.require_feature(Feature::OpenPulses).is_ok());
+        let mut evidence = Evidence::new(stop, state.require_feature(Feature::OpenPulses).is_ok());
         for (topic, read) in queues.into_iter().zip(reads) {
             let name = &topic.config.name;
             match read {
@@ -178,7 +224,7 @@ impl StopApi {
         evidence
     }
 
-    /// Records a gateway's confirmation, and waits for its type's stop to change. See [`wire::WatchStop`].
+    /// Records a gateway's confirmation, and waits for its stop to change. See [`wire::WatchStop`].
     ///
     /// # Errors
     /// TARGET_NOT_FOUND if the operator never registered; OVERLOADED while this node catches up.
@@ -196,7 +242,14 @@ impl StopApi {
             let confirmed = if request.silent { request.known } else { 0 };
             self.operators.confirm_stop(session, &request.operator_id, &request.worker, confirmed, &request.topics)?
         };
-        let current = || self.stops.current(&session.tenant, &operator_type);
+        let current = || {
+            if request.operator_id.is_empty() {
+                return self.stops.current(&session.tenant, &operator_type);
+            }
+            // A response has one stop: an emergency that the gateway has yet to latch, or else the latest.
+            let stops = self.stops.of_gateway(&session.tenant, &operator_type, &request.topics);
+            stops.into_iter().max_by_key(|stop| (stop.now, latches().all(|latch| latch.id != stop.id)))
+        };
         let lifted = || -> Vec<_> {
             let state = &self.router.metadata.published().state;
             latches().map(|latch| latch.id).filter(|id| state.is_stop_lifted(&session.tenant, *id)).collect()
@@ -212,6 +265,8 @@ impl StopApi {
         }
         let latch = stop.as_ref().filter(|_| !request.operator_id.is_empty()).map(|stop| self.stops.sign(stop));
         Ok(wire::StopStatus {
+            only_queues: stop.as_ref().is_some_and(|stop| stop.operator_type != operator_type),
+            held_by: self.other_stops(&session.tenant, &request.operator_type),
             stop,
             lifted,
             latch: latch.unwrap_or_default(),

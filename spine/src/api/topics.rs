@@ -161,6 +161,10 @@ impl TopicApi {
         if request.compaction.is_some() {
             self.router.metadata.published().state.require_feature(Feature::Compaction)?;
         }
+        let schemas = match request.schemas {
+            Some(change) => Some(self.prepare_schemas(topic.clone(), change).await?),
+            None => None,
+        };
         let grows = request.partitions.is_some_and(|count| count as usize > topic.partitions.len());
         if grows {
             let keep_key_order = request.keep_key_order.unwrap_or(topic.config.keep_key_order);
@@ -185,6 +189,7 @@ impl TopicApi {
             keep_key_order: request.keep_key_order,
             compression: request.compression,
             compaction: request.compaction,
+            schemas,
         };
         self.router.metadata.submit(Command::AlterTopic(command)).await?;
         // The response must show the current settings, whichever node serves it.
@@ -205,6 +210,18 @@ impl TopicApi {
         self.router.current_topic(&tenant, &name).map(|topic| self.description(&topic))
     }
 
+    async fn prepare_schemas(
+        &self,
+        topic: Arc<Topic>,
+        mut change: wire::SchemasChange,
+    ) -> Result<wire::SchemasChange, Error> {
+        self.router.metadata.published().state.require_feature(Feature::Schemas)?;
+        let has_threads = self.router.metadata.group().log().store_has_threads();
+        let prepare = move || super::schemas::prepare(&topic, &mut change).map(|()| change);
+        let prepared = arqon_raft::run_blocking(has_threads, prepare).await;
+        prepared.map_err(|cause| invalid("schemas", format!("cannot compile the schemas: {cause}")))?
+    }
+
     /// Changes the limits and other delivery settings of a queue.
     ///
     /// # Errors
@@ -219,8 +236,9 @@ impl TopicApi {
         self.router.metadata.refresh().await;
         let topic_id = self.router.current_topic(&tenant, &name)?.id;
         // An older node would ignore the change.
-        let feature = match request.change.and_then(|change| change.require_silence) {
-            Some(true) => Feature::OpenPulses,
+        let feature = match request.change.unwrap_or_default() {
+            wire::QueueSettingsChange { require_idempotence: Some(true), .. } => Feature::RequireIdempotence,
+            wire::QueueSettingsChange { require_silence: Some(true), .. } => Feature::OpenPulses,
             _ => Feature::QueueSettings,
         };
         self.router.metadata.published().state.require_feature(feature)?;
@@ -330,6 +348,7 @@ impl TopicApi {
             partitioner: config.partitioner,
             compaction: config.compaction.map(Box::new),
             queue: topic.queue_settings().map(Box::new),
+            schemas: topic.schema_list().to_vec(),
         }
     }
 

@@ -403,6 +403,7 @@ fn format_8_matches_its_fixture() {
         wire::TopicConfig { name, results_topic, exclusive: true, retention_ms: 3_600_000, ..Default::default() };
     run(topic(jobs, b"request 8"));
     let stop = |operator_type: &str, id| wire::OperatorStop {
+        queues: Vec::new(),
         tenant: "acme".into(),
         operator_type: operator_type.into(),
         id,
@@ -748,4 +749,31 @@ fn format_18_matches_its_fixture() {
     let bytes = state_fixture("metadata-state-v18.bin", &state.encode());
     assert_eq!(bytes, state.encode());
     assert_eq!(MetadataState::decode(&bytes).unwrap().format(), 18);
+}
+
+#[test]
+fn the_schemas_and_rig_stops_of_format_18_match_their_fixture() {
+    let mut state = state();
+    let rig = wire::TopicConfig { name: "lamp.jobs".into(), exclusive: true, retention_ms: 1, ..Default::default() };
+    for command in [Command::RaiseFormat(wire::RaiseFormatCommand { format: 18 }), topic(rig, b"")] {
+        state.apply(wire::MetadataCommand { command: Some(command) }).unwrap();
+    }
+    let add = vec![wire::Schema { name: "lamp.job.v1".into(), definition: "{}".into() }];
+    let alter = wire::AlterTopicCommand {
+        tenant: "acme".into(),
+        name: "lamp.jobs".into(),
+        topic_id: state.topic("acme", "lamp.jobs").unwrap().id,
+        queue: Some(wire::QueueSettingsChange { require_idempotence: Some(true), ..Default::default() }),
+        schemas: Some(wire::SchemasChange { add, ..Default::default() }),
+        ..Default::default()
+    };
+    let stop = wire::OperatorStop { tenant: "acme".into(), operator_type: "lamp".into(), id: 2, ..Default::default() };
+    let replaced = wire::OperatorStop { id: 1, now: true, queues: vec!["lamp.jobs".into()], ..stop.clone() };
+    for command in [Command::AlterTopic(alter), Command::StopOperator(replaced), Command::StopOperator(stop)] {
+        state.apply(wire::MetadataCommand { command: Some(command) }).unwrap();
+    }
+    let bytes = state_fixture("metadata-state-v18-schemas.bin", &state.encode());
+    assert_eq!(bytes, state.encode());
+    assert_eq!(MetadataState::decode(&bytes).unwrap(), state);
+    assert!(state.operator_stops().map(|stop| stop.holds("lamp.jobs")).eq([true]));
 }

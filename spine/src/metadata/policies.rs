@@ -200,18 +200,21 @@ impl MetadataState {
             of_tenant.bindings_mut(binding.shadow).insert(binding.pattern.clone(), binding);
             Ok(())
         })?;
-        for name in [VERDICTS_TOPIC, QUARANTINE_TOPIC] {
-            if self.topic(&tenant, name).is_none() {
-                let config = wire::TopicConfig {
-                    tenant: tenant.clone(),
-                    name: name.to_owned(),
-                    retention_ms: VERDICTS_RETENTION_MS,
-                    retention_bytes: VERDICTS_RETENTION_SIZE,
-                    ..Default::default()
-                };
-                let config = self.complete(config)?;
-                self.place(config, &Bytes::new());
-            }
+        [VERDICTS_TOPIC, QUARANTINE_TOPIC].into_iter().try_for_each(|name| self.create_overseer_topic(&tenant, name))
+    }
+
+    /// Creates the tenant's topic of verdicts or of quarantined events, unless it exists.
+    pub(super) fn create_overseer_topic(&mut self, tenant: &str, name: &str) -> Result<(), Error> {
+        if self.topic(tenant, name).is_none() {
+            let config = wire::TopicConfig {
+                tenant: tenant.to_owned(),
+                name: name.to_owned(),
+                retention_ms: VERDICTS_RETENTION_MS,
+                retention_bytes: VERDICTS_RETENTION_SIZE,
+                ..Default::default()
+            };
+            let config = self.complete(config)?;
+            self.place(config, &Bytes::new());
         }
         Ok(())
     }
@@ -234,6 +237,13 @@ impl MetadataState {
         if is_bound && [VERDICTS_TOPIC, QUARANTINE_TOPIC].contains(&topic) {
             let advice = "unbind them first, or drop its old events with `arqon topic trim`";
             return Err(invalid("name", format!("policies write to topic {topic:?}; {advice}")));
+        }
+        if topic == QUARANTINE_TOPIC && self.topics_of(tenant).any(|topic| topic.schemas.is_some()) {
+            let advice = "remove the schemas first, or drop its old events with `arqon topic trim`";
+            return Err(invalid(
+                "name",
+                format!("circuit outputs that a schema refuses go to topic {topic:?}; {advice}"),
+            ));
         }
         Ok(())
     }

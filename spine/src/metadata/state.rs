@@ -11,6 +11,7 @@ mod lease_claims;
 mod node_settings;
 mod queue_settings;
 mod schedules;
+mod schemas;
 mod stops;
 mod topic_identity;
 mod zones;
@@ -64,6 +65,8 @@ pub struct Topic {
     pub queue: wire::QueueSettings,
     /// For jobs topics: the schedules that submit to it, by name.
     pub schedules: Arc<Vec<wire::Schedule>>,
+    /// The JSON Schemas that its events must fit.
+    pub schemas: Option<Arc<crate::schemas::TopicSchemas>>,
     request_id: Bytes,
 }
 
@@ -92,6 +95,7 @@ impl Topic {
             first_partition_count: self.first_partition_count,
             queue: self.queue_settings(),
             schedules: self.schedules.to_vec(),
+            schemas: self.schema_list().to_vec(),
         }
     }
 
@@ -107,6 +111,7 @@ impl Topic {
             first_partition_count: topic.first_partition_count,
             queue: topic.queue.unwrap_or_default(),
             schedules: Arc::new(topic.schedules),
+            schemas: crate::schemas::TopicSchemas::new(topic.schemas).map(Arc::new),
             request_id: topic.request_id,
         })
     }
@@ -132,6 +137,8 @@ pub struct MetadataState {
     pub(super) quotas: Quotas,
     pub(super) operator_versions: OperatorVersions,
     operator_stops: Vec<wire::OperatorStop>,
+    /// By tenant and name.
+    schema_digests: Arc<Vec<wire::SchemaDigest>>,
     archive: Option<wire::ClusterArchive>,
     restore_hold: Option<wire::RestoreHold>,
     /// 0 until the format is first raised.
@@ -498,6 +505,7 @@ impl MetadataState {
         let (tenant, name) = (config.tenant.clone(), config.name.clone());
         let topic = Arc::new(Topic {
             id: self.next_topic,
+            schemas: None,
             partitions,
             is_identified: self.identified_from > 0,
             strict_retention: self.format() >= Feature::StrictRetention.format() && config.tenant != SYSTEM_TENANT,
@@ -557,6 +565,7 @@ impl MetadataState {
             issuer_keys: self.identity.keys.to_vec(),
             revocations: self.identity.revocations.to_vec(),
             operator_stops: self.operator_stops.clone(),
+            schema_digests: self.schema_digests.to_vec(),
             quotas: self.quotas.encode(),
             operator_versions: self.operator_versions.encode(),
             archive: self.archive.clone(),
@@ -591,6 +600,7 @@ impl MetadataState {
             policies: Policies::new(state.policies, state.policy_bindings),
             identity: Identity::new(state.issuer_keys, state.revocations),
             operator_stops: state.operator_stops,
+            schema_digests: Arc::new(state.schema_digests),
             quotas: Quotas::new(state.quotas),
             operator_versions: OperatorVersions::new(state.operator_versions),
             archive: state.archive,

@@ -319,6 +319,14 @@ impl Services for NodeServices {
         self.policies.verdicts.record_all(tenant, verdicts);
     }
 
+    fn busy_operators(&self, queue: &wire::TopicConfig) -> Vec<crate::operators::BusyOperator> {
+        self.operators.busy(queue)
+    }
+
+    fn schemas(&self, topic: &wire::TopicConfig) -> Option<Arc<crate::schemas::TopicSchemas>> {
+        self.router.upgrade()?.metadata.published().state.topic(&topic.tenant, &topic.name)?.schemas.clone()
+    }
+
     fn worker_labels(&self, replay: &wire::ReplaySpec) -> Vec<wire::WorkerLabels> {
         self.operators.worker_labels(replay)
     }

@@ -44,22 +44,34 @@ pub(super) fn is_in_share(canary: &Canary, key: Option<u64>, partition: u32, off
     ((hash >> 32) * u64::from(Canary::SHARE_ALL)) >> 32 < u64::from(canary.share)
 }
 
-fn meets_needs(canary: &Canary, group: &str, needs: &str, is_canary: bool) -> bool {
+fn meets_needs(canary: &Canary, group: &str, needs: &str, schema: &str, is_canary: bool) -> bool {
     let mut pools = canary.pools.iter().filter(|pool| pool.group == group && pool.canary == is_canary);
-    pools.any(|pool| labels_in(needs).all(|need| pool.labels.iter().any(|label| label == need)))
+    pools.any(|pool| {
+        arqon_proto::handles_schema(&pool.labels, schema)
+            && labels_in(needs).all(|need| pool.labels.iter().any(|label| label == need))
+    })
 }
 
 /// How many of these jobs either version could have got. Only those compare the versions.
 pub(super) fn comparable_count(canary: &Canary, group: &str, jobs: &Jobs, offsets: impl Iterator<Item = u64>) -> u64 {
     let needs = offsets.map(|offset| jobs.lanes().needs_of(offset));
-    needs.filter(|needs| meets_needs(canary, group, needs, true) && meets_needs(canary, group, needs, false)).count()
-        as u64
+    needs
+        .filter(|needs| meets_needs(canary, group, needs, "", true) && meets_needs(canary, group, needs, "", false))
+        .count() as u64
 }
 
-/// Whether a job goes to the canary. `is_preferred` decides, unless only one version meets the job's needs.
-pub(super) fn gets_job(canary: &Canary, group: &str, needs: &str, is_preferred: bool) -> bool {
-    let meets = |is_canary| meets_needs(canary, group, needs, is_canary);
-    if !meets(is_preferred) && meets(!is_preferred) { !is_preferred } else { is_preferred }
+/// Whether the workers of `group` differ in the schemas that they declare.
+pub(super) fn changes_schemas(canary: &Canary, group: &str) -> bool {
+    let pools = canary.pools.iter().filter(|pool| pool.group == group);
+    let schemas = pools.map(|pool| arqon_proto::declared_schemas(&pool.labels));
+    schemas.clone().zip(schemas.skip(1)).any(|(one, next)| one.ne(next))
+}
+
+/// Whether a job goes to the canary. `is_preferred` decides, unless only one version meets the job's needs and schema.
+pub(super) fn gets_job(canary: &Canary, group: &str, needs: &str, schema: &str, is_preferred: bool) -> bool {
+    let choices = [(schema, is_preferred), (schema, !is_preferred), ("", is_preferred), ("", !is_preferred)];
+    let able = choices.into_iter().find(|(schema, is_canary)| meets_needs(canary, group, needs, schema, *is_canary));
+    able.map_or(is_preferred, |(_, is_canary)| is_canary)
 }
 
 /// The counts of the canary, or of the old version.

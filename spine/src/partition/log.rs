@@ -42,6 +42,7 @@ mod result_index;
 pub(super) mod result_search;
 mod retention;
 pub(super) mod scan;
+mod schemas;
 mod size_limits;
 pub(super) mod stamps;
 mod submit;

@@ -29,6 +29,8 @@ pub struct Replays {
     pub canaries: Vec<Arc<wire::Canary>>,
     /// Operator types that get no jobs.
     pub stopped: Vec<String>,
+    /// The name of a stop that holds this exclusive queue for all workers.
+    pub rig_stop: Option<String>,
 }
 
 impl Replays {

@@ -40,6 +40,8 @@ pub(crate) struct Replica {
     /// The latest time in any lease token that was presented here. New batches get no earlier timestamp, because the
     /// search for a result starts at the time of its job, even if the clocks were wrong then.
     pub cause_time_ms: AtomicU64,
+    /// Jobs without a producer sequence or a job id that this replica of an exclusive queue has accepted as leader.
+    pub non_idempotent_count: AtomicU64,
     pub machine: PartitionMachine,
     /// Topic configuration when the replica was opened. Name and class never change; for the rest use `settings`.
     pub topic: Arc<wire::TopicConfig>,
@@ -88,6 +90,7 @@ impl Replica {
             status,
             lacks_quorum: watch::Sender::new(false),
             cause_time_ms: AtomicU64::new(0),
+            non_idempotent_count: AtomicU64::new(0),
             machine,
             topic,
             topic_id,

@@ -128,6 +128,16 @@ pub trait Services: Send + Sync + 'static {
     /// Whether a topic is known to be deleted, so that its remaining state can be removed.
     fn is_topic_deleted(&self, tenant: &str, topic: &str, topic_id: &[u8]) -> bool;
 
+    /// The operators that may want the jobs of `queue` later.
+    fn busy_operators(&self, _queue: &wire::TopicConfig) -> Vec<crate::operators::BusyOperator> {
+        Vec::new()
+    }
+
+    /// The JSON Schemas of a topic, if it has any.
+    fn schemas(&self, _topic: &wire::TopicConfig) -> Option<Arc<crate::schemas::TopicSchemas>> {
+        None
+    }
+
     /// What the operators that work on a replay's source offer.
     fn worker_labels(&self, _replay: &wire::ReplaySpec) -> Vec<wire::WorkerLabels> {
         Vec::new()

@@ -18,3 +18,4 @@ mod random_options;
 mod replays;
 mod retention;
 mod rigs;
+mod schemas;

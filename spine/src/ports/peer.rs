@@ -111,7 +111,7 @@ impl PeerPort {
             AnnounceStop::KIND => {
                 let stop = AnnounceStop::read(request)?;
                 self.stops.announce(&stop);
-                AnnounceStop::reply(Ok::<_, String>(self.operators.confirmations(&stop)))
+                AnnounceStop::reply(Ok::<_, String>(self.operators.confirmations(&self.stops.with_queues(&stop))))
             }
             GetUsage::KIND => GetUsage::reply(Ok::<_, String>(self.quotas.report(&GetUsage::read(request)?))),
             GetHealth::KIND => GetHealth::reply(Ok::<_, String>(self.monitor.report())),

@@ -47,7 +47,11 @@ pub(super) fn replays_by_topic(state: &MetadataState) -> HashMap<u64, Arc<Replay
     }
     for stop in state.operator_stops() {
         for topic in state.topics_of(&stop.tenant).filter(|topic| topic.config.class == TopicClass::Jobs.name()) {
-            by_topic.entry(topic.id).or_default().stopped.push(stop.operator_type.clone());
+            let of_topic = by_topic.entry(topic.id).or_default();
+            of_topic.stopped.push(stop.operator_type.clone());
+            if topic.config.exclusive && stop.holds(&topic.config.name) {
+                of_topic.rig_stop = Some(stop.operator_type.clone());
+            }
         }
     }
     by_topic.into_iter().map(|(topic, replays)| (topic, Arc::new(Replays { next_number, ..replays }))).collect()

@@ -61,18 +61,27 @@ pub async fn list(args: ListArgs) -> Result<(), Failure> {
         })
         .collect();
     output::table(&["OPERATOR", "TYPE", "VERSION", "STATE", "LABEL", "HOST", "PID", "RUNNING", "SCHEMAS"], &rows)?;
-    stops.iter().try_for_each(|wire::OperatorStop { operator_type, subject, time_ms, reason, .. }| {
+    stops.iter().try_for_each(|wire::OperatorStop { operator_type, subject, time_ms, reason, queues, .. }| {
         let reason = if reason.is_empty() { String::new() } else { format!(": {reason:?}") };
-        output::line(format_args!("{operator_type} was stopped by {subject:?} at {}{reason}", format_time(*time_ms)))
+        let held = if queues.is_empty() { String::new() } else { format!("; it holds {}", queues.join(", ")) };
+        let stopped = super::stop::subject(operator_type);
+        output::line(format_args!("{stopped} was stopped by {subject:?} at {}{reason}{held}", format_time(*time_ms)))
     })
 }
 
-fn stop_document(stop: &wire::OperatorStop) -> Value {
-    let wire::OperatorStop { operator_type, now, reason, subject, time_ms, .. } = stop;
-    json!({ "operator_type": operator_type, "now": now, "reason": reason, "subject": subject, "time_ms": time_ms })
+pub(super) fn stop_document(stop: &wire::OperatorStop) -> Value {
+    let wire::OperatorStop { operator_type, now, reason, subject, time_ms, queues, .. } = stop;
+    json!({
+        "operator_type": operator_type,
+        "queues": queues,
+        "now": now,
+        "reason": reason,
+        "subject": subject,
+        "time_ms": time_ms,
+    })
 }
 
-fn operator_document(operator: &wire::OperatorStatus) -> Value {
+pub(super) fn operator_document(operator: &wire::OperatorStatus) -> Value {
     let registration = operator.registration.clone().unwrap_or_default();
     let limits = registration.resource_limits.unwrap_or_default();
     json!({

@@ -1,6 +1,6 @@
 //! `arqon operator stop` and `arqon operator resume`.
 
-use arqon_proto::wire;
+use arqon_proto::{ALL_RIGS, Feature, wire};
 use serde_json::{Value, json};
 
 use crate::command::queue::pulses;
@@ -20,17 +20,36 @@ pub struct StopArgs {
     reason: String,
 }
 
-/// Which operators.
+/// Which operators or rigs.
 #[derive(Clone, Debug, clap::Args)]
 pub struct TypeArgs {
-    /// Operator type, as in `arqon operator list`
-    #[arg(value_name = "TYPE")]
-    operator_type: String,
+    /// Operator type, as in `arqon operator list`, or an exclusive queue
+    #[arg(value_name = "TYPE|QUEUE", required_unless_present = "all_rigs")]
+    name: Option<String>,
+    /// All exclusive queues of the tenant, including future ones
+    #[arg(long, conflicts_with = "name")]
+    all_rigs: bool,
     #[command(flatten)]
     connect: Connect,
     /// Print one JSON document
     #[arg(long)]
     json: bool,
+}
+
+/// How to refer to what the stop `name` applies to.
+pub(super) fn subject(name: &str) -> &str {
+    if name == ALL_RIGS { "every rig" } else { name }
+}
+
+/// Any name is a valid operator type, so a stop of a misspelt or ordinary queue succeeds without holding a job.
+async fn warn_unless_rig(client: &arqon_sdk::Client, name: &str) {
+    let problem = match client.describe_topic(name).await {
+        Ok(topic) if !topic.exclusive => "is not exclusive; use `arqon queue pause`",
+        Ok(topic) if topic.format < Feature::RigStops.format() => "cannot be stopped before the cluster is upgraded",
+        Err(error) if error.code() == Some(wire::ErrorCode::TargetNotFound) => "does not exist",
+        _ => return,
+    };
+    eprintln!("arqon: warning: only an operator type of that name is stopped, because the queue {name} {problem}");
 }
 
 fn name(gateway: &wire::Gateway) -> &str {
@@ -51,13 +70,14 @@ fn documents(gateways: &[wire::Gateway]) -> Vec<Value> {
     gateways.iter().map(|it| json!({ "operator_id": it.operator_id, "instance": it.instance })).collect()
 }
 
-/// Stops an operator type.
+/// Stops an operator type or rigs.
 ///
 /// # Errors
 /// The stop is not stored, or there is no evidence that an emergency stop has silenced the hardware.
 pub async fn stop(StopArgs { target, now, reason }: StopArgs) -> Result<(), Failure> {
-    let kind = &target.operator_type;
-    let status = match target.connect.lazy_client()?.stop_operator(kind, now, &reason).await {
+    let kind = target.name.as_deref().unwrap_or(ALL_RIGS);
+    let client = target.connect.lazy_client()?;
+    let status = match client.stop_operator(kind, now, &reason).await {
         Err(error) if now && error.is_transient() => {
             let unchecked =
                 vec![format!("no node has answered, so {kind} may not be stopped at all; run this again ({error})")];
@@ -69,9 +89,14 @@ pub async fn stop(StopArgs { target, now, reason }: StopArgs) -> Result<(), Fail
         &status;
     let is_stored = stop.is_some() && not_stored.is_empty();
     let now = stop.as_ref().map_or(now, |stop| stop.now);
+    let queues = stop.as_ref().map_or(&[][..], |stop| &stop.queues);
+    if is_stored && !now && kind.ends_with(".jobs") {
+        warn_unless_rig(&client, kind).await;
+    }
     if target.json {
         output::json(&json!({
             "operator_type": kind,
+            "queues": queues,
             "now": now,
             "stored": is_stored,
             "silent": silent,
@@ -84,7 +109,8 @@ pub async fn stop(StopArgs { target, now, reason }: StopArgs) -> Result<(), Fail
     } else {
         if is_stored {
             let rest = if now { "" } else { "; running jobs may finish" };
-            output::line(format_args!("{kind} is stopped until `arqon operator resume {kind}`{rest}"))?;
+            let command = wire::OperatorStop::resume_command(kind);
+            output::line(format_args!("{} is stopped until `{command}`{rest}", subject(kind)))?;
         }
         if *silent {
             let names = if confirmed.is_empty() { "no pulse is open".to_owned() } else { names(confirmed) };
@@ -92,6 +118,13 @@ pub async fn stop(StopArgs { target, now, reason }: StopArgs) -> Result<(), Fail
         } else if now {
             doubts(kind, &status).iter().try_for_each(|doubt| output::line(format_args!("unconfirmed: {doubt}")))?;
         }
+    }
+    if !queues.is_empty() && !target.json {
+        eprintln!("arqon: the stop holds {} for workers of every type", queues.join(", "));
+    } else if *silent && queues.is_empty() && kind != ALL_RIGS && !kind.contains('.') {
+        eprintln!(
+            "arqon: warning: a gateway of another type can still fire these rigs; upgrade the cluster and gateways"
+        );
     }
     if *silent || !now {
         return Ok(());
@@ -119,6 +152,10 @@ fn doubts(kind: &str, status: &wire::StopStatus) -> Vec<String> {
     if doubts.is_empty() {
         doubts.push(match (confirmed.is_empty(), unconfirmed.is_empty()) {
             (_, false) => format!("no confirmation from {}", names(unconfirmed)),
+            (true, true) if kind == ALL_RIGS => "the tenant has no exclusive queue; check the token".to_owned(),
+            (true, true) if kind.ends_with(".jobs") => {
+                format!("{kind} is no exclusive queue, or the node is older than 0.5.0")
+            }
             (true, true) => format!("no operator of type {kind} is running; check the name with `arqon operator list`"),
             (false, true) => "the node is too old to check the log for open pulses; upgrade the cluster".to_owned(),
         });
@@ -126,15 +163,21 @@ fn doubts(kind: &str, status: &wire::StopStatus) -> Vec<String> {
     doubts
 }
 
-/// Lifts the stop of an operator type.
+/// Lifts a stop.
 ///
 /// # Errors
 /// The cluster is unreachable or rejects the request.
 pub async fn resume(args: TypeArgs) -> Result<(), Failure> {
-    let kind = &args.operator_type;
+    let kind = args.name.as_deref().unwrap_or(ALL_RIGS);
     let lifted = args.connect.client().await?.resume_operator(kind).await?;
     match lifted {
         _ if args.json => change::json(json!({ "operator_type": kind }), Some(lifted.is_some())),
+        Some(_) if args.all_rigs => {
+            output::line("lifted the stop of all rigs; stops of single types and queues remain")
+        }
+        None if args.all_rigs => {
+            change::unchanged("there is no stop of all rigs; `arqon operator list` shows the others")
+        }
         Some(_) => output::line(format_args!("resumed {kind}")),
         None => change::unchanged(format_args!("{kind} is not stopped")),
     }

@@ -42,6 +42,12 @@ pub struct SetArgs {
     /// Turn --require-silence off
     #[arg(long)]
     no_require_silence: bool,
+    /// Exclusive queues: refuse a job that has neither a producer sequence nor a job id, because its retry would fire again
+    #[arg(long, conflicts_with = "no_require_idempotence")]
+    require_idempotence: bool,
+    /// Turn --require-idempotence off
+    #[arg(long)]
+    no_require_idempotence: bool,
     #[command(flatten)]
     connect: Connect,
     /// Print one JSON document
@@ -58,8 +64,17 @@ pub async fn set(args: SetArgs) -> Result<(), Failure> {
     let switch = |on: bool, off: bool| (on || off).then_some(on);
     let (fair, large_payloads) = (switch(args.fair, args.no_fair), switch(args.large_payloads, args.no_large_payloads));
     let require_silence = switch(args.require_silence, args.no_require_silence);
-    let request =
-        QueueSettingsChange { concurrency, rate, key_concurrency, key_rate, fair, large_payloads, require_silence };
+    let require_idempotence = switch(args.require_idempotence, args.no_require_idempotence);
+    let request = QueueSettingsChange {
+        concurrency,
+        rate,
+        key_concurrency,
+        key_rate,
+        fair,
+        large_payloads,
+        require_silence,
+        require_idempotence,
+    };
     let client = args.connect.client().await?;
     let before = client.queue_settings(&topic).await?;
     let only_shows = request == QueueSettingsChange::default();
@@ -83,6 +98,7 @@ pub(in crate::command) fn text(settings: &QueueSettings) -> Option<String> {
         settings.fair.then(|| "fair".to_owned()),
         settings.large_payloads.then(|| "large payloads".to_owned()),
         settings.require_silence.then(|| "requires silence".to_owned()),
+        settings.require_idempotence.then(|| "requires idempotence".to_owned()),
     ];
     Some(parts.into_iter().flatten().collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty())
 }
@@ -99,6 +115,7 @@ pub(in crate::command) fn document(settings: &QueueSettings) -> Value {
         "fair": settings.fair,
         "large_payloads": settings.large_payloads,
         "require_silence": settings.require_silence,
+        "require_idempotence": settings.require_idempotence,
     })
 }
 

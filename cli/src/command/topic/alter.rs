@@ -82,6 +82,7 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
         local_retention_bytes: args.local_retention_bytes,
         attempts_max: args.attempts_max,
         strict_retention: args.strict_retention,
+        schemas: None,
         partitions: args.partitions,
         keep_key_order: args.keep_key_order,
         compression: args.compression.map(Compression::number),

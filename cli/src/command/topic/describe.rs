@@ -34,7 +34,9 @@ pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
     let topic = status.description.clone().unwrap_or_default();
     let is_unresponsive = |partition: &u32| status.leaders.iter().all(|leader| leader.partition != *partition);
     let unresponsive: Vec<u32> = topic.partitions.iter().map(|at| at.partition).filter(is_unresponsive).collect();
-    let stopped_types = if topic.exclusive { rig::stopped_types(&mut control).await } else { None };
+    let stops = if topic.exclusive { rig::stops(&mut control).await } else { None };
+    let stopped_types = stops.as_ref().map(|stops| rig::stop_names(stops, rig::is_of_type));
+    let held_by = stops.as_ref().map(|stops| rig::stop_names(stops, |stop| stop.holds(&topic.topic)));
     if args.json {
         let mut document = description(&topic);
         document["replicas_here"] = status.partitions.iter().map(partition_status).collect();
@@ -42,6 +44,7 @@ pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
         document["partitions_without_answer"] = json!(unresponsive);
         if topic.exclusive {
             document["stopped_operator_types"] = json!(stopped_types);
+            document["held_by_stops"] = json!(held_by);
         }
         return output::json(&document);
     }
@@ -107,6 +110,12 @@ pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
     status.leaders.iter().filter_map(|leader| leader.rig.as_ref()).flat_map(rig::lines).try_for_each(output::line)?;
     if let Some(types) = stopped_types.filter(|types| !types.is_empty()) {
         output::line(format_args!("stopped operator types, on all queues: {}", types.join(", ")))?;
+    }
+    for name in held_by.unwrap_or_default() {
+        output::line(format_args!("the rig is stopped until `{}`", wire::OperatorStop::resume_command(name)))?;
+    }
+    if !topic.schemas.is_empty() {
+        output::line(format_args!("schemas: {}", arqon_admin::schemas::names(&topic.schemas).join(", ")))?;
     }
     if let Some(scheduled) = scheduled(&status.leaders) {
         output::line(scheduled)?;

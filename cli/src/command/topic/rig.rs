@@ -43,9 +43,18 @@ pub(super) fn document(rig: &wire::RigState) -> Value {
     document
 }
 
-/// The tenant's stopped operator types; `None` if they cannot be listed, which takes a permission of its own.
-pub(super) async fn stopped_types(control: &mut Control) -> Option<Vec<String>> {
+/// The tenant's stops; `None` if they cannot be listed, which takes a permission of its own.
+pub(super) async fn stops(control: &mut Control) -> Option<Vec<wire::OperatorStop>> {
     let request = control.request(wire::ListOperatorsRequest {});
-    let stops = control.client().list_operators(request).await.ok()?.into_inner().stops;
-    Some(stops.into_iter().map(|stop| stop.operator_type).collect())
+    Some(control.client().list_operators(request).await.ok()?.into_inner().stops)
+}
+
+/// The names of the selected stops.
+pub(super) fn stop_names(stops: &[wire::OperatorStop], is_selected: impl Fn(&wire::OperatorStop) -> bool) -> Vec<&str> {
+    stops.iter().filter(|stop| is_selected(stop)).map(|stop| &*stop.operator_type).collect()
+}
+
+/// Whether a stop is of an operator type, as far as its name shows.
+pub(super) fn is_of_type(stop: &wire::OperatorStop) -> bool {
+    stop.operator_type != arqon_proto::ALL_RIGS && !stop.operator_type.ends_with(".jobs")
 }

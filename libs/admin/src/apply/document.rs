@@ -41,10 +41,18 @@ fn keys(kind: Kind, section: &str) -> Vec<&'static str> {
             "budget",
             "queue",
             "schedules",
+            "schemas",
         ],
-        (Kind::Topic, "queue") => {
-            &["concurrency", "rate", "key_concurrency", "key_rate", "fair", "large_payloads", "require_silence"]
-        }
+        (Kind::Topic, "queue") => &[
+            "concurrency",
+            "rate",
+            "key_concurrency",
+            "key_rate",
+            "fair",
+            "large_payloads",
+            "require_silence",
+            "require_idempotence",
+        ],
         (Kind::Schedule, "spec") => return super::schedule::keys(),
         (Kind::Topic, "budget") => &["runs", "joules", "seconds"],
         (Kind::Policy, "spec") => &["module", "entrypoint", "input"],
@@ -90,8 +98,19 @@ struct Entry {
     value: Option<Spanned<String>>,
     /// The value of `schedules`.
     items: Vec<Entries>,
+    /// The value of `schemas`.
+    schemas: Vec<SchemaFile>,
     /// The value of `headers`.
     pairs: BTreeMap<String, String>,
+}
+
+/// An item of a topic's `schemas`.
+#[derive(Clone, Debug, serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SchemaFile {
+    pub name: String,
+    /// Relative to the manifest.
+    pub file: String,
 }
 
 /// The entries of a mapping, and of the sections in it.
@@ -116,12 +135,16 @@ impl<'de> Visitor<'de> for Entries {
             let name = key.value.clone();
             let is_known = |kind| SECTIONS.iter().any(|section| keys(kind, section).contains(&&*name));
             let (mut value, mut inner, mut items, mut pairs) = (None, Vec::new(), Vec::new(), BTreeMap::new());
+            let mut schemas = Vec::new();
             if SECTIONS[1..].contains(&&*name) {
                 inner = map.next_value::<Option<Self>>()?.map_or_else(Vec::new, |entries| entries.0);
             } else if name == "schedules" {
                 // An empty list lets `--prune` delete schedules, so it has to be explicit.
                 let problem = || A::Error::custom("schedules has no value; write `schedules: []` for none");
                 items = map.next_value::<Option<_>>()?.ok_or_else(problem)?;
+            } else if name == "schemas" {
+                let problem = || A::Error::custom("schemas has no value; write `schemas: []` for none");
+                schemas = map.next_value::<Option<_>>()?.ok_or_else(problem)?;
             } else if name == "headers" {
                 pairs = map.next_value()?;
             } else if Kind::ALL.into_iter().chain([Kind::Schedule]).any(is_known) {
@@ -130,7 +153,7 @@ impl<'de> Visitor<'de> for Entries {
                 map.next_value::<IgnoredAny>()?;
             }
             inner.iter_mut().filter(|entry| entry.section.is_empty()).for_each(|entry| entry.section.clone_from(&name));
-            self.0.push(Entry { section: String::new(), key, value, items, pairs });
+            self.0.push(Entry { section: String::new(), key, value, items, schemas, pairs });
             self.0.extend(inner);
         }
         Ok(self)
@@ -195,6 +218,10 @@ impl Document {
             document.check_keys(|_| true).map(|()| document)
         };
         self.entry("schedules").into_iter().flat_map(|entry| entry.items.clone()).map(document).collect()
+    }
+
+    pub fn schemas(&self) -> Option<&[SchemaFile]> {
+        self.entry("schemas").map(|entry| &*entry.schemas)
     }
 
     pub fn headers(&self) -> BTreeMap<String, String> {

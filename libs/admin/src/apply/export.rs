@@ -14,6 +14,7 @@ use crate::{Connector, Control, Error, Progress, ProgressFn};
 
 /// Of a module, and of a bundle.
 pub const MODULE_EXTENSIONS: [&str; 2] = ["wasm", "tar.gz"];
+const SCHEMA_EXTENSION: &str = "schema.json";
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 /// The retention that the bus gives to the topics for verdicts, quarantined events and failed events.
 const BUS_RETENTION: (u64, u64) = (RETENTION_MS_DEFAULT, 1 << 30);
@@ -101,7 +102,8 @@ async fn contents(control: &mut Control, tenant: &Tenant, only: &[Id]) -> Result
                 if topic.config.replication == jobs.map_or(tenant.default_replication(), |it| it.config.replication) {
                     topic.config.replication = 0;
                 }
-                (format!("topics/{stem}"), manifest(write::topic(&topic)) + &schedules(tenant, name)?)
+                let schemas = schemas(&topic, &mut contents);
+                (format!("topics/{stem}"), manifest(write::topic(&topic)) + &schemas + &schedules(tenant, name)?)
             }
             Kind::Schedule => continue,
             Kind::Circuit => (format!("circuits/{stem}"), write::circuit_manifest(&objects.circuits[name])),
@@ -113,6 +115,20 @@ async fn contents(control: &mut Control, tenant: &Tenant, only: &[Id]) -> Result
         contents.insert(format!("{path}.yaml").into(), text.into_bytes());
     }
     Ok(contents)
+}
+
+/// Adds the files of a topic's schemas, and returns their list for its manifest.
+fn schemas(topic: &Topic, contents: &mut Contents) -> String {
+    let schemas = topic.schema_list();
+    let items = schemas.iter().map(|schema| {
+        let file = format!("{}.{SCHEMA_EXTENSION}", stem(&schema.name));
+        contents.insert(
+            format!("topics/{file}").into(),
+            format!("{:#}\n", crate::schemas::definition(schema)).into_bytes(),
+        );
+        (&*schema.name, vec![("file".to_owned(), file)])
+    });
+    write::list("schemas", items)
 }
 
 fn schedules(tenant: &Tenant, topic: &str) -> Result<String, Error> {
@@ -129,6 +145,7 @@ fn schedules(tenant: &Tenant, topic: &str) -> Result<String, Error> {
 fn is_as_created(objects: &Objects, topic: &Topic, users: &[&Topic]) -> bool {
     let config = &topic.config;
     match users {
+        _ if topic.schemas.is_some() => false,
         [] => {
             objects.implies(&config.name)
                 && retention(config) == BUS_RETENTION

@@ -3,6 +3,7 @@
 
 mod deletions;
 mod queues;
+mod schemas;
 mod topics;
 
 use std::collections::VecDeque;
@@ -91,13 +92,16 @@ impl Plan {
         // Policies come before other topics and circuits, so that those are never written to unchecked.
         planner.policies()?;
         planner.topics(|name| !TENANT_TOPICS.contains(&name)).await?;
+        planner.relax_schemas()?;
         planner.large_payloads()?;
+        planner.enforce_schemas(false)?;
         // The edges of a renamed circuit must not run twice.
         planner.delete(&deleted, &[Kind::Circuit]).await?;
         planner.circuits()?;
         // Schedules come after circuits, so that a new edge sees their first jobs.
         planner.delete_schedules(&deleted, prune)?;
         planner.schedules()?;
+        planner.enforce_schemas(true)?;
         // Artifacts go last, because the cluster refuses to delete them while another topic references them.
         let (artifacts, others): (Vec<Id>, Vec<Id>) = deleted
             .iter()
@@ -184,6 +188,7 @@ fn metadata(tenant: &Tenant) -> wire::MetadataState {
     let name = || tenant.name.clone();
     let topics = topics.into_values().zip(1..).map(|(topic, topic_id)| wire::TopicState {
         topic_id,
+        schemas: topic.schema_list(),
         queue: tenant.queues.get(&topic.config.name).copied(),
         schedules: tenant.schedules.iter().filter(|schedule| schedule.topic == topic.config.name).cloned().collect(),
         partitions: vec![wire::PartitionPlacement::default(); topic.config.partitions as usize],

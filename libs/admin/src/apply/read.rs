@@ -61,7 +61,7 @@ impl Files {
         }
         match document.kind {
             Kind::Quota => objects.quota = Some(quota(&document)?),
-            Kind::Topic => drop(objects.topics.insert(name()?, topic(&document)?)),
+            Kind::Topic => drop(objects.topics.insert(name()?, topic(&document, directory)?)),
             // Its topic has read it.
             Kind::Schedule => {}
             Kind::Policy => drop(objects.policies.insert(name()?, policy(&document, directory)?)),
@@ -110,7 +110,7 @@ impl Files {
     }
 }
 
-fn topic(document: &Document) -> Result<Topic, Error> {
+fn topic(document: &Document, directory: &Path) -> Result<Topic, Error> {
     let topic_name = |name: &str| check_topic(name).map(|()| name.to_owned()).map_err(|error| error.to_string());
     let positive = |text: &str| match number(text)? {
         0_u32 => Err("the minimum is 1".to_owned()),
@@ -176,12 +176,38 @@ fn topic(document: &Document) -> Result<Topic, Error> {
         fair: document.optional("queue.fair", boolean)?,
         large_payloads: document.optional("queue.large_payloads", boolean)?,
         require_silence: document.optional("queue.require_silence", boolean)?,
+        require_idempotence: document.optional("queue.require_idempotence", boolean)?,
     };
     let schedule = |item: &Document| Ok((item.required("name", text)?, super::schedule::read(item)?));
     let schedules = document.schedules()?.iter().map(schedule).collect::<Result<_, Error>>()?;
     let schedules = document.has("schedules").then_some(schedules);
     let strict_retention = document.optional("strict_retention", boolean)?;
-    Ok(Topic { config, strict_retention, keeps_unworked: keeps_unworked.unwrap_or(is_jobs), budget, queue, schedules })
+    let schemas = schemas(document, directory)?;
+    Ok(Topic {
+        config,
+        strict_retention,
+        keeps_unworked: keeps_unworked.unwrap_or(is_jobs),
+        budget,
+        queue,
+        schedules,
+        schemas,
+    })
+}
+
+fn schemas(document: &Document, directory: &Path) -> Result<Option<Vec<(String, String)>>, Error> {
+    let Some(items) = document.schemas() else { return Ok(None) };
+    let mut schemas = Vec::new();
+    for item in items {
+        if schemas.iter().any(|(name, _)| *name == item.name) {
+            return Err(document.failure("schemas", format!("schema {} is listed twice", item.name)));
+        }
+        let path = directory.join(&item.file);
+        let file = File::open(&path).map_err(|error| format!("{error}; the path is relative to this file"));
+        let schema = file.and_then(|file| crate::schemas::read(&item.name, file));
+        let schema = schema.map_err(|problem| document.failure("schemas", format!("{}: {problem}", path.display())))?;
+        schemas.push((schema.name, schema.definition));
+    }
+    Ok(Some(schemas))
 }
 
 fn compaction(document: &Document) -> Result<Option<wire::Compaction>, Error> {

@@ -37,6 +37,12 @@ pub struct Step {
 }
 
 impl Step {
+    /// The JSON Schemas that the step's topic has afterwards, if it changes them.
+    pub fn schemas(&self) -> Option<&[wire::Schema]> {
+        let Action::AlterTopic(request) = &self.action else { return None };
+        request.schemas.as_ref().map(|change| &*change.add)
+    }
+
     /// A step that creates an object, or changes the one that has the settings `before`.
     pub fn new(id: Id, action: Action, before: Option<Fields>, after: Fields) -> Self {
         let verb = if before.is_some() { Verb::Change } else { Verb::Create };
@@ -244,6 +250,7 @@ impl Action {
                 keep_key_order: request.keep_key_order,
                 compression: request.compression,
                 compaction: request.compaction,
+                schemas: request.schemas,
             }),
             Self::DeleteTopic(request) => {
                 Command::DeleteTopic(wire::DeleteTopicCommand { tenant, name: request.topic, topic_id: 0 })

@@ -23,7 +23,7 @@ pub fn non_empty(text: &str) -> Option<String> {
 }
 
 pub fn topic(topic: &Topic) -> Fields {
-    let Topic { config, keeps_unworked, strict_retention, budget, queue, schedules: _ } = topic;
+    let Topic { config, keeps_unworked, strict_retention, budget, queue, schedules: _, schemas: _ } = topic;
     let wire::QueueSettingsChange {
         concurrency,
         rate,
@@ -32,6 +32,7 @@ pub fn topic(topic: &Topic) -> Fields {
         fair,
         large_payloads,
         require_silence,
+        require_idempotence,
     } = *queue;
     let count = |count: u32| (count > 0).then(|| count.to_string());
     let per_period = |rate: wire::Rate| (rate.count > 0).then(|| format_rate(rate));
@@ -71,6 +72,7 @@ pub fn topic(topic: &Topic) -> Fields {
         ("queue.fair", fair.and_then(switch)),
         ("queue.large_payloads", large_payloads.and_then(switch)),
         ("queue.require_silence", require_silence.and_then(switch)),
+        ("queue.require_idempotence", require_idempotence.and_then(switch)),
     ])
 }
 

@@ -200,6 +200,12 @@ impl Restore {
             client.configure_queue(name, allow(false)).await?;
         }
         written?;
+        // Last, because the events may be older than the schemas.
+        let add = manifest.settings.schema_list();
+        if !add.is_empty() && topic.class == manifest.settings.config.class {
+            let added = crate::schemas::change(control, name, wire::SchemasChange { add, ..Default::default() }).await;
+            added.map_err(|error| error.with_advice("the events are restored, but the topic has no schemas"))?;
+        }
         progress(Progress::PhaseFinished);
         Ok(RestoreReport {
             topic: self.topic.clone(),

@@ -118,9 +118,12 @@ pub(super) async fn advance(
 
 /// Without its replay the jobs' needs are unknown, so the canary must have all the labels of the old version.
 fn missing_labels(pools: &[WorkerPool]) -> Option<String> {
+    let offered = |pool: &WorkerPool| {
+        Vec::from_iter(pool.labels.iter().filter(|it| !it.starts_with(arqon_proto::SCHEMA_LABEL_PREFIX)).cloned())
+    };
     let is_covered =
-        |old: &WorkerPool| pools.iter().any(|new| new.canary && old.labels.iter().all(|it| new.labels.contains(it)));
-    let labels = pools.iter().find(|pool| !is_covered(pool))?.labels.join(",");
+        |old: &Vec<String>| pools.iter().any(|new| new.canary && old.iter().all(|it| new.labels.contains(it)));
+    let labels = pools.iter().map(offered).find(|labels| !is_covered(labels))?.join(",");
     Some(format!("only the old version has workers with the labels {labels}; start one, or promote a new replay"))
 }
 

@@ -1,14 +1,15 @@
-//! Decides from the logs of exclusive queues whether an operator type's hardware is silent.
+//! Decides from the logs of exclusive queues whether the hardware of a stop is silent.
 
-use arqon_proto::wire::{Gateway, OpenPulse, QueuePulse, RigState, StopStatus};
+use arqon_proto::wire::{Gateway, OpenPulse, OperatorStop, QueuePulse, RigState, StopStatus};
 
 /// What the logs say, read after the stop was committed.
-#[derive(Default)]
 pub(super) struct Evidence<'a> {
-    operator_type: &'a str,
+    stop: &'a OperatorStop,
+    /// The type's rigs that the stop did not hold when they were read.
+    pub(super) unheld: Vec<String>,
     /// Whether the cluster's format has open pulses.
     keeps_pulses: bool,
-    /// The type was the last to fire some rig, so its name is no mistake.
+    /// The stop names a rig, or the type that last fired one, so its name is no mistake.
     has_rig: bool,
     open: Vec<QueuePulse>,
     /// Workers whose job has not fired. A handler that never fires may drive hardware all the same.
@@ -18,8 +19,17 @@ pub(super) struct Evidence<'a> {
 }
 
 impl<'a> Evidence<'a> {
-    pub(super) fn new(operator_type: &'a str, keeps_pulses: bool) -> Self {
-        Self { operator_type, keeps_pulses, ..Default::default() }
+    pub(super) fn new(stop: &'a OperatorStop, keeps_pulses: bool) -> Self {
+        Self {
+            stop,
+            unheld: Vec::new(),
+            keeps_pulses,
+            has_rig: false,
+            open: Vec::new(),
+            busy: Vec::new(),
+            unchecked: Vec::new(),
+            has_unreadable: false,
+        }
     }
 
     /// Adds a queue whose partition has been recovered or restored `recoveries` times. With `is_served`, a gateway
@@ -31,11 +41,16 @@ impl<'a> Evidence<'a> {
         } else if recoveries > rig.recoveries {
             self.add_unreadable(topic, "it has just been restored or recovered");
         }
-        let is_own = |name: &str| name == self.operator_type;
-        self.has_rig |= rig.operator_types.last().is_some_and(|name| is_own(name));
+        let is_own = |name: &str| name == self.stop.operator_type;
+        self.has_rig |= self.stop.names(topic) || rig.operator_types.last().is_some_and(|name| is_own(name));
         // It is the same hardware, whichever type has fired it.
-        let is_own_rig = rig.operator_types.iter().map(String::as_str).chain(topic.strip_suffix(".jobs")).any(is_own);
-        let unfired = rig.holder.iter().filter(|holder| holder.pulse.is_none() && is_own(&holder.operator_type));
+        let users = rig.operator_types.iter().chain(rig.holder.iter().map(|holder| &holder.operator_type));
+        let is_held = self.stop.holds(topic);
+        let is_own_rig =
+            is_held || is_served || users.map(String::as_str).chain(topic.strip_suffix(".jobs")).any(is_own);
+        self.unheld.extend((is_own_rig && !is_held).then(|| topic.to_owned()));
+        let unfired =
+            rig.holder.iter().filter(|holder| holder.pulse.is_none() && (is_held || is_own(&holder.operator_type)));
         self.busy.extend(unfired.map(|holder| holder.worker.clone()));
         let firing = rig.holder.filter(|holder| holder.firing).map(|holder| OpenPulse {
             holder: Some(holder),
@@ -44,7 +59,7 @@ impl<'a> Evidence<'a> {
         });
         for pulse in rig.open.into_iter().chain(firing) {
             let fired_by = pulse.holder.as_ref().map_or("", |holder| &holder.operator_type);
-            if is_served || is_own_rig || is_own(fired_by) || fired_by.is_empty() {
+            if is_own_rig || is_own(fired_by) || fired_by.is_empty() {
                 self.open.push(QueuePulse { topic: topic.to_owned(), pulse: Some(pulse) });
             }
         }
@@ -71,7 +86,7 @@ impl<'a> Evidence<'a> {
             status.unconfirmed.clear();
         }
         // Older clients decide by this list alone.
-        let gateway = |instance| Gateway { operator_id: self.operator_type.to_owned(), instance };
+        let gateway = |instance| Gateway { operator_id: self.stop.operator_type.clone(), instance };
         let holders = self.open.iter().filter_map(|open| open.pulse.as_ref()?.holder.as_ref());
         for worker in holders.map(|holder| holder.worker.clone()).chain(self.busy) {
             status.unconfirmed.extend(status.confirmed.extract_if(.., |gateway| gateway.instance == worker));
@@ -91,6 +106,10 @@ mod tests {
     use arqon_proto::wire::{RigFire, RigHolder};
 
     use super::*;
+
+    fn stop_of(name: &str) -> OperatorStop {
+        OperatorStop { operator_type: name.into(), ..Default::default() }
+    }
 
     #[test]
     fn a_standbys_confirmation_is_silence_only_if_the_log_agrees() {
@@ -121,7 +140,8 @@ mod tests {
             ("old format", RigState::default(), false, 0, true),
             ("old format, unreported", RigState { unreported: 1, ..Default::default() }, false, 0, false),
         ] {
-            let mut evidence = Evidence::new("lamp", keeps_pulses);
+            let stop = stop_of("lamp");
+            let mut evidence = Evidence::new(&stop, keeps_pulses);
             evidence.add("bench.jobs", rig, recoveries, false);
             let confirmed = vec![Gateway { operator_id: "lamp".into(), instance: "standby".into() }];
             let status = evidence.conclude(StopStatus { confirmed, ..Default::default() });
@@ -131,6 +151,6 @@ mod tests {
 
     #[test]
     fn an_unknown_type_is_not_silent() {
-        assert!(!Evidence::new("lmap", true).conclude(StopStatus::default()).silent);
+        assert!(!Evidence::new(&stop_of("lmap"), true).conclude(StopStatus::default()).silent);
     }
 }

@@ -10,10 +10,13 @@
 use super::{compaction, queue_settings};
 use std::sync::Arc;
 
-use arqon_proto::{Feature, SYSTEM_TENANT, TopicClass, limits, wire};
+use arqon_proto::{Feature, QUARANTINE_TOPIC, SYSTEM_TENANT, TopicClass, limits, wire};
 
 use super::{MetadataState, PARTITION_TOTAL_MAX, Topic, dead_topic};
-use crate::error::{Error, ErrorKind, error, invalid, not_found};
+use crate::{
+    error::{Error, ErrorKind, error, invalid, not_found},
+    schemas::TopicSchemas,
+};
 
 impl MetadataState {
     pub(super) fn alter_topic(&mut self, command: &wire::AlterTopicCommand) -> Result<Arc<Topic>, Error> {
@@ -44,15 +47,7 @@ impl MetadataState {
             }
         }
         let queue = queue_settings::changed(topic.queue, command.queue.unwrap_or_default(), config.partitions)?;
-        if queue.require_silence {
-            self.require_feature(Feature::OpenPulses)?;
-            if !config.exclusive {
-                return Err(invalid(
-                    "require_silence",
-                    format!("require_silence needs an exclusive queue, and {name} is not one"),
-                ));
-            }
-        }
+        self.check_rig_settings(&config, queue)?;
         self.check_compression(&config)?;
         if config.keep_key_order {
             self.check_key_order(&config.class)?;
@@ -88,14 +83,48 @@ impl MetadataState {
                 ));
             }
         }
+        let mut changed = Topic { queue, ..(*topic).clone() };
+        if let Some(change) = &command.schemas {
+            let list = topic.changed_schemas(change);
+            self.check_schemas(&topic, &list)?;
+            changed.schemas = TopicSchemas::new(list).map(Arc::new);
+        }
+        self.check_payloads_are_inline(&changed)?;
+        if changed.schemas.is_some() {
+            self.check_uncompacted(
+                tenant,
+                QUARANTINE_TOPIC,
+                "schemas",
+                "the outputs of circuits that a schema refuses",
+            )?;
+            self.create_overseer_topic(tenant, QUARANTINE_TOPIC)?;
+        }
         // Everything is checked: from here on nothing fails.
+        self.record_schemas(tenant, changed.schema_list());
         for companion in growing.iter().skip(1) {
             let config = wire::TopicConfig { partitions: config.partitions, ..(*companion.config).clone() };
             self.replace(companion, config);
         }
         let keeps_unworked = command.keeps_unworked.unwrap_or(topic.keeps_unworked);
         let strict_retention = command.strict_retention.unwrap_or(topic.strict_retention);
-        Ok(self.replace(&Topic { keeps_unworked, strict_retention, queue, ..(*topic).clone() }, config))
+        Ok(self.replace(&Topic { keeps_unworked, strict_retention, ..changed }, config))
+    }
+
+    fn check_rig_settings(&self, config: &wire::TopicConfig, queue: wire::QueueSettings) -> Result<(), Error> {
+        let settings = [
+            queue.require_silence.then_some(("require_silence", Feature::OpenPulses)),
+            queue.require_idempotence.then_some(("require_idempotence", Feature::RequireIdempotence)),
+        ];
+        for (setting, feature) in settings.into_iter().flatten() {
+            self.require_feature(feature)?;
+            if !config.exclusive {
+                return Err(invalid(
+                    setting,
+                    format!("{setting} needs an exclusive queue, and {} is not one", config.name),
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Checks that a topic of this class may have `keep_key_order`.

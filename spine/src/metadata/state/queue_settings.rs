@@ -21,6 +21,7 @@ pub(super) fn changed(
         fair: change.fair.unwrap_or(known.fair),
         large_payloads: change.large_payloads.unwrap_or(known.large_payloads),
         require_silence: change.require_silence.unwrap_or(known.require_silence),
+        require_idempotence: change.require_idempotence.unwrap_or(known.require_idempotence),
     };
     if (1..partition_count).contains(&settings.concurrency) {
         let problem = format!(

@@ -1,12 +1,12 @@
 //! Operator stops. Lifted stops are kept up to a limit, so that a delayed copy of their command has no effect.
 
-use arqon_proto::{Feature, check_tenant, limits::STOPPED_TYPE_COUNT_MAX, wire::OperatorStop};
+use arqon_proto::{Feature, check_stop_name, check_tenant, limits::STOPPED_TYPE_COUNT_MAX, wire::OperatorStop};
 
 use super::MetadataState;
 use crate::error::{Error, invalid};
 
 impl MetadataState {
-    /// The stops that are in effect, at most one per tenant and operator type.
+    /// The stops that are in effect, at most one per tenant and name.
     pub fn operator_stops(&self) -> impl Iterator<Item = &OperatorStop> {
         self.operator_stops.iter().filter(|stop| !stop.lifted)
     }
@@ -26,15 +26,26 @@ impl MetadataState {
     pub(super) fn stop_operator(&mut self, mut stop: OperatorStop) -> Result<(), Error> {
         self.require_feature(Feature::Rigs)?;
         check_tenant("tenant", &stop.tenant)?;
-        check_tenant("operator_type", &stop.operator_type)?;
+        if self.format() >= Feature::RigStops.format() {
+            check_stop_name(&stop.operator_type)?;
+        } else {
+            check_tenant("operator_type", &stop.operator_type)?;
+            stop.queues.clear();
+        }
         let stops = &mut self.operator_stops;
         if let Some(known) = stops.iter_mut().find(|known| is_same_type(known, &stop) && known.id == stop.id) {
             known.lifted |= stop.lifted;
+            if known.lifted {
+                known.queues.clear();
+            } else {
+                known.hold(stop.queues);
+            }
             return Ok(());
         }
         if let Some(last) = stops.iter_mut().find(|last| is_same_type(last, &stop) && !last.lifted && !stop.lifted) {
             // Only a lift ends an emergency stop.
             (stop.now, last.lifted) = (stop.now || last.now, true);
+            stop.hold(std::mem::take(&mut last.queues));
         }
         if stops.iter().filter(|known| known.tenant == stop.tenant).count() >= STOPPED_TYPE_COUNT_MAX {
             let oldest =

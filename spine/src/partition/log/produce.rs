@@ -1,16 +1,16 @@
 //! The produce path: validates a batch, adds broker metadata (stamps) and submits it.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use arqon_proto::{
-    Batch, TopicClass, encode_job_stamps,
+    Batch, JOB_ID_HEADER, TopicClass, encode_job_stamps,
     wire::{self, Durability},
 };
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
-    PolicyGate, Submission, SubmitQueue, Submitted, Submitter, duplicates::DuplicateCheck, job_stamps, lease_stamps,
-    stamps::add_stamps, submitted::OutcomeContext,
+    Author, PolicyGate, Submission, SubmitQueue, Submitted, Submitter, duplicates::DuplicateCheck, job_stamps,
+    lease_stamps, stamps::add_stamps, submitted::OutcomeContext,
 };
 use crate::{
     error::{Error, invalid},
@@ -54,6 +54,9 @@ impl Writer {
         let has_leases = !request.lease_tokens.is_empty();
         let author = submitter.author();
         let jobs = job_stamps::check_batch(replica, &batch, has_leases, submitter)?;
+        if replica.topic.exclusive && author == Author::Client && !has_leases {
+            check_idempotence(replica, &batch, jobs.as_deref().unwrap_or_default())?;
+        }
         let outcomes = lease_stamps::outcomes_to_stamp(replica, author, &request)?;
         let stamps = match jobs {
             Some(jobs) if !has_leases && !matches!(replica.class, TopicClass::Results | TopicClass::Dead) => {
@@ -77,7 +80,7 @@ impl Writer {
         };
         self.submissions.reserve(size)?;
         let partition_count = request.partition_count;
-        let evaluation = self.context.policies.start(&batch, author, &request.judged_by);
+        let evaluation = self.context.policies.start(&batch, author, &request);
         self.submissions.try_push(
             size,
             Submission::Data { batch, stamps, partition_count, evaluation, predecessor: None, reply },
@@ -106,4 +109,23 @@ impl Writer {
         };
         Ok(wire::Produced { producer_epoch, ..Default::default() })
     }
+}
+
+/// Refuses or counts the jobs for a rig that would be stored, and fired, again if their client retried.
+fn check_idempotence(replica: &Replica, batch: &Batch, jobs: &[Option<wire::JobStamp>]) -> Result<(), Error> {
+    let identified_count = jobs.iter().flatten().filter(|job| !job.id.is_empty()).count() as u64;
+    let count = u64::from(batch.header.record_count) - identified_count;
+    if batch.header.producer_id != [0; 16] || count == 0 {
+        return Ok(());
+    }
+    if !replica.settings().queue.require_idempotence {
+        replica.non_idempotent_count.fetch_add(count, Relaxed);
+        return Ok(());
+    }
+    let problem = format!(
+        "{} drives hardware, and a retry of this job would fire it twice; use an idempotent producer (Kafka: \
+         enable.idempotence=true), or give each job an id in the header {JOB_ID_HEADER}",
+        replica.topic.name
+    );
+    Err(invalid("producer_id", problem))
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use arqon_proto::wire::{QueueCommand, queue_command::Command};
 use roaring::RoaringTreemap;
 
-use super::requests::Labels;
+use super::{job_batch::JobBatch, requests::Labels};
 use crate::state::{Jobs, Queue, iter_from};
 
 /// A job to be handed out.
@@ -54,6 +54,18 @@ pub(super) enum Admission {
     Stop,
 }
 
+/// Whether a job is for the worker that is being served.
+#[derive(PartialEq, Eq)]
+pub(super) enum Route {
+    Here,
+    /// It is for another, and the selector has moved on.
+    Elsewhere,
+    /// It is for another, and must be held so that no later job of its key overtakes it.
+    Hold,
+    /// It is for another, and the selector cannot move on.
+    Stop,
+}
+
 /// Offers jobs to a grant, in delivery order.
 pub(super) trait Selector {
     /// Whether the jobs depend on the worker, and may overtake undelivered ones.
@@ -62,9 +74,10 @@ pub(super) trait Selector {
     fn set_worker(&mut self, _labels: &Labels) {}
     /// The next job. It stays the same until it is taken or skipped.
     fn first(&mut self) -> Option<Candidate>;
-    /// Passes over the first job if a canary assigns it to the other version. Returns whether it did.
-    fn divert_first(&mut self, _key: impl FnOnce() -> Option<u64>) -> bool {
-        false
+    /// Decides whether the first job, which is in `batch`, is for this worker. `is_ordered` says that later jobs of
+    /// its key must wait for it, and that the queue's state does not know this yet.
+    fn route_first(&mut self, _batch: &JobBatch, _is_ordered: bool) -> Route {
+        Route::Here
     }
     /// Checks the first job, for which `key` returns the hash of its key.
     fn admit_first(&mut self, key: impl FnOnce() -> Option<u64>) -> Admission;

@@ -6,10 +6,13 @@
 //!      '-- a job whose key is at its limit --> throttled, and its lane moves on
 //! ```
 //!
-//! With a canary, each version has its own cursor in every lane and passes over the other's jobs.
+//! With a canary, each version has its own cursor in every lane and passes over the other's jobs. A job whose schema is
+//! for other workers is set aside, in a lane for that schema (`dispatch/routing.rs`).
 //!
 //! The grants say `any_order`, so skipping a job changes no replicated state. Everything here is the leader's own, and
 //! a new leader finds its place in each lane by passing over the jobs that are settled or outstanding.
+
+mod routing;
 
 use std::{
     cmp::Reverse,
@@ -23,9 +26,11 @@ use roaring::RoaringTreemap;
 use tokio::time::Instant;
 
 use super::{
-    candidates::{Admission, Candidate, Selector},
+    candidates::{Admission, Candidate, Route, Selector},
+    job_batch::JobBatch,
     limits::{KeyLimiter, Limits},
     requests::Labels,
+    schema_routing::SchemaRouting,
     waiting::WorkerQueue,
 };
 use crate::{
@@ -35,10 +40,10 @@ use crate::{
 
 /// A round ends after throttling this many jobs, because acknowledgements wait in the meantime.
 const THROTTLED_PER_ROUND_MAX: usize = 10_000;
-/// The same for the jobs that each version of a canary passes over.
+/// The same for the jobs that are for other workers, for each version of a canary.
 const DIVERTED_PER_ROUND_MAX: usize = 2_000;
-/// How soon to look again when the limiter can track no more keys.
-const FULL_DELAY: Duration = Duration::from_secs(1);
+/// How soon to look again when the limiter can track no more keys, or jobs wait for the workers of a schema.
+const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
 /// Whether a group's jobs from `floor` on must be chosen here. Plain grants would pass over jobs that are undelivered,
 /// or repeat some that were granted out of order.
@@ -48,6 +53,28 @@ pub(super) fn is_needed(jobs: &Jobs, queue: Option<&Queue>, floor: u64, limits: 
         || queue.is_some_and(|queue| queue.any_order_end() > floor)
 }
 
+/// Whether a plain grant of these jobs would settle an earlier one that was never delivered. A dispatcher can leave
+/// such a job behind one that it has held.
+pub(super) fn would_pass_over(replica: &Replica, group: &str, jobs: &VecDeque<Candidate>) -> bool {
+    if !jobs.iter().any(|job| job.is_unblocked) {
+        return false;
+    }
+    let start = replica.queue_start().0;
+    let shared = replica.machine.lock();
+    let view = View::new(&shared.state, group);
+    let Some(queue) = view.queue else { return false };
+    let mut last_by_priority = BTreeMap::<i32, u64>::new();
+    for job in jobs.iter().filter(|job| job.is_unblocked) {
+        let listed = view.jobs.by_priority().iter().find(|(_, offsets)| offsets.contains(job.offset));
+        let last = last_by_priority.entry(listed.map_or(0, |(priority, _)| *priority)).or_default();
+        *last = job.offset.max(*last);
+    }
+    last_by_priority.into_iter().any(|(priority, last)| {
+        let next = if priority == 0 { queue.next() } else { queue.next_of(priority) };
+        view.head(&LaneKey { priority, ..LaneKey::default() }, next.max(queue.floor()).max(start), last).is_some()
+    })
+}
+
 /// What the leader remembers about one group between entries.
 #[derive(Debug, Default)]
 pub(super) struct Dispatcher {
@@ -55,14 +82,24 @@ pub(super) struct Dispatcher {
     canary: Option<Arc<Canary>>,
     /// Urgent jobs that are known to be for the old version, and for the canary, on their first attempt.
     assigned: [RoaringTreemap; 2],
+    /// The jobs of the lanes that have a schema. None is empty.
+    set_aside: BTreeMap<Lane, RoaringTreemap>,
+    /// Urgent jobs that were not for some worker, by schema.
+    urgent_schemas: BTreeMap<Arc<str>, RoaringTreemap>,
     turn_count: u64,
     /// When the last lease was due under the queue's rate limit.
     pub(super) last_due: Option<Instant>,
     pub(super) keys: KeyLimiter,
 }
 
-/// A lane, and whether this is the canary's part of it.
-type Lane = (LaneKey, bool);
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Lane {
+    key: LaneKey,
+    /// Whether this is the canary's part of the lane.
+    is_canary: bool,
+    /// For the part that is set aside: the schema of its jobs.
+    schema: Option<Arc<str>>,
+}
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Cursor {
@@ -75,6 +112,11 @@ struct Cursor {
 impl Dispatcher {
     pub(super) fn canary(&self) -> Option<&Canary> {
         self.canary.as_deref()
+    }
+
+    /// Whether jobs are waiting for the workers of their schemas.
+    pub(super) fn routes_schemas(&self) -> bool {
+        !self.set_aside.is_empty() || !self.urgent_schemas.is_empty()
     }
 
     /// Marks the canary's workers. If the canary has changed, the jobs that were passed over are looked at again.
@@ -101,6 +143,7 @@ impl Dispatcher {
     /// Forgets which jobs were chosen, because their entry was not committed.
     pub(super) fn rewind(&mut self) {
         self.cursors.clear();
+        self.set_aside.clear();
         self.keys.release_all();
     }
 }
@@ -154,6 +197,8 @@ impl<'a> View<'a> {
 struct Urgent {
     job: Candidate,
     needs: Arc<str>,
+    /// Empty until it has kept the job from a worker.
+    schema: Arc<str>,
     /// Its key, if it is throttled.
     throttled_key: Option<u64>,
     /// Whether it is for the canary; `None` until its key has been read.
@@ -161,8 +206,10 @@ struct Urgent {
 }
 
 impl Urgent {
-    fn is_for(&self, labels: &Labels) -> bool {
-        self.is_for_canary.is_none_or(|is_for_canary| is_for_canary == labels.is_canary) && labels.meet(&self.needs)
+    fn is_for(&self, labels: &Labels, routing: &SchemaRouting<'_>) -> bool {
+        self.is_for_canary.is_none_or(|is_for_canary| is_for_canary == labels.is_canary)
+            && labels.meet(&self.needs)
+            && routing.allows(labels, &self.schema)
     }
 }
 
@@ -194,6 +241,7 @@ pub(super) struct Round<'a> {
     replica: &'a Replica,
     group: &'a str,
     dispatcher: &'a mut Dispatcher,
+    routing: &'a SchemaRouting<'a>,
     limits: Limits,
     now: Instant,
     end: u64,
@@ -221,9 +269,13 @@ impl<'a> Round<'a> {
         replica: &'a Replica,
         group: &'a str,
         dispatcher: &'a mut Dispatcher,
+        routing: &'a SchemaRouting<'a>,
         input: &RoundInput<'_>,
     ) -> Self {
         let now = Instant::now();
+        if dispatcher.routes_schemas() {
+            routing.load();
+        }
         let shared = replica.machine.lock();
         let view = View::new(&shared.state, group);
         let leased_count =
@@ -246,6 +298,7 @@ impl<'a> Round<'a> {
             wake_at: None,
             position: None,
             dispatcher,
+            routing,
         };
         if round.allowed_count > 0 {
             round.dispatcher.keys.sweep(&input.limits.key, now);
@@ -256,19 +309,26 @@ impl<'a> Round<'a> {
     }
 
     fn find_urgent(&mut self, view: &View<'_>, input: &RoundInput<'_>) {
-        let (Dispatcher { keys, canary, assigned, .. }, limit, group) =
+        let (Dispatcher { keys, canary, assigned, urgent_schemas, .. }, limit, group) =
             (&mut *self.dispatcher, &self.limits.key, self.group);
         assigned.iter_mut().for_each(|jobs| _ = jobs.remove_range(..input.offsets.start));
+        urgent_schemas.retain(|_, jobs| {
+            jobs.remove_range(..input.offsets.start);
+            !jobs.is_empty()
+        });
+        let routing = self.routing;
         let wanted = |job: Candidate, throttled_key| {
             let needs = view.jobs.lanes().needs_of(job.offset);
+            let known = urgent_schemas.iter().find(|(_, jobs)| jobs.contains(job.offset));
+            let schema = known.map(|(schema, _)| schema.clone()).unwrap_or_default();
             let is_for_canary = match canary.as_deref() {
                 None => Some(false),
                 // A job that has failed gets its other attempts from the old version.
-                Some(canary) if job.started > 1 => Some(canary::gets_job(canary, group, &needs, false)),
+                Some(canary) if job.started > 1 => Some(canary::gets_job(canary, group, &needs, &schema, false)),
                 Some(_) => assigned.iter().position(|jobs| jobs.contains(job.offset)).map(|side| side == 1),
             };
-            let urgent = Urgent { job, needs, throttled_key, is_for_canary };
-            input.workers.iter().any(|labels| urgent.is_for(labels)).then_some(urgent)
+            let urgent = Urgent { job, needs, schema, throttled_key, is_for_canary };
+            input.workers.iter().any(|labels| urgent.is_for(labels, routing)).then_some(urgent)
         };
         let unblocked = view.queue.into_iter().flat_map(|queue| queue.order().free());
         let returning = input.ready.iter().copied().chain(unblocked).filter(|offset| !keys.is_throttled(*offset));
@@ -298,8 +358,10 @@ impl<'a> Round<'a> {
         let listed = view.jobs.lanes().iter().filter(|(_, offsets)| is_open(offsets)).map(|(lane, _)| lane.clone());
         let known = std::mem::take(&mut self.dispatcher.cursors);
         let lanes = priorities.map(|(priority, _)| plain(*priority)).chain([plain(0)]).chain(listed);
-        let has_canary = self.dispatcher.canary.is_some();
-        for lane in lanes.flat_map(|lane| [has_canary.then(|| (lane.clone(), true)), Some((lane, false))]).flatten() {
+        let sides = if self.dispatcher.canary.is_some() { &[true, false][..] } else { &[false] };
+        let lanes = lanes
+            .flat_map(|key| sides.iter().map(move |&is_canary| Lane { key: key.clone(), is_canary, schema: None }));
+        for lane in lanes.chain(Vec::from_iter(self.dispatcher.set_aside.keys().cloned())) {
             // A new lane queues behind those that are waiting. Otherwise a stream of new keys would starve them.
             let cursor = known.get(&lane).copied().unwrap_or(Cursor { next: 0, turn: self.dispatcher.turn_count });
             self.advance(view, lane, Cursor { next: cursor.next.max(floor), ..cursor });
@@ -308,25 +370,33 @@ impl<'a> Round<'a> {
 
     /// Moves a lane's cursor to its next fresh job, and queues the lane if there is one.
     fn advance(&mut self, view: &View<'_>, lane: Lane, cursor: Cursor) {
-        let head = view.head(&lane.0, cursor.next, self.end);
-        self.lanes.extend(head.map(|head| ((Reverse(lane.0.priority), cursor.turn, lane.clone()), head)));
+        let head = match lane.schema {
+            None => view.head(&lane.key, cursor.next, self.end),
+            Some(_) => self.dispatcher.first_set_aside(view, &lane, cursor.next),
+        };
+        self.lanes.extend(head.map(|head| ((Reverse(lane.key.priority), cursor.turn, lane.clone()), head)));
         self.dispatcher.cursors.insert(lane, Cursor { next: head.unwrap_or(self.end.max(cursor.next)), ..cursor });
     }
 
     /// When to choose again even if nothing else changes.
     pub(super) fn wake_at(&self) -> Option<Instant> {
         let due = self.limits.queue.next_due(self.dispatcher.last_due, self.now).filter(|due| *due > self.now);
-        earlier(self.wake_at, due)
+        // The workers that jobs wait for may go away.
+        earlier(earlier(self.wake_at, due), self.dispatcher.routes_schemas().then(|| self.now + RECHECK_DELAY))
     }
 
     fn choose(&self) -> Option<(Candidate, Source)> {
         let has_room = |job: &Candidate| self.free_count > 0 || job.attempt > 1;
-        let urgent = self.urgent.iter().position(|urgent| has_room(&urgent.job) && urgent.is_for(&self.labels));
+        let urgent =
+            self.urgent.iter().position(|urgent| has_room(&urgent.job) && urgent.is_for(&self.labels, self.routing));
         if let Some(index) = urgent {
             return Some((self.urgent[index].job, Source::Urgent(index)));
         }
-        let is_for_worker =
-            |(lane, is_canary): &Lane| *is_canary == self.labels.is_canary && self.labels.meet(&lane.needs);
+        let is_for_worker = |lane: &Lane| {
+            lane.is_canary == self.labels.is_canary
+                && self.labels.meet(&lane.key.needs)
+                && lane.schema.as_ref().is_none_or(|schema| self.routing.allows(&self.labels, schema))
+        };
         let (turn, head) = self.lanes.iter().find(|((.., lane), _)| is_for_worker(lane))?;
         Some((Candidate::first_attempt(*head, false), Source::Lane(turn.clone()))).filter(|(job, _)| has_room(job))
     }
@@ -368,32 +438,17 @@ impl Selector for Round<'_> {
         self.current.as_ref().map(|(job, _)| *job)
     }
 
-    fn divert_first(&mut self, key: impl FnOnce() -> Option<u64>) -> bool {
-        let (Some(canary), Some((job, source))) = (&self.dispatcher.canary, &self.current) else { return false };
-        let (replica, offset) = (self.replica, job.offset);
-        let needs = match source {
-            Source::Urgent(index) => &self.urgent[*index].needs,
-            Source::Lane((.., (lane, _))) => &lane.needs,
+    fn route_first(&mut self, batch: &JobBatch, is_ordered: bool) -> Route {
+        let route = match self.route_by_canary(batch, is_ordered) {
+            Route::Here => self.route_by_schema(batch, is_ordered),
+            route => route,
         };
-        let is_preferred = job.started == 1 && canary::is_in_share(canary, key(), replica.partition.0, offset);
-        let is_for_canary = canary::gets_job(canary, self.group, needs, is_preferred);
-        match self.current.take_if(|_| is_for_canary != self.labels.is_canary) {
-            None => return false,
-            Some((_, Source::Urgent(index))) => {
-                self.urgent[index].is_for_canary = Some(is_for_canary);
-                self.dispatcher.assigned[usize::from(is_for_canary)].insert(offset);
-            }
-            Some((_, Source::Lane(turn))) => {
-                self.lanes.remove(&turn);
-                self.position = Some(offset + 1);
-                let cursor = Cursor { next: offset + 1, turn: turn.1 };
-                self.advance(&View::new(&replica.machine.lock().state, self.group), turn.2, cursor);
-            }
+        if route == Route::Elsewhere {
+            // This round may end before the worker has found its next job.
+            self.wake_at = Some(self.now);
+            self.diverted_counts[usize::from(self.labels.is_canary)] += 1;
         }
-        // This round may end before the worker has found its next job.
-        self.wake_at = Some(self.now);
-        self.diverted_counts[usize::from(self.labels.is_canary)] += 1;
-        true
+        route
     }
 
     fn admit_first(&mut self, key: impl FnOnce() -> Option<u64>) -> Admission {
@@ -403,7 +458,7 @@ impl Selector for Round<'_> {
         let (keys, offset) = (&self.dispatcher.keys, job.offset);
         let was_throttled = keys.is_throttled(offset);
         if !was_throttled && keys.is_full() {
-            self.wake_at = earlier(self.wake_at, Some(self.now + FULL_DELAY));
+            self.wake_at = earlier(self.wake_at, Some(self.now + RECHECK_DELAY));
             return Admission::Stop;
         }
         let is_next = was_throttled || !keys.throttled().contains_key(&key);

@@ -1,10 +1,11 @@
 //! Assigns jobs to waiting workers. Jobs are read before they are granted, so that a grant always fits in one response.
 
 mod dispatched;
+mod plain;
 mod replayed;
 
 use super::{
-    candidates::{Admission, Selector, Target},
+    candidates::{Admission, Route, Selector, Target},
     dispatch::earlier,
     dispatch::{self, Dispatcher},
     limits::Limits,
@@ -30,6 +31,7 @@ use super::{
     replay_jobs::ReplayJobs,
     requests::WorkRequest,
     scan_budget::ScanBudget,
+    schema_routing::SchemaRouting,
     timers::GroupTimers,
     waiting::WorkerQueue,
 };
@@ -114,6 +116,12 @@ pub(super) struct Skipped {
     pub ended: BTreeMap<String, Vec<(u64, u32)>>,
     /// For replays and new paused groups: the offset before which no more jobs are delivered.
     pub passes: Vec<(String, wire::QueuePass)>,
+}
+
+impl Skipped {
+    fn count(&self) -> usize {
+        self.expired.len() + self.held.values().map(Vec::len).chain(self.ended.values().map(Vec::len)).sum::<usize>()
+    }
 }
 
 /// The grants of one control entry.
@@ -206,6 +214,7 @@ impl<'a> Grants<'a> {
     pub(super) fn grant_live_jobs(
         &mut self,
         group: &str,
+        routing: &SchemaRouting<'_>,
         worker_queue: &mut WorkerQueue,
         group_timers: &mut GroupTimers,
         dispatchers: &mut BTreeMap<String, Dispatcher>,
@@ -234,37 +243,29 @@ impl<'a> Grants<'a> {
         };
         if is_paused {
             // Normally the first grant creates the queue. Create it now, or nothing would retain the group's jobs.
-            let pass =
-                wire::QueuePass { end: target.floor, start: target.floor, queue_id: target.queue_id, skips: None };
-            self.skipped.passes.push((group.to_owned(), pass));
+            self.start_queue(group, target);
             return Vec::new();
         }
         let canary = replays.running_canary(&self.replica.topic.name, group);
-        if let Some(limits) = self.dispatch_limits(group, target).or(canary.map(|_| Limits::default())) {
-            let dispatcher = dispatchers.entry(group.to_owned()).or_default();
-            dispatcher.set_canary(canary, worker_queue);
-            let workers = (worker_queue, accepts_live_jobs);
-            return self.grant_dispatched((group, target, limits), dispatcher, workers, group_timers);
+        let routes_schemas = dispatchers.get(group).is_some_and(Dispatcher::routes_schemas);
+        let limits = self.dispatch_limits(group, target);
+        if limits.is_none() && canary.is_none() && !routes_schemas {
+            dispatchers.remove(group);
+            let workers = (&mut *worker_queue, accepts_live_jobs);
+            if let Some(served) = self.grant_in_log_order((group, target), is_known, routing, workers, group_timers) {
+                return served;
+            }
         }
-        dispatchers.remove(group);
-        let wanted_count = worker_queue.values().map(|waiting| waiting.job_count_max).sum();
-        let end = if is_known && !self.replica.topic.exclusive {
-            self.load_uncommitted()
-        } else {
-            self.readable.next_offset.0
-        };
-        let mut candidates = self.candidates((group, target), group_timers, wanted_count, end);
-        let (size_before, beyond) = (self.size, candidates.fresh.back().map(|(_, end)| *end));
-        let out = self.serve_workers((group, target), &mut candidates, worker_queue, accepts_live_jobs, None);
-        if self.size > size_before
-            && let Some(next) = candidates.fresh.front().map(|(next, _)| *next).or(beyond)
-            && next < candidates.end
-            && !self.replica.group.log().is_recent(Offset(next))
-        {
-            group_timers.read_ahead = Some(Offset(next));
-            self.next.push((next, self.size - size_before));
-        }
-        out
+        let dispatcher = dispatchers.entry(group.to_owned()).or_default();
+        dispatcher.set_canary(canary, worker_queue);
+        let workers = (worker_queue, accepts_live_jobs);
+        self.grant_dispatched((group, target, limits.unwrap_or_default()), dispatcher, routing, workers, group_timers)
+    }
+
+    /// Creates the group's queue without a grant.
+    fn start_queue(&mut self, group: &str, target: Target) {
+        let pass = wire::QueuePass { end: target.floor, start: target.floor, queue_id: target.queue_id, skips: None };
+        self.skipped.passes.push((group.to_owned(), pass));
     }
 
     /// Grants a replay's jobs to the workers in `worker_queue` that run its operator: at most `job_count_max`
@@ -555,11 +556,14 @@ impl<'a> Grants<'a> {
                 candidates.skip_first();
                 continue;
             }
-            if candidates.divert_first(|| known.key_hash(offset)) {
-                if self.read_size >= limits::FETCH_SIZE_MAX {
-                    break;
+            match candidates.route_first(known, order > 0 && job.attempt == 1 && !job.is_unblocked) {
+                Route::Here => {}
+                Route::Elsewhere if self.read_size < limits::FETCH_SIZE_MAX => continue,
+                Route::Hold if self.try_hold((group, target), OrderedJob { offset, order }) => {
+                    candidates.skip_first();
+                    continue;
                 }
-                continue;
+                Route::Elsewhere | Route::Hold | Route::Stop => break,
             }
             let is_expired = replay.is_none() && expires_ms > 0 && expires_ms <= self.now_ms;
             match if is_expired { Eligibility::Expired } else { self.eligibility(group, job, order) } {
@@ -665,6 +669,22 @@ impl<'a> Grants<'a> {
             return Eligibility::Held;
         }
         Eligibility::Now
+    }
+
+    /// Holds a job that is for another worker, which gets it once it is the first of its key.
+    fn try_hold(&mut self, (group, target): (&str, Target), job: OrderedJob) -> bool {
+        if target.start.is_some() {
+            // Only an existing queue can hold a job.
+            self.start_queue(group, target);
+            return false;
+        }
+        let may_hold =
+            self.may_hold(group) && (self.read_size < limits::FETCH_SIZE_MAX || self.skipped.held.is_empty());
+        if may_hold {
+            self.mark_key_busy(group, job.order);
+            self.skipped.held.entry(group.to_owned()).or_default().push(job);
+        }
+        may_hold
     }
 
     /// Whether one more job may be held back for its key.

@@ -336,12 +336,12 @@ impl QueueHandle {
             }
             JobState::Scheduled => job.wait = wait(WaitReason::Delay, "it is not due yet".to_owned()),
             JobState::Waiting | JobState::Retrying => {
-                let needs_key = super::limits::Limits::of(&self.replica).key.is_set()
-                    || self.replica.replays.borrow().canaries.iter().any(|canary| canary.is_running());
-                let record = if needs_key { read_record(&self.replica, offset).await.ok() } else { None };
-                let key = record.and_then(|record| key_hash(&record.key));
+                let record = read_record(&self.replica, offset).await.ok();
+                let key = record.as_ref().and_then(|record| key_hash(&record.key));
+                let schema = record.map(|record| record.schema).unwrap_or_default();
                 let (reply, response) = oneshot::channel();
-                let _ = self.send(Request::Explain(WaitingJob { offset, needs: job.needs.join(","), key }, reply));
+                let _ =
+                    self.send(Request::Explain(WaitingJob { offset, needs: job.needs.join(","), schema, key }, reply));
                 for (name, wait) in response.await.unwrap_or_default() {
                     match job.groups.iter_mut().find(|group| group.group == name) {
                         Some(group) if !matches!(group.state(), JobState::Waiting | JobState::Retrying) => continue,

@@ -16,6 +16,8 @@ pub(super) struct JobBatch {
     stamps: OnceLock<Option<StampIndex>>,
     /// The hash of each job's key. Only limits per key need them.
     keys: OnceLock<Vec<Option<u64>>>,
+    /// The index of each job whose schema differs from that of the job before, with that schema.
+    schemas: OnceLock<Vec<(u32, String)>>,
     /// Only uncompressed records can be sliced.
     plain: OnceLock<Option<Batch>>,
 }
@@ -32,7 +34,13 @@ pub(super) struct GrantStamp {
 
 impl JobBatch {
     pub(super) fn new(batch: Batch) -> Arc<Self> {
-        Arc::new(Self { batch, stamps: OnceLock::new(), keys: OnceLock::new(), plain: OnceLock::new() })
+        Arc::new(Self {
+            batch,
+            stamps: OnceLock::new(),
+            keys: OnceLock::new(),
+            schemas: OnceLock::new(),
+            plain: OnceLock::new(),
+        })
     }
 
     /// The size of the batch without compression, in bytes.
@@ -78,6 +86,28 @@ impl JobBatch {
         *self.keys.get_or_init(hash_all).get((offset - self.batch.header.base_offset.0) as usize)?
     }
 
+    /// The schema that the job names.
+    pub(super) fn schema(&self, offset: u64) -> &str {
+        let read_all = || {
+            let mut runs: Vec<(u32, String)> = Vec::new();
+            // Invalid records are reported by the code that reads the jobs.
+            let _ = records::<DecodeError>(self.plain().unwrap_or(&self.batch), |index, record| {
+                if runs.last().is_none_or(|(_, schema)| schema != record.schema) {
+                    runs.push((index, record.schema.to_owned()));
+                }
+                Ok(())
+            });
+            runs
+        };
+        let runs = self.schemas.get_or_init(read_all);
+        let index = offset - self.batch.header.base_offset.0;
+        runs[..runs.partition_point(|(first, _)| u64::from(*first) <= index)].last().map_or("", |(_, schema)| schema)
+    }
+
+    fn plain(&self) -> Option<&Batch> {
+        self.plain.get_or_init(|| self.batch.decompressed().ok()).as_ref()
+    }
+
     /// The parts of this batch that contain any of `jobs`, which must be in ascending order.
     pub(super) fn parts_with(&self, jobs: &[Offset]) -> Vec<Batch> {
         let header = &self.batch.header;
@@ -86,8 +116,7 @@ impl JobBatch {
         // Slices must be smaller than half of the stored batch, which may be compressed.
         let own_size = own.len() * self.plain_size() / (header.record_count as usize).max(1);
         let is_few = own_size * 2 <= header.batch_size() && header.batch_size() > WHOLE_SIZE_MAX;
-        let plain = || self.plain.get_or_init(|| self.batch.decompressed().ok()).as_ref();
-        let parts = is_few.then(|| plain()?.slices(own.iter().copied(), self.stamps()));
+        let parts = is_few.then(|| self.plain()?.slices(own.iter().copied(), self.stamps()));
         parts.flatten().unwrap_or_else(|| vec![self.batch.clone()])
     }
 

@@ -3,8 +3,10 @@
 
 use super::{
     dispatch::{Dispatcher, earlier},
-    explain::{self, GroupFacts, KnownWorkers, WaitingJob},
+    explain::{self, GroupFacts, WaitingJob},
+    known_workers::KnownWorkers,
     reports::Reports,
+    schema_routing::SchemaRouting,
 };
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -307,12 +309,16 @@ impl<'a> QueueLeader<'a> {
 
     /// Why each group that may run the job is not running it. Without any group, the only answer has an empty name.
     fn explain(&self, job: &WaitingJob) -> Vec<(String, wire::JobWait)> {
-        let state = &self.replica.machine.lock().state;
-        let live = state.live_queues().map(|(group, _)| group);
-        let mut groups: BTreeSet<&str> = live.chain(self.known_workers.groups(Instant::now())).collect();
+        let live = Vec::from_iter(self.replica.machine.lock().state.live_queues().map(|(group, _)| group.to_owned()));
+        let mut groups: BTreeSet<&str> =
+            live.iter().map(String::as_str).chain(self.known_workers.groups(Instant::now())).collect();
         groups.extend(groups.is_empty().then_some(""));
         let explain_for = |name: &str| {
+            let routing = SchemaRouting::new(self.replica, name, &self.known_workers);
+            routing.load();
+            let state = &self.replica.machine.lock().state;
             let facts = GroupFacts {
+                routing: &routing,
                 name,
                 workers: &self.known_workers,
                 timers: self.timers.by_group.get(name),
@@ -460,8 +466,9 @@ impl QueueLeader<'_> {
         for (group, worker_queue) in groups {
             let mut no_timers = GroupTimers::default();
             let group_timers = self.timers.by_group.get_mut(group).unwrap_or(&mut no_timers);
+            let routing = SchemaRouting::new(self.replica, group, &self.known_workers);
             for (ticket, waiting, granted) in
-                grants.grant_live_jobs(group, worker_queue, group_timers, &mut self.dispatchers)
+                grants.grant_live_jobs(group, &routing, worker_queue, group_timers, &mut self.dispatchers)
             {
                 polls.remove(ticket);
                 group_of.remove(&ticket);

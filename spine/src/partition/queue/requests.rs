@@ -81,7 +81,7 @@ impl WorkRequest {
             Some(canary) => canary.is_running() && !replays.stopped.contains(kind),
             None => replays.accepts_live_jobs(kind, &self.owner.operator_id, version, waits),
         };
-        self.is_approved && self.operator.as_ref().is_none_or(accepts)
+        self.is_approved && replays.rig_stop.is_none() && self.operator.as_ref().is_none_or(accepts)
     }
 
     /// Whether it gets the jobs of a replay.
@@ -90,6 +90,7 @@ impl WorkRequest {
             spec.is_for(kind, &self.owner.operator_id, version) && !replays.stopped.contains(kind)
         };
         (self.is_approved || !spec.effects)
+            && replays.rig_stop.is_none()
             && self.replays != WorkReplays::None
             && self.operator.as_ref().is_some_and(is_target)
     }

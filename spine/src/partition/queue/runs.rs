@@ -174,7 +174,7 @@ impl<'a> RunTracker<'a> {
                 let limit_ms = *limits_ms.entry(canary.id).or_insert_with(|| revocation_limit_ms(canary));
                 for (offset, run) in runs.each_within(first, end) {
                     if (now - run.started_at.unwrap_or(self.term_started_at)).as_secs_f64() * 1e3 >= limit_ms
-                        && !gets_job(canary, group, &shared.state.jobs().lanes().needs_of(offset), false)
+                        && !gets_job(canary, group, &shared.state.jobs().lanes().needs_of(offset), "", false)
                     {
                         timers.leases.set(offset, offset + 1, now);
                     }

@@ -24,7 +24,7 @@ pub fn job(payload: &str, key: &str, headers: &[(&str, &str)]) -> Record {
     Record { payload: payload.to_owned().into(), key: key.to_owned().into(), headers, ..Default::default() }
 }
 
-fn batch(records: impl IntoIterator<Item = Record>) -> Batch {
+pub fn batch(records: impl IntoIterator<Item = Record>) -> Batch {
     let mut builder = BatchBuilder::new();
     records.into_iter().for_each(|record| builder.push(&record).unwrap());
     builder.build(Compression::Lz4, None)

@@ -134,6 +134,7 @@ impl Collector for MetricSources {
         operators::encode(&mut out, self)?;
         cluster::encode(&mut out, &self.router)?;
         out.stops(self)?;
+        out.non_idempotent_jobs(self)?;
         out.gauge("operators_live", "Operator instances with a recent heartbeat", self.operators.live_count() as i64)
     }
 }

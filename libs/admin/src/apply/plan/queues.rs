@@ -20,6 +20,7 @@ impl Planner<'_> {
             fair: change.fair.or(current.fair),
             large_payloads: change.large_payloads.or(current.large_payloads),
             require_silence: change.require_silence.or(current.require_silence),
+            require_idempotence: change.require_idempotence.or(current.require_idempotence),
         };
         let fields = |queue| write::topic(&Topic { queue, ..Topic::default() });
         let action = Action::ConfigureQueue(wire::ConfigureQueue { topic: name.to_owned(), change: Some(change) });

@@ -175,6 +175,7 @@ impl Planner<'_> {
             compression: changed(old.compression, new.compression),
             compaction: new.compaction,
             strict_retention: None,
+            schemas: None,
             keeps_unworked: changed(current.keeps_unworked, wanted.keeps_unworked),
             local_retention_ms: changed(old.local_retention_ms, new.local_retention_ms),
             local_retention_bytes: changed(old.local_retention_bytes, new.local_retention_bytes),

@@ -8,6 +8,7 @@ use crate::partition::queue::{
     dispatch::{Dispatcher, Round, RoundInput, earlier},
     limits::Limits,
     requests::{Labels, WorkRequest},
+    schema_routing::SchemaRouting,
     timers::GroupTimers,
     waiting::WorkerQueue,
 };
@@ -18,6 +19,7 @@ impl Grants<'_> {
         &mut self,
         (group, target, limits): (&str, Target, Limits),
         dispatcher: &mut Dispatcher,
+        routing: &SchemaRouting<'_>,
         (worker_queue, accepts): (&mut WorkerQueue, impl Fn(&WorkRequest) -> bool),
         group_timers: &mut GroupTimers,
     ) -> Vec<Served> {
@@ -39,7 +41,7 @@ impl Grants<'_> {
             workers: &workers,
             wanted_count: waiting().map(|waiting| waiting.job_count_max).sum(),
         };
-        let mut round = Round::new(replica, group, dispatcher, &input);
+        let mut round = Round::new(replica, group, dispatcher, routing, &input);
         let out = self.serve_workers((group, target), &mut round, worker_queue, accepts, None);
         self.wake_at = earlier(self.wake_at, round.wake_at());
         // The queue's own cursor does not say where the next jobs are.

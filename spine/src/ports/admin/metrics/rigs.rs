@@ -1,6 +1,6 @@
 //! Pulses, budgets and stops. Every replica reports them, so that they stay visible without a quorum.
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
 use arqon_proto::wire::RigState;
 
@@ -36,6 +36,20 @@ impl MetricWriter<'_> {
         self.gauges("rig_budget_limit", "The budget of an exclusive queue; no value if it is unlimited", limits)
     }
 
+    pub(super) fn non_idempotent_jobs(&mut self, node: &MetricSources) -> fmt::Result {
+        let published = node.router.metadata.published();
+        let mut counts = BTreeMap::new();
+        for partition in node.router.replicas.open().iter().filter(|partition| partition.topic().exclusive) {
+            let config = partition.topic();
+            let topic = published.state.topic(&config.tenant, &config.name);
+            let is_required = topic.is_some_and(|topic| topic.queue.require_idempotence);
+            let labels = [("tenant", config.tenant.clone()), ("topic", config.name.clone())];
+            counts.insert(labels, if is_required { 0 } else { partition.non_idempotent_count() });
+        }
+        let help = "Jobs without a producer sequence or job id that an exclusive queue has accepted on this node; 0 once it refuses them";
+        self.gauges("rig_non_idempotent_jobs", help, counts)
+    }
+
     pub(super) fn stops(&mut self, node: &MetricSources) -> fmt::Result {
         let help = "Emergency stops that this node acts on but could not commit yet";
         self.gauge("operator_stops_uncommitted", help, node.stops.uncommitted_count() as i64)?;
@@ -44,6 +58,10 @@ impl MetricWriter<'_> {
             let kind = if stop.now { "emergency" } else { "graceful" };
             ([("tenant", &*stop.tenant), ("operator_type", &*stop.operator_type), ("kind", kind)], 1_u64)
         });
-        self.gauges("operator_stopped", "1 for each stopped operator type; `kind` is graceful or emergency", stops)
+        self.gauges(
+            "operator_stopped",
+            "1 for each stop, by operator type, exclusive queue or `*`; `kind` is graceful or emergency",
+            stops,
+        )
     }
 }

@@ -1,0 +1,63 @@
+//! The JSON Schemas of topics: their files, and changes to them.
+
+use std::io::Read;
+
+use arqon_proto::{Feature, check_schema, wire};
+use serde_json::Value;
+
+use crate::{Control, Error};
+
+/// White space makes a file several times as large as the schema that is stored.
+const FILE_SIZE_MAX: usize = 1 << 20;
+
+/// Reads a schema, and gives its definition the form in which a cluster stores it.
+///
+/// # Errors
+/// The name is invalid, or the file is unreadable, too large or not JSON.
+pub fn read(name: &str, file: impl Read) -> Result<wire::Schema, String> {
+    check_schema(name).map_err(|error| error.to_string())?;
+    let mut bytes = Vec::new();
+    file.take(FILE_SIZE_MAX as u64 + 1).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
+    if bytes.len() > FILE_SIZE_MAX {
+        return Err(format!("the file exceeds the limit of {FILE_SIZE_MAX} bytes"));
+    }
+    let mut definition: Value =
+        serde_json::from_str(&crate::decode(&bytes)?).map_err(|error| format!("not JSON: {error}"))?;
+    definition.sort_all_objects();
+    Ok(wire::Schema { name: name.to_owned(), definition: definition.to_string() })
+}
+
+/// The definition of a stored schema.
+#[must_use]
+pub fn definition(schema: &wire::Schema) -> Value {
+    serde_json::from_str(&schema.definition).unwrap_or_default()
+}
+
+/// The names of `schemas`, in order.
+#[must_use]
+pub fn names(schemas: &[wire::Schema]) -> Vec<&str> {
+    schemas.iter().map(|schema| &*schema.name).collect()
+}
+
+/// Changes the schemas of a topic, and returns its description.
+///
+/// # Errors
+/// The control plane is unreachable, rejects the change, or is too old to know it.
+pub async fn change(
+    control: &mut Control,
+    topic: &str,
+    change: wire::SchemasChange,
+) -> Result<tonic::Response<wire::TopicDescription>, Error> {
+    let request = control.request(wire::AlterTopicRequest {
+        topic: topic.to_owned(),
+        schemas: Some(change),
+        ..Default::default()
+    });
+    let response = control.client().alter_topic(request).await?;
+    if response.get_ref().format < Feature::Schemas.format() {
+        return Err(Error::failed(
+            "UPGRADE_UNFINISHED: schemas need a newer cluster; upgrade its nodes and run `arqon cluster finish-upgrade`",
+        ));
+    }
+    Ok(response)
+}

@@ -1,0 +1,52 @@
+//! Keeps a job from a worker that declares only other schemas (ADR 56).
+
+use std::{cell::OnceCell, sync::Arc};
+
+use arqon_proto::{declared_schemas, handles_schema};
+
+use super::{
+    job_batch::JobBatch,
+    known_workers::{Declared, KnownWorkers},
+    requests::Labels,
+};
+use crate::{partition::Replica, schemas::TopicSchemas};
+
+/// The rule for one group and one entry. It looks nothing up until a job and a worker differ.
+pub(super) struct SchemaRouting<'a> {
+    replica: &'a Replica,
+    group: &'a str,
+    workers: &'a KnownWorkers,
+    declared: OnceCell<Arc<Declared>>,
+    of_topic: OnceCell<Option<Arc<TopicSchemas>>>,
+}
+
+impl<'a> SchemaRouting<'a> {
+    pub(super) fn new(replica: &'a Replica, group: &'a str, workers: &'a KnownWorkers) -> Self {
+        Self { replica, group, workers, declared: OnceCell::new(), of_topic: OnceCell::new() }
+    }
+
+    /// Must be called before [`Self::allows`] is used under the lock of the partition's state.
+    pub(super) fn load(&self) -> &Declared {
+        self.declared.get_or_init(|| self.workers.declared(self.replica, self.group))
+    }
+
+    fn of_topic(&self) -> Option<&TopicSchemas> {
+        self.of_topic.get_or_init(|| self.replica.services.schemas(&self.replica.topic)).as_deref()
+    }
+
+    /// The schema that a job which names `schema` is routed by.
+    pub(super) fn resolve<'b>(&'b self, schema: &'b str) -> &'b str {
+        if schema.is_empty() { self.of_topic().map_or("", TopicSchemas::default_name) } else { schema }
+    }
+
+    /// Whether a worker with these labels may get a job of the resolved `schema`.
+    pub(super) fn allows(&self, labels: &Labels, schema: &str) -> bool {
+        handles_schema(&labels.offered, schema)
+            || !(self.of_topic().is_some() || self.load().is_incomplete || self.load().names.contains(schema))
+    }
+
+    /// Like [`Self::allows`], but reads the job's record only for a worker that declares schemas.
+    pub(super) fn allows_job(&self, labels: &Labels, batch: &JobBatch, offset: u64) -> bool {
+        declared_schemas(&labels.offered).next().is_none() || self.allows(labels, self.resolve(batch.schema(offset)))
+    }
+}
