@@ -28,6 +28,7 @@ def check_out(directory):
     """Copies what the workflows use, and pins the images as an administrator would."""
     for name in *STAGES, "deploy/helm", "deploy/scripts", "deploy/terraform":
         shutil.copytree(REPOSITORY / name, directory / name)
+    (directory / "operators").symlink_to(REPOSITORY / "operators")  # Staging's topics use their job schemas.
     for name in "production/values.yaml", "production/operators/helios.yaml", "staging/operators/helios.yaml":
         replace(directory / name, 'digest: ""', f'digest: "{DIGEST}"')
     return directory

@@ -13,7 +13,8 @@ spec:
       # Skip pictures over the worker's size limit.
       when: data.width * data.height <= 2097152
       map: |
-        {"job_id": data.id, "imageData": data.image, "width": data.width, "height": data.height}
+        {"job_id": data.id, "imageData": data.image, "width": data.width, "height": data.height,
+         "assetType": has(data.assetType) ? data.assetType : "NoisyCheckerboard"}
       key: data.id
       schema: arqonbus.genesis.job.v1
 

@@ -1,4 +1,4 @@
-# Sends audio to NVM for feature extraction, and the features to BowlNet for classification.
+# Has NVM play each sound, and sends its capture to BowlNet. `audio` is the name of an artifact with a WAV file.
 #
 #   input.audio -> nvm.jobs => nvm.results -> bowlnet.jobs
 apiVersion: arqonbus/v1
@@ -10,9 +10,9 @@ spec:
     - name: listen
       from: input.audio
       to: nvm.jobs
-      when: data.seconds >= 0.5 && data.format in ["wav", "flac"]
+      when: data.seconds >= 0.5 && data.format == "wav"
       map: |
-        {"job_id": data.id, "audio": data.audio, "format": data.format}
+        {"job_id": data.id, "waveform": data.audio}
       key: data.id
       schema: arqonbus.nvm.job.v1
 
@@ -25,8 +25,10 @@ spec:
     - name: classify
       from: nvm.results
       to: bowlnet.jobs
+      # The features of a simulated or unreliable capture must say so.
       map: |
-        {"job_id": data.job_id, "features": data.result}
+        {"job_id": data.job_id, "audio": data.capture,
+         "input_simulated": data.simulated, "input_flags": has(data.flags) ? data.flags : []}
       schema: arqonbus.bowlnet.job.v1
       # These jobs need no order or priority. Do not inherit the options of the NVM job.
       job_options: drop

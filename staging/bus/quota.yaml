@@ -1,7 +1,7 @@
 # Loose: load tests must measure the operator, not the quota. Stored bytes are limited by the smaller disks.
+# It names no tenant, so that this directory also applies to the cluster of `arqon up`.
 apiVersion: arqonbus/v1
 kind: Quota
-metadata: {name: default}
 spec:
   partitions: 1000
   publish_events: 200000

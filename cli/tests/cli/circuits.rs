@@ -40,13 +40,14 @@ fn the_examples_run_with_their_workers() {
     assert_eq!(applied.iter().map(|circuit| &circuit["revision"]).collect::<Vec<_>>(), [1, 1]);
     assert!(applied[0]["warnings"][0].as_str().unwrap().contains("no operator of type \"genesis\""), "{applied:?}");
 
-    let sounds = b"{\"id\": \"7\", \"audio\": \"UklGRg==\", \"format\": \"wav\", \"seconds\": 2.5}\n\
+    let sounds = b"{\"id\": \"7\", \"audio\": \"tone\", \"format\": \"wav\", \"seconds\": 2.5}\n\
         {\"id\": \"8\", \"audio\": \"\", \"format\": \"wav\", \"seconds\": 0.1}\n";
     succeed(&mut cluster.arqon(&["publish", "input.audio"]), sounds);
-    let exec = "echo '{\"job_id\": \"7\", \"result\": [0.25, 0.5]}'";
+    let exec = r#"echo '{"job_id": "7", "capture": "heard", "simulated": true, "flags": ["weak"]}'"#;
     succeed(&mut cluster.arqon(&["work", "nvm.jobs", "--group", "nvm", "--limit", "1", "--exec", exec]), b"");
-    assert_eq!(payloads(&cluster, "bowlnet.jobs", 1), [json!({ "job_id": "7", "features": [0.25, 0.5] })]);
-    assert_eq!(payloads(&cluster, "nvm.jobs", 1), [json!({ "job_id": "7", "audio": "UklGRg==", "format": "wav" })]);
+    let job = json!({ "job_id": "7", "audio": "heard", "input_simulated": true, "input_flags": ["weak"] });
+    assert_eq!(payloads(&cluster, "bowlnet.jobs", 1), [job]);
+    assert_eq!(payloads(&cluster, "nvm.jobs", 1), [json!({ "job_id": "7", "waveform": "tone" })]);
 
     // A real worker, behind the shim.
     let (_worker, listening) = Role::start(&mut arqon(&["genesis-worker", "--listen", "127.0.0.1:0", "--json"]));

@@ -88,8 +88,9 @@ impl Rig for Gateway {
         let length = sound.duration() + TAIL;
         limits.check(worst_case(Some(&sound), length, self.watts))?;
 
+        let simulated = !job.has_effects() || !device.is_hardware();
         let (stream, listener) =
-            LiveStream::start(self.client.clone(), self.streams_topic.clone(), job.event().offset, length);
+            LiveStream::start(self.client.clone(), self.streams_topic.clone(), job.event().offset, length, simulated);
         let (mut recordings, cost) =
             fire_and_exchange(job, &device.clone().with_listener(listener), Some(sound), length, self.watts).await?;
         let Recording { sound: capture, mut flags } = recordings.remove(0);
@@ -108,7 +109,7 @@ impl Rig for Gateway {
             capture: stored.as_ref().ok().map(ToString::to_string),
             capture_error: stored.as_ref().err().map(ToString::to_string),
             stream,
-            simulated: !job.has_effects() || !device.is_hardware(),
+            simulated,
             cost: Spent {
                 runs: cost.runs,
                 joules: (cost.joules * 1e6).round() / 1e6,

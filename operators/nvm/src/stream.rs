@@ -33,6 +33,7 @@ impl LiveStream {
         topic: String,
         offset: u64,
         length: Duration,
+        is_simulated: bool,
     ) -> (Self, mpsc::UnboundedSender<Sound>) {
         // The time tells apart the captures of a job that fires again.
         let time_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
@@ -43,7 +44,8 @@ impl LiveStream {
             if scope == JobScope::ReplayWithoutEffects {
                 return None;
             }
-            let error = match timeout(length + BACKLOG_TIMEOUT, write(&client, &topic, &id, parts, outcome)).await {
+            let writing = write(&client, &topic, &id, is_simulated, parts, outcome);
+            let error = match timeout(length + BACKLOG_TIMEOUT, writing).await {
                 Ok(Ok(is_complete)) => return is_complete.then_some(id),
                 Ok(Err(error)) if error.code() == Some(ErrorCode::TargetNotFound) => return None,
                 Ok(Err(error)) => error.to_string(),
@@ -68,11 +70,15 @@ async fn write(
     client: &Client,
     topic: &str,
     id: &str,
+    is_simulated: bool,
     mut parts: mpsc::UnboundedReceiver<Sound>,
     has_gap: oneshot::Receiver<bool>,
 ) -> Result<bool, Error> {
     let Some(Sound { rate, samples: mut pending }) = parts.recv().await else { return Ok(false) };
-    let headers = vec![("sample-rate".to_owned(), rate.to_string())];
+    let mut headers = vec![("sample-rate".to_owned(), rate.to_string())];
+    if is_simulated {
+        headers.push(("simulated".to_owned(), "true".to_owned()));
+    }
     let mut writer = client.begin_stream(topic, id, StreamOptions { schema: CHUNK_SCHEMA.to_owned(), headers }).await?;
     let (chunk_length, mut is_last) = (rate as usize / CHUNKS_PER_SECOND, false);
     while !is_last {

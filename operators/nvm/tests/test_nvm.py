@@ -87,7 +87,8 @@ def test_bytes_cross_a_noisy_room_and_the_capture_is_stored_and_streamed(start, 
     assert result["corrected_errors"] > 0
     with bus.read_streams(f"{prefix}.streams", result["stream"]) as reader:
         items = list(reader)
-    assert [item.headers for item in items if isinstance(item, StreamStart)] == [{"sample-rate": "48000"}]
+    headers = {"sample-rate": "48000", "simulated": "true"}
+    assert [item.headers for item in items if isinstance(item, StreamStart)] == [headers]
     samples = b"".join(item.payload for item in items if isinstance(item, StreamChunk))
     assert len(samples) / 4 / 48000 == pytest.approx(result["cost"]["seconds"], abs=1e-4)
     assert bus.get_artifact(result["capture"]).endswith(samples)

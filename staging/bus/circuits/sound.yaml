@@ -25,8 +25,10 @@ spec:
     - name: resonate
       from: nvm.results
       to: bowlnet.jobs
+      # The features of a simulated or unreliable capture must say so.
       map: |
-        {"job_id": data.job_id, "audio": data.capture}
+        {"job_id": data.job_id, "audio": data.capture,
+         "input_simulated": data.simulated, "input_flags": has(data.flags) ? data.flags : []}
       schema: arqonbus.bowlnet.job.v1
       job_options: drop
 

@@ -85,7 +85,8 @@ fn composing() {
 
 #[test]
 fn circuits() {
-    let printed = [r#"{"id":7,"gross":144}"#, r#"{"job_id":"7","features":[0.25,0.5]}"#, "input.audio/0/0"];
+    let job = r#"{"job_id":"7","audio":"heard","input_simulated":true,"input_flags":[]}"#;
+    let printed = [r#"{"id":7,"gross":144}"#, job, "input.audio/0/0"];
     Reader::new().follow("docs/guides/circuits.md", &printed);
 }
 
@@ -118,6 +119,11 @@ fn policies() {
 #[test]
 fn operators() {
     Reader::new().follow("docs/guides/operators.md", &["ADA"]);
+}
+
+#[test]
+fn schemas() {
+    Reader::new().follow("docs/guides/schemas.md", &["embed.jobs accepts acme.embed.job.v1"]);
 }
 
 #[test]
