@@ -9,93 +9,18 @@ import os
 import shutil
 import signal
 import struct
-import subprocess
 import sys
 import tempfile
-import time
 import wave
 from collections import Counter
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+
+from launcher import Json, Lab, LabError, report
 
 EXAMPLES = Path(__file__).resolve().parent.parent
 SOUND_COUNT = 6
 RATE = 48_000
-TIMEOUT_SECONDS = 120
 OUTPUTS = {"pictures": "genesis.results", "sounds": "bowlnet.features"}
-
-Json = dict[str, Any]
-
-
-class LabError(Exception):
-    """A step failed. The message says which."""
-
-
-def report(text: str) -> None:
-    print(text, file=sys.stderr, flush=True)
-
-
-class Lab:
-    """A cluster and its operators, with their files in `directory`."""
-
-    def __init__(self, program: Path, directory: Path) -> None:
-        self.program, self.directory = program, directory
-        self.environment = {name: value for name, value in os.environ.items() if not name.startswith("ARQON")}
-        self.processes: dict[str, subprocess.Popen[str]] = {}
-        self.console_login = ""
-
-    def start(self, name: str, *command: str | Path) -> Json:
-        """Starts a process, and returns the document that it prints when it is ready."""
-        log = self.directory / f"{name}.log"
-        with log.open("w") as errors:
-            process = subprocess.Popen(command, env=self.environment, stdout=subprocess.PIPE, stderr=errors, text=True)
-        self.processes[name] = process
-        assert process.stdout is not None
-        for line in process.stdout:
-            document: Json = json.loads(line)
-            if document.get("ready", True):
-                return document
-        raise LabError(f"{name} did not start: {log.read_text().strip()[-500:]}")
-
-    def start_operator(self, name: str, config: str, *command: str | Path) -> None:
-        file = self.directory / f"{name}.toml"
-        file.write_text(config)
-        self.start(name, *command, "--config", file)
-
-    def arqon(self, *arguments: str | Path, stdin: str = "") -> str:
-        command = [self.program, *arguments]
-        ended = subprocess.run(command, env=self.environment, input=stdin, capture_output=True, text=True, check=False)
-        if ended.returncode != 0:
-            raise LabError(f"arqon {' '.join(map(str, arguments))}: {ended.stderr.strip()}")
-        return ended.stdout
-
-    def query(self, *arguments: str) -> Json:
-        document: Json = json.loads(self.arqon(*arguments, "--json"))
-        return document
-
-    def events(self, topic: str) -> list[Json]:
-        lines = self.arqon("consume", topic, "--from", "earliest", "--stop-at-end", "--json")
-        return [json.loads(line) for line in lines.splitlines()]
-
-    def wait_until(self, what: str, holds: Callable[[], bool]) -> None:
-        """Polls `holds`. Commands may fail meanwhile, because a node is down."""
-        deadline, problem = time.monotonic() + TIMEOUT_SECONDS, ""
-        while time.monotonic() < deadline:
-            if ended := [name for name, process in self.processes.items() if process.poll() is not None]:
-                raise LabError(f"{ended[0]} has exited")
-            try:
-                if holds():
-                    return
-            except LabError as error:
-                problem = f": {error}"
-            time.sleep(0.1)
-        raise LabError(f"timed out waiting until {what}{problem}")
-
-    def stop(self) -> None:
-        for process in reversed(self.processes.values()):
-            process.terminate()
-            process.wait()
 
 
 def set_up(lab: Lab, device: str) -> list[int]:
@@ -106,7 +31,7 @@ def set_up(lab: Lab, device: str) -> list[int]:
     for topic in ("input.assets", "input.audio", "genesis.jobs"):
         lab.arqon("topic", "create", topic)
     lab.arqon("topic", "create", "nvm.jobs", "--exclusive")
-    lab.arqon("queue", "set", "nvm.jobs", "--require-silence")
+    lab.arqon("queue", "set", "nvm.jobs", "--require-silence", "--require-idempotence")
     lab.arqon("topic", "create", "bowlnet.jobs", "--results", "bowlnet.features")
     lab.arqon("queue", "budget", "nvm.jobs", "--runs", str(SOUND_COUNT))
     lab.arqon("circuit", "apply", "-f", EXAMPLES / "circuits/assets.yaml", "-f", EXAMPLES / "lab/sound.yaml")
@@ -218,7 +143,6 @@ def main() -> int:
     parser.add_argument("--device", default="room:realtime", help="the audio device, such as cpal (default: simulated)")
     parser.add_argument("--keep", action="store_true", help="keep the lab running, and print a link to its console")
     arguments = parser.parse_args()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     lab = Lab(Path(os.environ["ARQON_PROGRAM"]).resolve(), Path(tempfile.mkdtemp(prefix="arqon-lab-")))
     try:
         summary = run(lab, arguments.device)
