@@ -115,6 +115,7 @@ enum Step {
     Members,
     /// The second phase of a majority swap.
     Swap(Swap),
+    CrashInSwap(usize),
     HealLinks,
     HealDisk(usize),
 }
@@ -131,6 +132,8 @@ pub struct Faults {
     pending_crashes: Vec<Option<PendingCrash>>,
     /// The victim of the majority swap in progress.
     swapping: Option<usize>,
+    /// No swap begins before this time.
+    next_swap_ns: u64,
     /// The membership change in progress.
     change: Option<Change>,
     /// The machine whose old entries are zeroed once it has shut down.
@@ -170,6 +173,7 @@ impl Faults {
             shifts,
             pending_crashes: vec![None; capacity],
             swapping: None,
+            next_swap_ns: 0,
             hole_target: None,
             change: None,
             corruptible,
@@ -251,6 +255,7 @@ impl Faults {
                     }
                 }
                 Step::Swap(swap) => self.swap(&swap, world, cluster),
+                Step::CrashInSwap(victim) => self.crash_in_swap(victim, cluster),
                 Step::HealLinks => {
                     trace::event("the network is healed");
                     system::with_network(|network| network.links.heal());

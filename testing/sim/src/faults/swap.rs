@@ -3,6 +3,10 @@
 //!
 //! The victim's disk is slow after its restart. Entries that were unsynced at the crash therefore survive the power
 //! loss only if the victim synced them before acknowledging them.
+//!
+//! That is tested only if the victim crashes during a write, and the leader resends nothing newer. So in a run without
+//! other faults, each swap starts on a recovered cluster, the victim's writes pile up, and the clients' requests are then
+//! held back.
 
 use std::time::Duration;
 
@@ -10,13 +14,24 @@ use super::{
     Faults, Kind, SECOND_NS, Step,
     crashes::{CrashKind, NEXT_OPERATIONS},
 };
-use crate::{cluster::Cluster, system, trace, world::World};
+use crate::{
+    cluster::Cluster,
+    system::{self, HostId, now_ns},
+    trace,
+    world::World,
+};
 
 /// Maximum downtime of the victim. It is shorter than an election, so that the leader resumes replication where it
 /// stopped.
 const VICTIM_DOWNTIME_NS_MAX: u64 = SECOND_NS / 3;
 /// Maximum latency of the victim's disk after its restart.
 const SLOW: Duration = Duration::from_secs(8);
+
+/// In a run without other faults: the longest second phase, and the time for the load to resume after it.
+const SECOND_PHASE_NS_MAX: u64 = 4 * SECOND_NS;
+const RECOVERY_NS: u64 = 2 * SECOND_NS;
+/// How long the victim's writes pile up before its crash.
+const PILE_UP_NS: u64 = SECOND_NS / 10;
 
 /// The roles in a swap.
 #[derive(Clone, Debug)]
@@ -37,14 +52,51 @@ impl Faults {
         let minority = (order.len() - 1) / 2;
         let (away, rest) = order.split_at(minority);
         let victim = rest[0];
-        if self.swapping.is_some() || minority == 0 || !world.is_up(cluster.machines[victim].host()) {
+        if self.swapping.is_some()
+            || now_ns() < self.next_swap_ns
+            || minority == 0
+            || !world.is_up(cluster.machines[victim].host())
+        {
             return;
         }
         self.swapping = Some(victim);
         isolate(away, cluster);
-        self.schedule_crash_with_downtime(victim, CrashKind::Process, NEXT_OPERATIONS, VICTIM_DOWNTIME_NS_MAX, cluster);
+        if self.only_swaps() {
+            // A slow step takes at least half of this time.
+            cluster.machines[victim].set_slow(Duration::from_nanos(2 * PILE_UP_NS));
+            self.later(PILE_UP_NS * 9 / 10..PILE_UP_NS, Step::CrashInSwap(victim));
+        } else {
+            self.schedule_crash_with_downtime(
+                victim,
+                CrashKind::Process,
+                NEXT_OPERATIONS,
+                VICTIM_DOWNTIME_NS_MAX,
+                cluster,
+            );
+        }
         let last = rest[1..].iter().copied().take(minority).collect();
         self.later(2 * SECOND_NS..4 * SECOND_NS, Step::Swap(Swap { victim, last }));
+    }
+
+    fn only_swaps(&self) -> bool {
+        self.kinds == [Kind::MajoritySwap]
+    }
+
+    /// Cuts the links from the clients to the nodes, and crashes the victim during its next writes.
+    pub(super) fn crash_in_swap(&mut self, victim: usize, cluster: &Cluster) {
+        self.schedule_crash_with_downtime(
+            victim,
+            CrashKind::Process,
+            2 * NEXT_OPERATIONS,
+            VICTIM_DOWNTIME_NS_MAX,
+            cluster,
+        );
+        let nodes = cluster.hosts();
+        system::with_network(|network| {
+            for client in (1..=u8::MAX).map(HostId).filter(|host| !nodes.contains(host)) {
+                nodes.iter().for_each(|node| network.links.change(client, *node, |link| link.is_cut = true));
+            }
+        });
     }
 
     /// Slows the disk of a machine that has just booted, if it is the victim.
@@ -64,7 +116,12 @@ impl Faults {
         self.crash_now(swap.victim, CrashKind::Power, world, cluster);
         system::with_network(|network| network.links.heal());
         isolate(&swap.last, cluster);
-        self.later(3 * SECOND_NS..10 * SECOND_NS, Step::HealLinks);
+        if !self.only_swaps() {
+            return self.later(3 * SECOND_NS..10 * SECOND_NS, Step::HealLinks);
+        }
+        self.later(SECOND_NS / 20..VICTIM_DOWNTIME_NS_MAX, Step::Boot(swap.victim));
+        self.later(3 * SECOND_NS..SECOND_PHASE_NS_MAX, Step::HealLinks);
+        self.next_swap_ns = now_ns() + SECOND_PHASE_NS_MAX + RECOVERY_NS;
     }
 }
 
