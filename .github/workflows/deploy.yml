@@ -3,10 +3,10 @@ name: deploy
 
 on:
   pull_request:
-    paths: [deploy/**, staging/**, production/**]
+    paths: [deploy/**, staging/**, production/**, operators/*/job.schema.json]
   push:
     branches: [main]
-    paths: [deploy/**, staging/**, production/**]
+    paths: [deploy/**, staging/**, production/**, operators/*/job.schema.json]
   workflow_dispatch:
 
 permissions:

@@ -23,7 +23,8 @@ impl OperatorStop {
     /// Whether the stop applies to every worker of this exclusive queue.
     #[must_use]
     pub fn holds(&self, queue: &str) -> bool {
-        self.names(queue) || self.queues.iter().any(|held| held == queue)
+        let is_namesake = self.now && queue.strip_suffix(".jobs") == Some(&self.operator_type);
+        self.names(queue) || is_namesake || self.queues.iter().any(|held| held == queue)
     }
 
     /// Makes the stop hold these queues too.

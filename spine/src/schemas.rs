@@ -83,7 +83,9 @@ impl TopicSchemas {
         if event.is_tombstone || event.outcome.is_some_and(has_no_value) {
             return Ok(());
         }
-        let name = if event.schema.is_empty() { self.default_name() } else { event.schema };
+        // Operators make up a name for their results unless they are given one.
+        let is_made_up = event.outcome.is_some() && self.list.iter().all(|known| known.name != event.schema);
+        let name = if event.schema.is_empty() || is_made_up { self.default_name() } else { event.schema };
         let compiled = self.compiled.get_or_init(|| self.list.iter().map(|it| Compiled::new(&it.definition)).collect());
         let checked = match self.list.iter().position(|known| known.name == name).map(|index| &compiled[index]) {
             None => {
@@ -261,7 +263,7 @@ mod tests {
             ),
             (event("", "{}"), r#"schema a.v1: "sizes" is a required property"#),
             (event("", "secret"), "schema a.v1: the payload is not JSON: expected value at line 1 column 1"),
-            (event("a.v2", r#"{"sizes": []}"#), "schema a.v2: the topic accepts only a.v1"),
+            (event("a.v2", "{}"), "schema a.v2: the topic accepts only a.v1"),
         ] {
             assert_eq!(schemas.check(event).unwrap_err(), expected);
             assert!(schemas.check(CheckedEvent { outcome: Some(Outcome::Succeeded), ..event }).is_err());

@@ -1,7 +1,10 @@
 apiVersion: arqonbus/v1
 kind: Topic
 metadata: {name: helios.jobs}
-spec: {partitions: 3, retention: 7d}
+spec:
+  partitions: 3
+  retention: 7d
+  schemas: [{name: arqonbus.helios.job.v1, file: ../../operators/helios/job.schema.json}]
 ---
 apiVersion: arqonbus/v1
 kind: Topic
@@ -32,7 +35,8 @@ spec:
   retention: 7d
   exclusive: true
   budget: {runs: 1000, joules: 500, seconds: 2h}
-  queue: {require_silence: true}
+  queue: {require_silence: true, require_idempotence: true}
+  schemas: [{name: arqonbus.nvm.job.v1, file: ../../operators/nvm/job.schema.json}]
 ---
 apiVersion: arqonbus/v1
 kind: Topic
@@ -47,4 +51,7 @@ spec: {retention: 1d}
 apiVersion: arqonbus/v1
 kind: Topic
 metadata: {name: bowlnet.jobs}
-spec: {results: bowlnet.features, retention: 7d}
+spec:
+  results: bowlnet.features
+  retention: 7d
+  schemas: [{name: arqonbus.bowlnet.job.v1, file: ../../operators/bowlnet/job.schema.json}]

@@ -169,8 +169,8 @@ def schemas(run):
     run.create_queue()
     definition = run.directory / "schema.json"
     definition.write_text('{"type": "object"}')
-    for topic, kind in (run.jobs, "job"), (run.results, "result"):
-        run.arqon("schema", "add", topic, f"arqonbus.{run.name}.{kind}.v1", definition)
+    for topic in run.jobs, run.results:
+        run.arqon("schema", "add", topic, "matrix.object.v1", definition)
     run.submit_all()
     run.work()
 

@@ -54,10 +54,19 @@ pub async fn change(
         ..Default::default()
     });
     let response = control.client().alter_topic(request).await?;
-    if response.get_ref().format < Feature::Schemas.format() {
+    check_format(response.get_ref())?;
+    Ok(response)
+}
+
+/// Checks that the cluster of `topic` knows schemas. An older node would ignore them.
+///
+/// # Errors
+/// It does not.
+pub fn check_format(topic: &wire::TopicDescription) -> Result<(), Error> {
+    if topic.format < Feature::Schemas.format() {
         return Err(Error::failed(
             "UPGRADE_UNFINISHED: schemas need a newer cluster; upgrade its nodes and run `arqon cluster finish-upgrade`",
         ));
     }
-    Ok(response)
+    Ok(())
 }

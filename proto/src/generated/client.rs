@@ -1504,6 +1504,8 @@ pub struct Leased {
     pub other_groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "7")]
     pub not_approved: ::prost::alloc::string::String,
+    #[prost(string, tag = "8")]
+    pub default_schema: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplayLease {

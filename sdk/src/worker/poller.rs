@@ -325,7 +325,8 @@ impl Poller {
 
     /// Turns leases into jobs, each taking one permit from `permits`.
     fn deliver(&self, partition: u32, mut permits: OwnedSemaphorePermit, response: (wire::Leased, Bytes)) {
-        let (wire::Leased { leases: mut granted, queue_id, replay, other_groups, .. }, payload) = response;
+        let (wire::Leased { leases: mut granted, queue_id, replay, other_groups, default_schema, .. }, payload) =
+            response;
         // The groups of an exclusive queue share its jobs.
         if self.shared.gateway.is_none() {
             self.shared.second_group.report(&other_groups);
@@ -343,6 +344,9 @@ impl Poller {
             taken.forget();
         }
         let jobs = jobs.map(|mut jobs| {
+            for job in jobs.iter_mut().filter(|job| job.event.schema.is_empty() && !default_schema.is_empty()) {
+                job.event.schema = default_schema.as_str().into();
+            }
             super::large_payloads::divert(&mut jobs, &self.sender);
             jobs
         });

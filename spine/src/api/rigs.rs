@@ -62,7 +62,12 @@ impl RigApi {
         let operator = self.operators.admit(session, &request.operator_id, &request.worker)?;
         let name = &operator.operator_type;
         let topic = request.topic.clone();
-        let check_running = || match self.stops.of_gateway(&session.tenant, name, std::slice::from_ref(&topic)).pop() {
+        // A stop from before format 18 lists no queues, so the log says whether this is one of its type's rigs.
+        let has_fired = |kind| partition.status().rig.is_some_and(|rig| rig.operator_types.contains(&kind));
+        let applies = |stop: &wire::OperatorStop| {
+            stop.operator_type == *name || stop.holds(&topic) || (stop.now && has_fired(stop.operator_type.clone()))
+        };
+        let check_running = || match self.stops.of_tenant(&session.tenant).into_iter().rfind(applies) {
             Some(stop) => {
                 let stopped = if stop.operator_type == *name { name } else { &topic };
                 let command = wire::OperatorStop::resume_command(&stop.operator_type);

@@ -1,11 +1,20 @@
 //! `arqon operator stop` and `arqon operator resume`.
 
-use arqon_proto::{ALL_RIGS, Feature, wire};
+use std::time::Duration;
+
+use arqon_proto::{ALL_RIGS, Feature, wire, wire::frame::Body};
+use arqon_sdk::Client;
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use crate::command::queue::pulses;
 use crate::connect::Connect;
 use crate::{Failure, change, output};
+
+/// A node with a quorum responds to a stop within 2 s.
+const WARNING_DELAY: Duration = Duration::from_secs(3);
+/// An explanation must not delay the news that a stop is unconfirmed.
+const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Arguments of `arqon operator stop`.
 #[derive(Clone, Debug, clap::Args)]
@@ -41,15 +50,21 @@ pub(super) fn subject(name: &str) -> &str {
     if name == ALL_RIGS { "every rig" } else { name }
 }
 
-/// Any name is a valid operator type, so a stop of a misspelt or ordinary queue succeeds without holding a job.
-async fn warn_unless_rig(client: &arqon_sdk::Client, name: &str) {
-    let problem = match client.describe_topic(name).await {
-        Ok(topic) if !topic.exclusive => "is not exclusive; use `arqon queue pause`",
-        Ok(topic) if topic.format < Feature::RigStops.format() => "cannot be stopped before the cluster is upgraded",
-        Err(error) if error.code() == Some(wire::ErrorCode::TargetNotFound) => "does not exist",
-        _ => return,
-    };
-    eprintln!("arqon: warning: only an operator type of that name is stopped, because the queue {name} {problem}");
+/// Why the stop of what looks like a queue does not hold it. Any name is a valid operator type, so the stop succeeds.
+async fn queue_problem(client: &Client, name: &str) -> Option<&'static str> {
+    match timeout(LOOK_UP_TIMEOUT, client.describe_topic(name)).await.ok()? {
+        Ok(topic) if !topic.exclusive => Some("it is not exclusive; use `arqon queue pause`"),
+        Ok(topic) if topic.format < Feature::RigStops.format() => {
+            Some("the cluster is too old; stop its operator type")
+        }
+        Err(error) if error.code() == Some(wire::ErrorCode::TargetNotFound) => Some("it does not exist"),
+        _ => None,
+    }
+}
+
+async fn are_all_rigs_stopped(client: &Client) -> bool {
+    let request = Body::WatchStop(wire::WatchStop { operator_type: ALL_RIGS.into(), ..Default::default() }.into());
+    matches!(client.request(request, Vec::new()).await, Ok((Body::StopStatus(status), _)) if status.stop.is_some())
 }
 
 fn name(gateway: &wire::Gateway) -> &str {
@@ -70,6 +85,33 @@ fn documents(gateways: &[wire::Gateway]) -> Vec<Value> {
     gateways.iter().map(|it| json!({ "operator_id": it.operator_id, "instance": it.instance })).collect()
 }
 
+async fn send_stop(client: &Client, name: &str, now: bool, reason: &str) -> Result<wire::StopStatus, Failure> {
+    let mut request = std::pin::pin!(client.stop_operator(name, now, reason));
+    let response = match timeout(WARNING_DELAY, &mut request).await {
+        Ok(response) => response,
+        Err(_) => {
+            let advice = if now { "the hardware may be on, so switch it off yourself" } else { "jobs may still start" };
+            eprintln!("NO CONFIRMATION YET; {advice}; still trying");
+            request.await
+        }
+    };
+    match response {
+        Err(error) if now && error.is_transient() => {
+            let unchecked =
+                vec![format!("no node has answered, so {name} may not be stopped at all; run this again ({error})")];
+            Ok(wire::StopStatus { unchecked, ..Default::default() })
+        }
+        Err(error)
+            if error.code() == Some(wire::ErrorCode::ValidationError)
+                || error.exact_code() == Some(wire::ErrorCode::UpgradeUnfinished) =>
+        {
+            Err(Failure::from(error)
+                .followed_by("; NOTHING WAS STOPPED; name an operator type of `arqon operator list`"))
+        }
+        status => Ok(status?),
+    }
+}
+
 /// Stops an operator type or rigs.
 ///
 /// # Errors
@@ -77,21 +119,16 @@ fn documents(gateways: &[wire::Gateway]) -> Vec<Value> {
 pub async fn stop(StopArgs { target, now, reason }: StopArgs) -> Result<(), Failure> {
     let kind = target.name.as_deref().unwrap_or(ALL_RIGS);
     let client = target.connect.lazy_client()?;
-    let status = match client.stop_operator(kind, now, &reason).await {
-        Err(error) if now && error.is_transient() => {
-            let unchecked =
-                vec![format!("no node has answered, so {kind} may not be stopped at all; run this again ({error})")];
-            wire::StopStatus { unchecked, ..Default::default() }
-        }
-        status => status?,
-    };
+    let status = send_stop(&client, kind, now, &reason).await?;
     let wire::StopStatus { stop, confirmed, unconfirmed, confirmed_ms, not_stored, silent, open, unchecked, .. } =
         &status;
     let is_stored = stop.is_some() && not_stored.is_empty();
     let now = stop.as_ref().map_or(now, |stop| stop.now);
     let queues = stop.as_ref().map_or(&[][..], |stop| &stop.queues);
-    if is_stored && !now && kind.ends_with(".jobs") {
-        warn_unless_rig(&client, kind).await;
+    let problem =
+        if is_stored && !silent && kind.ends_with(".jobs") { queue_problem(&client, kind).await } else { None };
+    if let Some(problem) = problem {
+        eprintln!("arqon: warning: the queue {kind} is NOT stopped, only an operator type of that name: {problem}");
     }
     if target.json {
         output::json(&json!({
@@ -107,7 +144,7 @@ pub async fn stop(StopArgs { target, now, reason }: StopArgs) -> Result<(), Fail
             "confirmed_ms": (!confirmed.is_empty()).then_some(confirmed_ms),
         }))?;
     } else {
-        if is_stored {
+        if is_stored && problem.is_none() {
             let rest = if now { "" } else { "; running jobs may finish" };
             let command = wire::OperatorStop::resume_command(kind);
             output::line(format_args!("{} is stopped until `{command}`{rest}", subject(kind)))?;
@@ -120,10 +157,10 @@ pub async fn stop(StopArgs { target, now, reason }: StopArgs) -> Result<(), Fail
         }
     }
     if !queues.is_empty() && !target.json {
-        eprintln!("arqon: the stop holds {} for workers of every type", queues.join(", "));
+        eprintln!("the stop holds {} for workers of every type", queues.join(", "));
     } else if *silent && queues.is_empty() && kind != ALL_RIGS && !kind.contains('.') {
         eprintln!(
-            "arqon: warning: a gateway of another type can still fire these rigs; upgrade the cluster and gateways"
+            "arqon: warning: the stop may not hold these rigs for other types; repeat it after the upgrade to 0.5.0"
         );
     }
     if *silent || !now {
@@ -169,7 +206,11 @@ fn doubts(kind: &str, status: &wire::StopStatus) -> Vec<String> {
 /// The cluster is unreachable or rejects the request.
 pub async fn resume(args: TypeArgs) -> Result<(), Failure> {
     let kind = args.name.as_deref().unwrap_or(ALL_RIGS);
-    let lifted = args.connect.client().await?.resume_operator(kind).await?;
+    let client = args.connect.client().await?;
+    let lifted = client.resume_operator(kind).await?;
+    if are_all_rigs_stopped(&client).await {
+        eprintln!("arqon: warning: every rig stays stopped until `arqon operator resume --all-rigs`");
+    }
     match lifted {
         _ if args.json => change::json(json!({ "operator_type": kind }), Some(lifted.is_some())),
         Some(_) if args.all_rigs => {

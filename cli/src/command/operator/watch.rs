@@ -1,8 +1,9 @@
 //! `arqon operator watch`: a tenant's view of `system.control.operators`, whose log mixes all tenants.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use arqon_proto::limits::OPERATOR_EXPIRY_MS;
 use arqon_proto::wire::{self, ListOperatorsResponse, OperatorStatus, OperatorStop};
 use serde_json::{Value, json};
 use tonic::Code;
@@ -63,6 +64,7 @@ pub async fn watch(args: WatchArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
     let mut known = ListOperatorsResponse::default();
     let mut was_current = true;
+    let mut settles_at = Instant::now();
     loop {
         let request = control.request(wire::ListOperatorsRequest {});
         let listed = match control.client().list_operators(request).await {
@@ -84,9 +86,14 @@ pub async fn watch(args: WatchArgs) -> Result<(), Failure> {
             };
             Change { event, document: json!({ "message": text }), text }.print(args.json)?;
         }
-        if let Ok(listed) = listed {
+        if let Ok(mut listed) = listed {
+            if Instant::now() < settles_at {
+                keep_live(&known, &mut listed);
+            }
             changes(&known, &listed).into_iter().try_for_each(|change| change.print(args.json))?;
             known = listed;
+        } else {
+            settles_at = Instant::now() + Duration::from_millis(OPERATOR_EXPIRY_MS);
         }
         if let Ok(closed) = tokio::time::timeout(POLL_INTERVAL, output::wait_closed()).await {
             return Err(closed);
@@ -94,8 +101,18 @@ pub async fn watch(args: WatchArgs) -> Result<(), Failure> {
     }
 }
 
+fn key(operator: &OperatorStatus) -> Option<(&str, &str)> {
+    operator.registration.as_ref().map(|it| (&*it.operator_id, &*it.instance))
+}
+
+/// Just after an outage of the cluster, a missing heartbeat says nothing about its operator.
+fn keep_live(known: &ListOperatorsResponse, listed: &mut ListOperatorsResponse) {
+    let live: BTreeMap<_, _> = known.operators.iter().filter(|it| it.live).map(|it| (key(it), it)).collect();
+    listed.operators.retain(|operator| !live.contains_key(&key(operator)));
+    listed.operators.extend(live.into_values().cloned());
+}
+
 fn changes(before: &ListOperatorsResponse, after: &ListOperatorsResponse) -> Vec<Change> {
-    let key = |operator: &OperatorStatus| operator.registration.clone().map(|it| (it.operator_id, it.instance));
     let mut earlier: BTreeMap<_, _> = before.operators.iter().map(|operator| (key(operator), operator)).collect();
     let mut changes = Vec::new();
     for operator in &after.operators {
@@ -134,5 +151,8 @@ mod tests {
         assert_eq!(events(list("a", false), list("a", true)), ["live"]);
         assert_eq!(events(list("a", false), list("b", true)), ["registered"]);
         assert_eq!(events(list("a", true), list("b", false)), ["registered", "gone", "gone"]);
+        let mut after_outage = list("a", false);
+        keep_live(&list("a", true), &mut after_outage);
+        assert_eq!(events(list("a", true), after_outage), [""; 0]);
     }
 }

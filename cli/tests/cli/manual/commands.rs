@@ -85,7 +85,12 @@ fn composing() {
 
 #[test]
 fn circuits() {
-    let job = r#"{"job_id":"7","audio":"heard","input_simulated":true,"input_flags":[]}"#;
+    // The guides up to 0.4.0 have another example.
+    let job =
+        match fs::read_to_string(manual_root().join("examples/circuits/audio.yaml")).unwrap().contains("input_flags") {
+            true => r#"{"job_id":"7","audio":"heard","input_simulated":true,"input_flags":[]}"#,
+            false => r#"{"job_id":"7","features":[0.25,0.5]}"#,
+        };
     let printed = [r#"{"id":7,"gross":144}"#, job, "input.audio/0/0"];
     Reader::new().follow("docs/guides/circuits.md", &printed);
 }

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -44,6 +45,18 @@ def test_a_handler_without_a_schema_gets_the_remaining_jobs(bus: BusClient, jobs
     bus.subscribe(jobs, answer("new"), schema=V2)
     bus.start()
     assert answers(bus, jobs, [V1, V2, ""]) == ["any", "new", "any"]
+
+
+def test_an_unnamed_job_goes_to_the_handler_of_the_topics_first_schema(
+    bus: BusClient, jobs: str, local_bus: LocalBus, tmp_path: Path
+) -> None:
+    (tmp_path / "any.json").write_text("{}")
+    local_bus.run("schema", "add", jobs, V2, str(tmp_path / "any.json"))
+    bus.register_operator("test-1")
+    bus.subscribe(jobs, answer("old"), schema=V1)
+    bus.subscribe(jobs, answer("new"), schema=V2)
+    bus.start()
+    assert answers(bus, jobs, [""]) == ["new"]
 
 
 def test_conflicting_options_are_reported(bus: BusClient, jobs: str, caplog: pytest.LogCaptureFixture) -> None:

@@ -42,6 +42,8 @@ use crate::{
 const THROTTLED_PER_ROUND_MAX: usize = 10_000;
 /// The same for the jobs that are for other workers, for each version of a canary.
 const DIVERTED_PER_ROUND_MAX: usize = 2_000;
+/// Extra urgent jobs that a round considers once some have turned out to be for another schema.
+const URGENT_LOOK_AHEAD: usize = 256;
 /// How soon to look again when the limiter can track no more keys, or jobs wait for the workers of a schema.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
@@ -332,8 +334,13 @@ impl<'a> Round<'a> {
         };
         let unblocked = view.queue.into_iter().flat_map(|queue| queue.order().free());
         let returning = input.ready.iter().copied().chain(unblocked).filter(|offset| !keys.is_throttled(*offset));
+        let is_unwanted =
+            |(schema, _): &(&Arc<str>, _)| !input.workers.iter().any(|labels| routing.allows(labels, schema));
+        let unwanted = Vec::from_iter(urgent_schemas.iter().filter(is_unwanted).map(|(_, jobs)| jobs));
+        let returning = returning.filter(|offset| !unwanted.iter().any(|jobs| jobs.contains(*offset)));
+        let count_max = input.wanted_count + if unwanted.is_empty() { 0 } else { URGENT_LOOK_AHEAD };
         let returning = returning.filter_map(|offset| view.candidate(offset, input.ready));
-        let mut urgent: Vec<_> = returning.filter_map(|job| wanted(job, None)).take(input.wanted_count).collect();
+        let mut urgent: Vec<_> = returning.filter_map(|job| wanted(job, None)).take(count_max).collect();
         let mut ended = Vec::new();
         for (key, offsets) in keys.throttled() {
             let allowance = keys.allowance(limit, *key, self.now).min(input.wanted_count);

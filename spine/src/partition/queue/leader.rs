@@ -6,7 +6,7 @@ use super::{
     explain::{self, GroupFacts, WaitingJob},
     known_workers::KnownWorkers,
     reports::Reports,
-    schema_routing::SchemaRouting,
+    schema_routing::{SchemaRouting, default_schema},
 };
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -651,7 +651,10 @@ impl QueueLeader<'_> {
                 self.spans.on_granted(&group, &waiting.owner, &mut granted);
                 let (queue_id, ranges) = (granted.queue_id, without(&granted.ranges, &lost));
                 let receipt = self.undelivered.receipt(GrantedLeases { group, queue_id, ranges });
-                let leased = leased(self.replica, granted.leases, queue_id);
+                let mut leased = leased(self.replica, granted.leases, queue_id);
+                if granted.replay.is_none() {
+                    leased.default_schema = default_schema(self.replica, &waiting.labels).unwrap_or_default();
+                }
                 let leased = wire::Leased { replay: granted.replay, other_groups: waiting.other_groups, ..leased };
                 self.replica.metrics.work_latency.record(waiting.since.elapsed());
                 // If the worker is gone, dropping the receipt requeues the jobs.

@@ -50,3 +50,9 @@ impl<'a> SchemaRouting<'a> {
         declared_schemas(&labels.offered).next().is_none() || self.allows(labels, self.resolve(batch.schema(offset)))
     }
 }
+
+/// The schema of the jobs that name none, for a worker that may choose its handler by it.
+pub(super) fn default_schema(replica: &Replica, labels: &Labels) -> Option<String> {
+    declared_schemas(&labels.offered).next()?;
+    Some(replica.services.schemas(&replica.topic)?.default_name().to_owned())
+}
