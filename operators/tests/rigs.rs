@@ -262,7 +262,9 @@ async fn an_open_pulse_holds_the_queue_and_the_stop_until_it_is_acknowledged() {
     let rig = lab.admin.acknowledge_pulses(JOBS, 0, "stale").await.unwrap();
     lab.admin.acknowledge_pulses(JOBS, rig.open[0].id, "unplugged").await.unwrap();
     assert!(lab.admin.stop_operator("rig", true, "").await.unwrap().silent);
-    assert!(lab.has_job_for("g").await);
+    assert!(!lab.has_job_for("g").await, "the stop holds the rig for every worker");
+    lab.admin.resume_operator("rig").await.unwrap();
+    until("the queue continues", async || lab.has_job_for("g").await).await;
 }
 
 /// Regression: the gateway took the setting from its cache, and reported silence if that was stale or empty.
