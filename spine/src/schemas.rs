@@ -1,22 +1,14 @@
 //! Checks events against the JSON Schemas of their topic (ADR 56).
 
-mod cost;
-
 use std::sync::OnceLock;
 
 use arqon_proto::{
     Batch, DecodeError, LARGE_PAYLOAD_HEADER, Outcome, TopicClass, limits, provenance::HANDOVER_SCHEMA, records, wire,
 };
-use jsonschema::{PatternOptions, Validator};
+use arqon_schemas::Validator;
 use serde_json::Value;
 use tokio::sync::Semaphore;
 
-/// Limits the memory of one compiled regular expression, in bytes.
-const PATTERN_SIZE_MAX: usize = 256 << 10;
-/// Limits the time for one event: its JSON values, times the checks that its schema may make of each.
-const CHECK_COUNT_MAX: usize = 32_000_000;
-/// Above this, the failure of an alternative is not located, because that keeps the errors of all alternatives in memory.
-const EXPLAINED_CHECK_COUNT_MAX: usize = 500_000;
 /// Batches of one topic that a node checks on threads at a time.
 const THREAD_COUNT_MAX: usize = 4;
 /// Limits the text of one reason, in characters, and of all reasons for a batch, in bytes.
@@ -28,7 +20,7 @@ const REASONS_SIZE_MAX: usize = 256 << 10;
 pub struct TopicSchemas {
     /// Never empty.
     list: Vec<wire::Schema>,
-    compiled: OnceLock<Vec<Result<Compiled, String>>>,
+    compiled: OnceLock<Vec<Result<Validator, String>>>,
     pub(crate) threads: Semaphore,
 }
 
@@ -71,7 +63,7 @@ impl TopicSchemas {
 
     /// An upper bound on the checks for `size` bytes of payloads; `None` until the schemas are compiled.
     pub(crate) fn check_count(&self, size: usize) -> Option<usize> {
-        self.compiled.get()?.iter().flatten().map(|schema| schema.cost.width * size).max()
+        self.compiled.get()?.iter().flatten().map(|schema| schema.check_count_max(size)).max()
     }
 
     /// Checks one event.
@@ -86,7 +78,8 @@ impl TopicSchemas {
         // Operators make up a name for their results unless they are given one.
         let is_made_up = event.outcome.is_some() && self.list.iter().all(|known| known.name != event.schema);
         let name = if event.schema.is_empty() || is_made_up { self.default_name() } else { event.schema };
-        let compiled = self.compiled.get_or_init(|| self.list.iter().map(|it| Compiled::new(&it.definition)).collect());
+        let compiled =
+            self.compiled.get_or_init(|| self.list.iter().map(|it| Validator::new(&it.definition)).collect());
         let checked = match self.list.iter().position(|known| known.name == name).map(|index| &compiled[index]) {
             None => {
                 let names = Vec::from_iter(self.list.iter().map(|known| &*known.name));
@@ -145,91 +138,11 @@ pub fn prepare_schema(schema: &mut wire::Schema) -> Result<(), String> {
         if definition.len() > limits::TOPIC_SCHEMAS_SIZE_MAX {
             return Err(format!("it has {} bytes, the limit is {}", definition.len(), limits::TOPIC_SCHEMAS_SIZE_MAX));
         }
-        Compiled::new(&definition).map(|_| definition)
+        Validator::new(&definition).map(|_| definition)
     };
     schema.definition =
         prepare().map_err(|problem| format!("schema {:.256}: {problem:.REASON_LENGTH_MAX$}", schema.name))?;
     Ok(())
-}
-
-#[derive(Debug)]
-struct Compiled {
-    validator: Validator,
-    cost: cost::Cost,
-}
-
-impl Compiled {
-    fn new(definition: &str) -> Result<Self, String> {
-        let schema: Value = serde_json::from_str(definition).map_err(|error| error.to_string())?;
-        let cost = cost::Cost::of(&schema)?;
-        // This engine does not backtrack.
-        let patterns = PatternOptions::regex().size_limit(PATTERN_SIZE_MAX).dfa_size_limit(PATTERN_SIZE_MAX);
-        let options = jsonschema::options().offline().with_pattern_options(patterns).should_validate_formats(false);
-        let validator = options.build(&schema).map_err(|error| {
-            let is_pattern = error.to_string().contains("regex");
-            let hint =
-                if is_pattern { "; look-around, back-references and large repetitions are not supported" } else { "" };
-            format!("invalid at #{}: {error}{hint}", error.instance_path().as_str())
-        })?;
-        Ok(Self { validator, cost })
-    }
-
-    fn check(&self, payload: &[u8]) -> Result<(), String> {
-        let value: Value =
-            serde_json::from_slice(payload).map_err(|error| format!("the payload is not JSON: {error}"))?;
-        // Parsers differ in which of the two values they keep.
-        if has_duplicate_keys(payload, &value) {
-            return Err("an object of the payload has the same key twice".to_owned());
-        }
-        let exceeds = |limit| payload.len() * self.cost.width > limit && value_count(&value) * self.cost.width > limit;
-        if exceeds(CHECK_COUNT_MAX) {
-            let limit = CHECK_COUNT_MAX / self.cost.width;
-            return Err(format!(
-                "the payload has {} values, the limit for this schema is {limit}",
-                value_count(&value)
-            ));
-        }
-        if self.validator.is_valid(&value) {
-            return Ok(());
-        }
-        if self.cost.has_alternatives && exceeds(EXPLAINED_CHECK_COUNT_MAX) {
-            return Err("the payload does not fit, and has too many values to locate the field".to_owned());
-        }
-        self.validator.validate(&value).map_err(|error| match error.instance_path().as_str() {
-            "" => error.masked_with("the payload").to_string(),
-            path => format!("{path}: {}", error.masked_with("the value")),
-        })
-    }
-}
-
-/// The parser limits the depth to 128.
-fn value_count(value: &Value) -> usize {
-    1 + match value {
-        Value::Array(items) => items.iter().map(value_count).sum(),
-        Value::Object(members) => members.values().map(value_count).sum(),
-        _ => 0,
-    }
-}
-
-fn member_count(value: &Value) -> usize {
-    match value {
-        Value::Array(items) => items.iter().map(member_count).sum(),
-        Value::Object(members) => members.len() + members.values().map(member_count).sum::<usize>(),
-        _ => 0,
-    }
-}
-
-/// Whether parsing `json` to `value` has dropped a member. Outside strings, JSON has one colon for each.
-fn has_duplicate_keys(json: &[u8], value: &Value) -> bool {
-    let mut colon_count = 0;
-    let mut is_in_string = false;
-    let mut rest = json;
-    while let Some(index) = memchr::memchr3(b':', b'"', b'\\', rest) {
-        colon_count += usize::from(rest[index] == b':' && !is_in_string);
-        is_in_string ^= rest[index] == b'"';
-        rest = rest.get(index + 1 + usize::from(rest[index] == b'\\')..).unwrap_or_default();
-    }
-    colon_count != member_count(value)
 }
 
 #[cfg(test)]

@@ -81,6 +81,8 @@ impl<'a> Walk<'a> {
                     sum += self.widths(members())?.sum::<usize>();
                 }
                 "pattern" => self.patterns.extend(value.as_str()),
+                // Only strings are always looked up. A comparison with each item decodes the value each time.
+                "enum" if listed.iter().any(|item| !item.is_null() && !item.is_string()) => sum += listed.len(),
                 "enum" | "required" => sum += listed.len() / ITEMS_PER_CHECK,
                 "$ref" => sum += self.width(self.resolve(value)?)?,
                 "unevaluatedProperties" | "unevaluatedItems" => {
