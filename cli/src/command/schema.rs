@@ -84,6 +84,9 @@ pub async fn schema(command: SchemaCommand) -> Result<(), Failure> {
             };
             let prepared = read.and_then(|mut schema| arqon_spine::prepare_schema(&mut schema).map(|()| schema));
             let schema = prepared.map_err(|problem| Failure::failed(format!("{}: {problem}", file.display())))?;
+            if schema.definition.contains(r#""format":""#) {
+                eprintln!("arqon: warning: `format` is an annotation, and is not checked; use `pattern`");
+            }
             apply(&target, wire::SchemasChange { add: vec![schema], ..Default::default() }).await
         }
         SchemaCommand::Remove(target) => {
@@ -99,7 +102,8 @@ async fn apply(args: &ChangeArgs, change: wire::SchemasChange) -> Result<(), Fai
     if args.dry_run {
         let mut after = before.schemas.clone();
         after.retain(|known| !change.remove.contains(&known.name));
-        if change.add.iter().any(|new| after.iter().any(|known| known.name == new.name && known != new)) {
+        let in_use = schemas::in_use(&mut *args.connect.control().await?).await?;
+        if change.add.iter().any(|new| in_use.iter().any(|known| known.name == new.name && known != new)) {
             let problem =
                 format!("schema {} exists with another definition; give the new version a new name", args.name);
             return Err(Failure::failed(problem));
@@ -111,6 +115,11 @@ async fn apply(args: &ChangeArgs, change: wire::SchemasChange) -> Result<(), Fai
     let response = schemas::change(&mut *args.connect.control().await?, &args.topic, change).await?;
     let after = &response.get_ref().schemas;
     let is_changed = *after != before.schemas;
+    if let (Some(old), Some(new)) = (before.schemas.first(), after.first())
+        && old != new
+    {
+        eprintln!("arqon: warning: events and waiting jobs that name no schema now count as {}", new.name);
+    }
     if args.json {
         let unconfirmed = arqon_admin::unconfirmed_nodes(&response);
         let document =

@@ -39,6 +39,16 @@ pub fn names(schemas: &[wire::Schema]) -> Vec<&str> {
     schemas.iter().map(|schema| &*schema.name).collect()
 }
 
+/// The schemas of all topics that the token may see.
+///
+/// # Errors
+/// The control plane is unreachable.
+pub async fn in_use(control: &mut Control) -> Result<Vec<wire::Schema>, Error> {
+    let request = control.request(wire::ListTopicsRequest {});
+    let topics = control.client().list_topics(request).await?.into_inner().topics;
+    Ok(topics.into_iter().flat_map(|topic| topic.schemas).collect())
+}
+
 /// Changes the schemas of a topic, and returns its description.
 ///
 /// # Errors

@@ -24,6 +24,8 @@ pub struct PartitionMetrics {
     pub batch_size: AtomicU64,
     /// Batches rejected because they contained duplicates.
     pub duplicate_count: AtomicU64,
+    /// Events that did not fit their topic's JSON Schemas.
+    pub schema_refusal_count: AtomicU64,
     /// Batches and requests rejected by backpressure.
     pub overloaded_count: AtomicU64,
     /// Jobs leased at this moment on partitions led here.

@@ -10,7 +10,11 @@ use arqon_raft::run_blocking;
 use super::Author;
 use crate::{
     error::{Error, ErrorKind, bad_batch, error},
-    partition::{Replica, error::overloaded},
+    partition::{
+        Replica,
+        error::overloaded,
+        metrics::{PartitionMetrics, add},
+    },
     schemas::TopicSchemas,
 };
 
@@ -26,6 +30,7 @@ pub(super) struct SchemaCheck {
     /// No client learns that an edge's output is refused, so it is kept.
     quarantines: bool,
     has_threads: bool,
+    metrics: Arc<PartitionMetrics>,
 }
 
 impl SchemaCheck {
@@ -37,13 +42,14 @@ impl SchemaCheck {
             class: replica.class,
             quarantines: author == Author::Edge,
             has_threads: replica.group.log().store_has_threads(),
+            metrics: replica.metrics.clone(),
         })
     }
 
     /// # Errors
     /// POLICY_BLOCKED with the events that do not fit.
     pub(super) async fn run(self, batch: Batch) -> Result<(), Error> {
-        let Self { schemas, outcomes, class, quarantines, has_threads } = self;
+        let Self { schemas, outcomes, class, quarantines, has_threads, metrics } = self;
         let check_count = schemas.check_count(batch.header.records_size_plain as usize);
         let needs_thread = has_threads && check_count.is_none_or(|count| count > INLINE_CHECK_COUNT_MAX);
         let _permit = if needs_thread { schemas.threads.acquire().await.ok() } else { None };
@@ -52,6 +58,7 @@ impl SchemaCheck {
         let checked = checked.map_err(|cause| overloaded(format_args!("cannot check the topic's schemas: {cause}")))?;
         let mut refused = checked.map_err(|cause| bad_batch(&cause))?;
         let [first, others @ ..] = &refused[..] else { return Ok(()) };
+        add(&metrics.schema_refusal_count, refused.len());
         let others = if others.is_empty() { String::new() } else { format!("; and {} more", others.len()) };
         let message = format!("event {} of the batch does not fit {}{others}", first.record, first.reasons.concat());
         refused.iter_mut().for_each(|record| record.quarantined = quarantines);

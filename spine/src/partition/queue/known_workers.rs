@@ -144,7 +144,8 @@ impl KnownWorkers {
 
     /// The workers that ask for jobs or have some, and that get live jobs or would as the canary of `promotion`.
     pub(super) fn pools(&self, replica: &Replica, waiting: &WaitingWorkers, promotion: &Promotion) -> Vec<WorkerPool> {
-        let (replays, mut pools) = (replica.replays.borrow().clone(), BTreeSet::new());
+        let replays = replica.replays.borrow().clone();
+        let mut pools = BTreeSet::new();
         let mut add = |group: &str, owner: &LeaseOwner, labels: Option<&Labels>, is_able: bool, is_live: bool| {
             let is_canary = canary::is_promoted(promotion, &owner.operator, &owner.operator_id);
             let is_stopped =

@@ -237,6 +237,7 @@ impl MetricWriter<'_> {
         self.counter("produce_records", "Records committed", &metrics.record_count)?;
         self.counter("produce_bytes", "Bytes committed", &metrics.batch_size)?;
         self.counter("produce_duplicates", "Batches rejected as duplicates", &metrics.duplicate_count)?;
+        self.counter("schema_refusals", "Events that did not fit a JSON Schema", &metrics.schema_refusal_count)?;
         self.counter("overloaded", "Batches and requests rejected by backpressure", &metrics.overloaded_count)?;
         self.counter("jobs_granted", "Jobs leased to workers", &metrics.granted_count)?;
         self.counter("jobs_redelivered", "Jobs delivered again after an earlier attempt", &metrics.redelivered_count)?;
