@@ -69,7 +69,7 @@ pub(crate) use self::{
     depths::QueueDepth,
     log::has_only_tombstones,
     metrics::{RUN_TIME_BOUNDS_MS, VersionCounters, VersionLabels},
-    queue::{Clearance, JobQuery, WorkReply, held::HeldLeases, job_of},
+    queue::{Clearance, HeldLeases, JobQuery, WorkReply, job_of},
 };
 pub use self::{
     circuits::Derived,

@@ -1,115 +1,72 @@
-//! The job queues of a partition, on the leader. Worker requests are batched into control entries, with at most one
-//! entry in flight.
+//! The job queues of a partition, on the leader. Worker requests are batched into control entries.
 //!
 //! ```text
 //!   handle.rs --requests.rs--> leader.rs --entry.rs--> Raft --commit--> responses, timers, then the next entry
 //!
-//!   Delivery                                           Leases
-//!   waiting.rs         waiting workers, by group       settle.rs     acks, nacks and renewals
-//!   grants.rs          assigns jobs to workers         timers.rs     lease expiry, retry delays, job metrics
-//!   candidates.rs      the next jobs of a group        deadlines.rs  deadline maps
-//!   job_batch.rs       batches read for grants         started.rs    started and unstarted jobs
-//!   parked.rs          skips undeliverable offsets     receipts.rs   responses that were not delivered
-//!   scheduler.rs       scheduled jobs                  resent.rs     requests resent after a lost response
-//!   polling_groups.rs  warns of additional groups      claims.rs     writes under a lease, by the broker
-//!
-//!   Routing, fairness and limits                       Composition
-//!   dispatch.rs  chooses jobs out of log order         schedules.rs  submits jobs by cron expression
-//!   limits.rs    concurrency and rate limits           joins.rs      jobs that wait for other jobs
-//!
-//!   Inspection
-//!   listing.rs   pages of jobs                         reports.rs    stores progress and logs
-//!   explain.rs   why a job waits                       job_log.rs    reads them
-//!   ends.rs      whether a job has ended               held.rs       the leases of one worker
-//!
-//!   Jobs that end without a worker's result            Replays
-//!   cancel.rs              job cancellation            replays.rs          delivery, after live jobs
-//!   notices.rs             notifies the job's worker   replay_jobs.rs      filter and sample
-//!   finalizer.rs           removes ended jobs          replay_progress.rs  reports to the cluster metadata
-//!   dead_letter_writer.rs  dead letters and results    scan_budget.rs      limits the scan per entry
-//!   expiry.rs              jobs that wait past their TTL
-//!
-//!   Exclusive queues
-//!   rig.rs  who has the hardware, and may fire         budget.rs  checks the cost of a pulse
-//!
-//!   Metrics
-//!   runs.rs  run times and outcomes, by operator version
-//!
-//!   Administration
-//!   admin.rs  pauses and deletes groups    describe.rs  job status    dead_letter_admin.rs  retries dead letters
+//!   delivery/     which worker gets which job               replays/     past jobs, after the live ones
+//!   dispatch/     routing, fairness and limits              rig/         exclusive queues
+//!   leases/       acks, renewals and expiry                 inspection/  status, listings and logs
+//!   ending/       cancellation, expiry and dead letters     admin/       pauses, deletions and retried dead letters
+//!   composition/  delays, schedules and joins               telemetry/   metrics and spans
 //! ```
 //!
-//! Only this task creates queue commands during its term; it submits them through `log/proposer.rs`. The state that it
-//! reads between two entries is therefore up to date, and no job can be granted twice.
+//! # Why a job is never granted twice
+//!
+//! A grant is chosen from the applied state, so that state must contain every earlier grant.
+//!
+//! 1. Only this task proposes grants, and Raft rejects a proposal from another term. A new leader has applied the
+//!    entries of earlier terms before it starts.
+//! 2. Up to two entries are in flight, but at most one of them has grants: the second is proposed only while the first
+//!    has nothing but acks, and no third follows until both are applied.
+//! 3. Those acks are missing from the state that the second entry is built from. That state still shows their jobs as
+//!    leased, so they are no candidates, and their keys count as busy. The same holds if the acks are never written.
+//! 4. Within an entry, a selector offers each job once, and the jobs that the entry withdraws are skipped.
+//! 5. A job may be granted before it is committed. Its grant follows it in the same log, and commits only if it does.
+//! 6. After an unknown outcome, the task discards its memory and commits a barrier before it reads the state again.
+//! 7. The state machine checks each grant again, and a worker gets only the leases that were applied.
 
 mod admin;
-mod attempt_spans;
-mod budget;
-mod cancel;
-mod candidates;
-mod claims;
-mod dead_letter_admin;
-mod dead_letter_writer;
-mod deadlines;
-mod describe;
+mod composition;
+mod delivery;
 mod dispatch;
-mod ends;
+mod ending;
 mod entry;
-mod expiry;
-mod explain;
-mod finalizer;
-mod grants;
 mod handle;
-pub(super) mod held;
-mod job_batch;
-mod job_log;
-mod joins;
-mod known_workers;
+mod inspection;
 mod leader;
-mod limits;
-mod listing;
-mod notices;
-mod parked;
-mod polling_groups;
-mod receipts;
-mod replay_jobs;
-mod replay_needs;
-pub(super) mod replay_progress;
+mod leases;
 mod replays;
-mod reports;
 mod requests;
-mod resent;
 mod rig;
-mod runs;
-mod samples;
-mod scan_budget;
-mod scheduler;
-mod schedules;
-mod schema_routing;
-mod settle;
-mod started;
-mod timers;
-mod waiting;
+mod telemetry;
 
 use std::sync::Arc;
 
 use tokio::sync::{mpsc, watch};
 
 pub(super) use self::{
-    dead_letter_admin::DeadLetterAdmin,
-    expiry::expire_jobs,
+    admin::dead_letters::DeadLetterAdmin,
+    composition::{
+        joins::{Joins, release_joins},
+        scheduler::Scheduler,
+        schedules::{ScheduleRunner, overdue_ms},
+    },
+    ending::expiry::expire_jobs,
     handle::QueueHandle,
-    joins::{Joins, release_joins},
+    replays::progress as replay_progress,
     rig::with_lost_pulse,
-    scheduler::Scheduler,
-    schedules::{ScheduleRunner, overdue_ms},
 };
-pub use self::{handle::Operator, receipts::Receipt};
+pub(crate) use self::{
+    composition::schedules::job_of,
+    inspection::{held::HeldLeases, listing::JobQuery},
+    requests::WorkReply,
+    rig::Clearance,
+};
+pub use self::{handle::Operator, leases::receipts::Receipt};
 use self::{
     leader::{Exit, QueueLeader},
     requests::Request,
 };
-pub(crate) use self::{listing::JobQuery, requests::WorkReply, rig::Clearance, schedules::job_of};
 use super::{Replica, log::WeakSubmitQueue, term::Leading};
 
 /// The queue task: runs a [`QueueLeader`] in each term in which this replica leads, and rejects requests in between.

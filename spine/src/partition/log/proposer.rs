@@ -156,7 +156,7 @@ impl Proposer {
     ) -> Result<Proposed, NotProposed> {
         let term = self.replica.require_leader().map_err(NotProposed::Failed)?;
         let edge_outputs = predecessor.zip(stamps);
-        // The scheduler rewrites a job by appending a copy of it (`queue/scheduler.rs`). The copy is exempt from the
+        // The scheduler rewrites a job by appending a copy of it (`queue/composition/scheduler.rs`). The copy is exempt from the
         // topic's size limit, because it either lets retention free space or is a job that was already accepted.
         let is_rewritten =
             stamps.is_some_and(|stamps| stamps.iter().any(|stamp| stamp.job.is_some_and(|job| job.origin.is_some())));

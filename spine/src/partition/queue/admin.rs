@@ -1,13 +1,15 @@
 //! Administrative requests that wait for the next entry: deleting, pausing and resuming groups.
 
+pub(super) mod dead_letters;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use arqon_proto::{wire, wire::queue_command::Command};
+use arqon_proto::wire::{self, queue_command::Command};
 
 use super::{
+    delivery::waiting::WaitingWorkers,
     entry::{Entry, Waiter},
     requests::{DeleteGroup, Pause},
-    waiting::WaitingWorkers,
 };
 use crate::{
     error::{Error, invalid},
@@ -15,26 +17,26 @@ use crate::{
 };
 
 /// Queued requests to delete, pause or resume groups.
-pub(super) struct AdminRequests<'a> {
+pub(crate) struct AdminRequests<'a> {
     replica: &'a Replica,
     deleting: VecDeque<DeleteGroup>,
     pausing: Vec<Pause>,
 }
 
 impl<'a> AdminRequests<'a> {
-    pub(super) fn new(replica: &'a Replica) -> Self {
+    pub(crate) fn new(replica: &'a Replica) -> Self {
         Self { replica, deleting: VecDeque::new(), pausing: Vec::new() }
     }
 
-    pub(super) fn push_delete(&mut self, delete: DeleteGroup) {
+    pub(crate) fn push_delete(&mut self, delete: DeleteGroup) {
         self.deleting.push_back(delete);
     }
 
-    pub(super) fn push_pause(&mut self, pause: Pause) {
+    pub(crate) fn push_pause(&mut self, pause: Pause) {
         self.pausing.push(pause);
     }
 
-    pub(super) fn add_pauses(&mut self, entry: &mut Entry) {
+    pub(crate) fn add_pauses(&mut self, entry: &mut Entry) {
         for pause in self.pausing.drain(..) {
             entry.jobs().pauses.push(pause.pause.clone());
             entry.pauses.push(pause);
@@ -42,7 +44,7 @@ impl<'a> AdminRequests<'a> {
     }
 
     /// Adds one delete command per deletable group. Responds to the other delete requests immediately.
-    pub(super) fn add_deletes(&mut self, entry: &mut Entry, workers: &WaitingWorkers) {
+    pub(crate) fn add_deletes(&mut self, entry: &mut Entry, workers: &WaitingWorkers) {
         let mut going = BTreeSet::new();
         for delete in std::mem::take(&mut self.deleting) {
             if going.contains(&delete.group) {
@@ -77,7 +79,7 @@ impl<'a> AdminRequests<'a> {
         }
     }
 
-    pub(super) fn fail_all(&mut self, error: &Error) {
+    pub(crate) fn fail_all(&mut self, error: &Error) {
         for delete in self.deleting.drain(..) {
             let _ = delete.reply.send(Err(error.clone()));
         }

@@ -12,6 +12,7 @@
 //! The grants say `any_order`, so skipping a job changes no replicated state. Everything here is the leader's own, and
 //! a new leader finds its place in each lane by passing over the jobs that are settled or outstanding.
 
+pub(super) mod limits;
 mod routing;
 
 use std::{
@@ -21,17 +22,19 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{limits, wire::Canary};
+use arqon_proto::{limits::OUTSTANDING_COUNT_MAX, wire::Canary};
 use roaring::RoaringTreemap;
 use tokio::time::Instant;
 
+use self::limits::{KeyLimiter, Limits};
 use super::{
-    candidates::{Admission, Candidate, Route, Selector},
-    job_batch::JobBatch,
-    limits::{KeyLimiter, Limits},
+    delivery::{
+        candidates::{Admission, Candidate, Route, Selector},
+        job_batch::JobBatch,
+        schema_routing::SchemaRouting,
+        waiting::WorkerQueue,
+    },
     requests::Labels,
-    schema_routing::SchemaRouting,
-    waiting::WorkerQueue,
 };
 use crate::{
     partition::{Replica, canary},
@@ -49,7 +52,7 @@ const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
 /// Whether a group's jobs from `floor` on must be chosen here. Plain grants would pass over jobs that are undelivered,
 /// or repeat some that were granted out of order.
-pub(super) fn is_needed(jobs: &Jobs, queue: Option<&Queue>, floor: u64, limits: &Limits) -> bool {
+pub(crate) fn is_needed(jobs: &Jobs, queue: Option<&Queue>, floor: u64, limits: &Limits) -> bool {
     *limits != Limits::default()
         || jobs.lanes().all().max().is_some_and(|last| last >= floor)
         || queue.is_some_and(|queue| queue.any_order_end() > floor)
@@ -57,7 +60,7 @@ pub(super) fn is_needed(jobs: &Jobs, queue: Option<&Queue>, floor: u64, limits: 
 
 /// Whether a plain grant of these jobs would settle an earlier one that was never delivered. A dispatcher can leave
 /// such a job behind one that it has held.
-pub(super) fn would_pass_over(replica: &Replica, group: &str, jobs: &VecDeque<Candidate>) -> bool {
+pub(crate) fn would_pass_over(replica: &Replica, group: &str, jobs: &VecDeque<Candidate>) -> bool {
     if !jobs.iter().any(|job| job.is_unblocked) {
         return false;
     }
@@ -79,7 +82,7 @@ pub(super) fn would_pass_over(replica: &Replica, group: &str, jobs: &VecDeque<Ca
 
 /// What the leader remembers about one group between entries.
 #[derive(Debug, Default)]
-pub(super) struct Dispatcher {
+pub(crate) struct Dispatcher {
     cursors: BTreeMap<Lane, Cursor>,
     canary: Option<Arc<Canary>>,
     /// Urgent jobs that are known to be for the old version, and for the canary, on their first attempt.
@@ -90,8 +93,8 @@ pub(super) struct Dispatcher {
     urgent_schemas: BTreeMap<Arc<str>, RoaringTreemap>,
     turn_count: u64,
     /// When the last lease was due under the queue's rate limit.
-    pub(super) last_due: Option<Instant>,
-    pub(super) keys: KeyLimiter,
+    pub(crate) last_due: Option<Instant>,
+    pub(crate) keys: KeyLimiter,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -112,17 +115,17 @@ struct Cursor {
 }
 
 impl Dispatcher {
-    pub(super) fn canary(&self) -> Option<&Canary> {
+    pub(crate) fn canary(&self) -> Option<&Canary> {
         self.canary.as_deref()
     }
 
     /// Whether jobs are waiting for the workers of their schemas.
-    pub(super) fn routes_schemas(&self) -> bool {
+    pub(crate) fn routes_schemas(&self) -> bool {
         !self.set_aside.is_empty() || !self.urgent_schemas.is_empty()
     }
 
     /// Marks the canary's workers. If the canary has changed, the jobs that were passed over are looked at again.
-    pub(super) fn set_canary(&mut self, canary: Option<&Arc<Canary>>, workers: &mut WorkerQueue) {
+    pub(crate) fn set_canary(&mut self, canary: Option<&Arc<Canary>>, workers: &mut WorkerQueue) {
         if self.canary.as_ref() != canary {
             (self.canary, self.assigned) = (canary.cloned(), Default::default());
             self.rewind();
@@ -135,7 +138,7 @@ impl Dispatcher {
     }
 
     /// Counts a lease against the limits.
-    pub(super) fn record_lease(&mut self, limits: &Limits, key: Option<u64>, offset: u64, now: Instant) {
+    pub(crate) fn record_lease(&mut self, limits: &Limits, key: Option<u64>, offset: u64, now: Instant) {
         self.last_due = limits.queue.next_due(self.last_due, now);
         if limits.key.is_set() {
             self.keys.record_lease(&limits.key, key, offset, now);
@@ -143,7 +146,7 @@ impl Dispatcher {
     }
 
     /// Forgets which jobs were chosen, because their entry was not committed.
-    pub(super) fn rewind(&mut self) {
+    pub(crate) fn rewind(&mut self) {
         self.cursors.clear();
         self.set_aside.clear();
         self.keys.release_all();
@@ -225,7 +228,7 @@ enum Source {
 }
 
 /// What a [`Round`] starts from.
-pub(super) struct RoundInput<'a> {
+pub(crate) struct RoundInput<'a> {
     pub limits: Limits,
     /// The offsets that may hold undelivered jobs.
     pub offsets: std::ops::Range<u64>,
@@ -239,7 +242,7 @@ pub(super) struct RoundInput<'a> {
 }
 
 /// One group's choice of jobs for one entry.
-pub(super) struct Round<'a> {
+pub(crate) struct Round<'a> {
     replica: &'a Replica,
     group: &'a str,
     dispatcher: &'a mut Dispatcher,
@@ -262,12 +265,12 @@ pub(super) struct Round<'a> {
     diverted_counts: [usize; 2],
     wake_at: Option<Instant>,
     /// The offset after the last job that was taken from a lane.
-    pub(super) position: Option<u64>,
+    pub(crate) position: Option<u64>,
 }
 
 impl<'a> Round<'a> {
     /// The dispatcher's keys must know the current leases.
-    pub(super) fn new(
+    pub(crate) fn new(
         replica: &'a Replica,
         group: &'a str,
         dispatcher: &'a mut Dispatcher,
@@ -291,7 +294,7 @@ impl<'a> Round<'a> {
             urgent: VecDeque::new(),
             lanes: BTreeMap::new(),
             allowed_count: input.limits.queue.allowance(leased_count, dispatcher.last_due, now),
-            free_count: limits::OUTSTANDING_COUNT_MAX.saturating_sub(view.queue.map_or(0, Queue::outstanding_count)),
+            free_count: OUTSTANDING_COUNT_MAX.saturating_sub(view.queue.map_or(0, Queue::outstanding_count)),
             labels: Labels::default(),
             current: None,
             current_key: None,
@@ -386,7 +389,7 @@ impl<'a> Round<'a> {
     }
 
     /// When to choose again even if nothing else changes.
-    pub(super) fn wake_at(&self) -> Option<Instant> {
+    pub(crate) fn wake_at(&self) -> Option<Instant> {
         let due = self.limits.queue.next_due(self.dispatcher.last_due, self.now).filter(|due| *due > self.now);
         // The workers that jobs wait for may go away.
         earlier(earlier(self.wake_at, due), self.dispatcher.routes_schemas().then(|| self.now + RECHECK_DELAY))
@@ -493,11 +496,11 @@ impl Selector for Round<'_> {
 }
 
 /// The leased jobs of all replays. They count against the limits of every group.
-pub(super) fn replayed_count(state: &PartitionState) -> usize {
+pub(crate) fn replayed_count(state: &PartitionState) -> usize {
     state.queues().filter(|(group, _)| group.starts_with(REPLAY_GROUP)).map(|(_, queue)| queue.leases().len()).sum()
 }
 
 /// The earlier of two times that may be unset.
-pub(super) fn earlier(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> {
+pub(crate) fn earlier(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> {
     one.into_iter().chain(other).min()
 }

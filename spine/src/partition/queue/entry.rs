@@ -2,20 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use arqon_proto::{wire, wire::queue_command::Command};
+use arqon_proto::wire::{self, queue_command::Command};
 
 use super::{
-    grants::{Granted, Skipped, expired},
-    notices::Notice,
+    delivery::grants::{Granted, Skipped, expired},
+    ending::notices::Notice,
     requests::{DeleteGroup, Pause, Settle, WorkRequest},
 };
 use crate::{error::Error, state::ranges_of};
 
 /// Maximum number of ranges per control entry. The rest goes into the next entry.
-pub(super) const ENTRY_RANGE_COUNT_MAX: usize = 20_000;
+pub(crate) const ENTRY_RANGE_COUNT_MAX: usize = 20_000;
 
 /// The request that a command in the in-flight entry belongs to.
-pub(super) enum Waiter {
+pub(crate) enum Waiter {
     Internal,
     Settle { settle: Settle, lost: Vec<wire::LeaseRef> },
     Grant(Box<Assignment>),
@@ -24,7 +24,7 @@ pub(super) enum Waiter {
 }
 
 /// The jobs that one worker is granted.
-pub(super) struct Assignment {
+pub(crate) struct Assignment {
     /// The group whose queue the jobs come from.
     pub group: String,
     /// The worker's own group. It differs from `group` for replay jobs.
@@ -34,7 +34,7 @@ pub(super) struct Assignment {
 }
 
 impl Waiter {
-    pub(super) fn reject(self, cause: Error) {
+    pub(crate) fn reject(self, cause: Error) {
         match self {
             Self::Internal | Self::Cancel(_) => {}
             Self::Settle { settle, .. } => drop(settle.reply.send(Err(cause))),
@@ -46,7 +46,7 @@ impl Waiter {
 
 /// A control entry under construction.
 #[derive(Default)]
-pub(super) struct Entry {
+pub(crate) struct Entry {
     pub record: wire::ControlRecord,
     /// One for each queue command in `record`.
     pub waiters: Vec<Waiter>,
@@ -55,28 +55,28 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.waiters.is_empty() && self.record.jobs.is_none() && self.record.rig.is_empty()
     }
 
     /// The entry's command for changes that apply to all groups.
-    pub(super) fn jobs(&mut self) -> &mut wire::JobsCommand {
+    pub(crate) fn jobs(&mut self) -> &mut wire::JobsCommand {
         self.record.jobs.get_or_insert_default()
     }
 
     /// Adds a command that no request is waiting for.
-    pub(super) fn add_internal(&mut self, group: &str, command: Command) {
+    pub(crate) fn add_internal(&mut self, group: &str, command: Command) {
         self.add(group, command, Waiter::Internal);
     }
 
-    pub(super) fn add(&mut self, group: &str, command: Command, waiter: Waiter) {
+    pub(crate) fn add(&mut self, group: &str, command: Command, waiter: Waiter) {
         self.range_count += ranges_in(&command).len();
         self.record.queue.push(wire::QueueCommand { group: group.to_owned(), command: Some(command) });
         self.waiters.push(waiter);
     }
 
     /// Records the jobs that the grants of this entry skip.
-    pub(super) fn add_skipped(&mut self, skipped: Skipped) {
+    pub(crate) fn add_skipped(&mut self, skipped: Skipped) {
         for (group, jobs) in skipped.held {
             self.add_internal(&group, Command::Hold(wire::QueueHold { jobs }));
         }
@@ -92,27 +92,27 @@ impl Entry {
     }
 
     /// Whether another command fits. The entry may exceed the limit by at most one command.
-    pub(super) fn has_capacity(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.range_count < ENTRY_RANGE_COUNT_MAX
     }
 }
 
 /// A proposed entry whose outcome is not known yet.
-pub(super) struct InFlightEntry {
-    pub(super) record: wire::ControlRecord,
-    pub(super) waiters: Vec<Waiter>,
-    pub(super) pauses: Vec<Pause>,
+pub(crate) struct InFlightEntry {
+    pub(crate) record: wire::ControlRecord,
+    pub(crate) waiters: Vec<Waiter>,
+    pub(crate) pauses: Vec<Pause>,
 }
 
 impl InFlightEntry {
-    pub(super) fn has_only_acks(&self) -> bool {
+    pub(crate) fn has_only_acks(&self) -> bool {
         let wire::ControlRecord { queue, jobs, rig, .. } = &self.record;
         jobs.is_none() && rig.is_empty() && queue.iter().all(|it| matches!(it.command, Some(Command::Ack(_))))
     }
 }
 
 /// The jobs that a command names.
-pub(super) fn ranges_in(command: &Command) -> &[wire::OffsetRange] {
+pub(crate) fn ranges_in(command: &Command) -> &[wire::OffsetRange] {
     match command {
         Command::Grant(grant) => &grant.ranges,
         Command::Ack(ack) => &ack.ranges,
@@ -126,12 +126,12 @@ pub(super) fn ranges_in(command: &Command) -> &[wire::OffsetRange] {
 }
 
 /// The offset and attempt of each lease in `ranges`.
-pub(super) fn leases_in(ranges: &[wire::OffsetRange]) -> impl Iterator<Item = (u64, u32)> + '_ {
+pub(crate) fn leases_in(ranges: &[wire::OffsetRange]) -> impl Iterator<Item = (u64, u32)> + '_ {
     ranges.iter().flat_map(|range| (0..u64::from(range.count)).map(move |at| (range.first + at, range.attempt)))
 }
 
 /// The ranges without the leases of `lost`.
-pub(super) fn without(ranges: &[wire::OffsetRange], lost: &BTreeSet<(u64, u32)>) -> Vec<wire::OffsetRange> {
+pub(crate) fn without(ranges: &[wire::OffsetRange], lost: &BTreeSet<(u64, u32)>) -> Vec<wire::OffsetRange> {
     if lost.is_empty() {
         return ranges.to_vec();
     }

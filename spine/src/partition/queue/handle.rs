@@ -1,27 +1,28 @@
 //! The entry point for queue requests: validates them and passes them to the queue task.
 
-use super::{JobQuery, ends, explain::WaitingJob, job_log, joins::Joins, requests::Labels};
-use crate::partition::log::records::read_record;
-use arqon_proto::{
-    Feature, key_hash,
-    wire::{JobWait, WaitReason},
-};
-use roaring::RoaringTreemap;
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use arqon_proto::{
-    TopicClass, WorkRequestId, check_tenant, limits,
-    wire::{self, JobDescription, JobState, WorkReplays},
+    Feature, TopicClass, WorkRequestId, check_tenant, key_hash, limits,
+    wire::{self, JobDescription, JobState, JobWait, WaitReason, WorkReplays},
 };
+use roaring::RoaringTreemap;
 use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, timeout},
 };
 
 use super::{
-    describe::{describe, unfired},
-    notices::Recipient,
-    requests::{Cancel, DeleteGroup, Pause, Request, Settle, SettleKind, WorkReply, WorkRequest},
+    JobQuery,
+    composition::joins::Joins,
+    ending::notices::Recipient,
+    inspection::{
+        describe::{describe, unfired},
+        ends,
+        explain::WaitingJob,
+        job_log,
+    },
+    requests::{Cancel, DeleteGroup, Labels, Pause, Request, Settle, SettleKind, WorkReply, WorkRequest},
     rig::{Clearance, RigRequest, await_lost_pulse},
 };
 use crate::{
@@ -30,7 +31,7 @@ use crate::{
     partition::{
         Replica,
         error::{overloaded, unknown_outcome},
-        log::records::read_job_stamp,
+        log::records::{read_job_stamp, read_record},
         metrics::add,
     },
     state::{LeaseOwner, REASON_SIZE_MAX, REPLAY_GROUP, iter_from, truncated},
@@ -438,7 +439,7 @@ impl QueueHandle {
     /// # Errors
     /// NOT_LEADER; VALIDATION_ERROR if this is not a jobs topic; OFFSET_OUT_OF_RANGE if the job was trimmed or does not
     /// exist yet; OVERLOADED; UNKNOWN_OUTCOME.
-    pub(super) async fn end_job(&self, first: u64, end: wire::JobEnd) -> Result<bool, Error> {
+    pub(crate) async fn end_job(&self, first: u64, end: wire::JobEnd) -> Result<bool, Error> {
         self.require_queue()?;
         self.replica.require_feature(Feature::QueueControl)?;
         let (reply, response) = oneshot::channel();

@@ -1,20 +1,16 @@
 //! The queue leader's event loop: takes requests, builds one control entry from all pending work, proposes it and
 //! handles its outcome. While that entry has only acks, one more with only grants may follow it (ADR 51).
 
-use super::{
-    dispatch::{Dispatcher, earlier},
-    explain::{self, GroupFacts, WaitingJob},
-    known_workers::KnownWorkers,
-    reports::Reports,
-    schema_routing::{SchemaRouting, default_schema},
-};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
-use arqon_proto::{Batch, Offset, wire, wire::queue_command::Command};
+use arqon_proto::{
+    Batch, Offset,
+    wire::{self, queue_command::Command},
+};
 use arqon_raft::{Applied, ProposeError};
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesOrdered};
 use prost::Message;
@@ -25,23 +21,31 @@ use tokio::{
 
 use super::{
     admin::AdminRequests,
-    attempt_spans::AttemptSpans,
-    cancel::Cancellations,
+    delivery::{
+        grants::{self, Grants},
+        known_workers::KnownWorkers,
+        parked::ParkedSkipper,
+        polling_groups::PollingGroups,
+        schema_routing::{SchemaRouting, default_schema},
+        waiting::WaitingWorkers,
+    },
+    dispatch::{Dispatcher, earlier},
+    ending::{cancel::Cancellations, finalizer::Finalizer, notices::Notices},
     entry::{Assignment, Entry, InFlightEntry, Waiter, leases_in, ranges_in, without},
-    finalizer::Finalizer,
-    grants::{self, Grants},
-    notices::Notices,
-    parked::ParkedSkipper,
-    polling_groups::PollingGroups,
-    receipts::{GrantedLeases, Undelivered},
+    inspection::{
+        explain::{self, GroupFacts, WaitingJob},
+        reports::Reports,
+    },
+    leases::{
+        receipts::{GrantedLeases, Undelivered},
+        resent::ResentRequests,
+        settle::Settlements,
+        timers::{GroupTimers, Timers},
+    },
     replays::ReplayDelivery,
     requests::{Request, leased},
-    resent::ResentRequests,
     rig::{RigKeeper, is_lost_pulse_due},
-    runs::RunTracker,
-    settle::Settlements,
-    timers::{GroupTimers, Timers},
-    waiting::WaitingWorkers,
+    telemetry::{attempt_spans::AttemptSpans, runs::RunTracker},
 };
 use crate::{
     error::Error,
@@ -51,8 +55,7 @@ use crate::{
         term::Leading,
     },
     quotas::QueueSlots,
-    state::QueueOutcome,
-    state::REPLAY_GROUP,
+    state::{QueueOutcome, REPLAY_GROUP},
 };
 
 /// Workers that may wait for jobs at once.
@@ -65,7 +68,7 @@ const LAST_ENTRY_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Why [`QueueLeader::run`] returned.
-pub(super) enum Exit {
+pub(crate) enum Exit {
     Closed,
     NotLeader,
     /// The outcome of the last entry is unknown.
@@ -73,7 +76,7 @@ pub(super) enum Exit {
 }
 
 /// The queue leader's state for one term.
-pub(super) struct QueueLeader<'a> {
+pub(crate) struct QueueLeader<'a> {
     replica: &'a Arc<Replica>,
     leading: Leading,
     timers: Timers<'a>,
@@ -120,7 +123,7 @@ pub(super) struct QueueLeader<'a> {
 
 // The event loop.
 impl<'a> QueueLeader<'a> {
-    pub(super) fn new(replica: &'a Arc<Replica>, leading: Leading) -> Self {
+    pub(crate) fn new(replica: &'a Arc<Replica>, leading: Leading) -> Self {
         Self {
             replica,
             leading,
@@ -156,7 +159,7 @@ impl<'a> QueueLeader<'a> {
         }
     }
 
-    pub(super) async fn run(
+    pub(crate) async fn run(
         &mut self,
         needs_barrier: bool,
         status: &mut watch::Receiver<arqon_raft::Status>,
@@ -254,7 +257,7 @@ impl<'a> QueueLeader<'a> {
         self.workers.take_all().for_each(|waiting| waiting.reject(cause.clone()));
     }
 
-    pub(super) fn accept(&mut self, request: Request) {
+    pub(crate) fn accept(&mut self, request: Request) {
         match request {
             Request::Work { waiting, .. } if self.is_draining => waiting.reject(self.replica.stopping_error()),
             Request::Work { waiting, .. } if self.workers.count() >= WAITING_COUNT_MAX => {
@@ -369,7 +372,7 @@ impl<'a> QueueLeader<'a> {
     }
 
     /// Leadership has ended: redirects all pending requests to the next leader.
-    pub(super) fn step_down(&mut self) {
+    pub(crate) fn step_down(&mut self) {
         self.set_leased_count(0);
         let error = self.replica.not_leader();
         self.outcomes = FuturesOrdered::new();

@@ -1,18 +1,26 @@
 //! Delivers replay jobs with the queue's spare capacity: after all live jobs, and only to workers that accept them.
 
+pub(super) mod needs;
+pub(crate) mod progress;
+pub(super) mod samples;
+pub(super) mod scan_budget;
+pub(super) mod selection;
+
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use arqon_proto::{Batch, Offset, wire, wire::queue_command::Command};
+use arqon_proto::{
+    Batch, Offset,
+    wire::{self, queue_command::Command},
+};
 use arqon_storage::ReadError;
 use tokio::{sync::oneshot, time::Instant};
 
+use self::selection::ReplayJobs;
 use super::{
+    delivery::{grants::Grants, waiting::WorkerQueue},
     dispatch::Dispatcher,
     entry::{Assignment, Entry},
-    grants::Grants,
-    replay_jobs::ReplayJobs,
-    timers::Timers,
-    waiting::WorkerQueue,
+    leases::timers::Timers,
 };
 use crate::{
     partition::{
@@ -38,7 +46,7 @@ const READ_SIZE: usize = 256 << 10;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The replays of this partition, in one term of its leader.
-pub(super) struct ReplayDelivery<'a> {
+pub(crate) struct ReplayDelivery<'a> {
     replica: &'a Replica,
     known: Arc<Replays>,
     running: Vec<RunningReplay>,
@@ -102,7 +110,7 @@ fn step(rate: f64) -> f64 {
 }
 
 impl<'a> ReplayDelivery<'a> {
-    pub(super) fn new(replica: &'a Replica) -> Self {
+    pub(crate) fn new(replica: &'a Replica) -> Self {
         Self {
             replica,
             known: Arc::default(),
@@ -116,7 +124,7 @@ impl<'a> ReplayDelivery<'a> {
     }
 
     /// Syncs the running replays with the metadata, and deletes the queues of those that have ended.
-    pub(super) fn sync_with_metadata(&mut self, entry: &mut Entry, now: Instant) {
+    pub(crate) fn sync_with_metadata(&mut self, entry: &mut Entry, now: Instant) {
         let known = self.replica.replays.borrow().clone();
         if Arc::ptr_eq(&known, &self.known) {
             return;
@@ -143,7 +151,7 @@ impl<'a> ReplayDelivery<'a> {
     }
 
     /// For replays cut short by retention, drops the deleted jobs that were waiting for a retry or for their key.
-    pub(super) fn drop_trimmed(&self, entry: &mut Entry) {
+    pub(crate) fn drop_trimmed(&self, entry: &mut Entry) {
         let replays = self.running.iter().map(|running| &running.replay);
         for replay in replays.filter(|replay| replay.is_cut_short) {
             let log_start = self.replica.log_start().0;
@@ -160,7 +168,7 @@ impl<'a> ReplayDelivery<'a> {
     }
 
     /// Resets replays to their committed positions after an entry was not written.
-    pub(super) fn rewind(&mut self, timers: &mut Timers<'_>) {
+    pub(crate) fn rewind(&mut self, timers: &mut Timers<'_>) {
         self.reading = None;
         // Queues that the entry was to delete may still exist.
         self.known = Arc::default();
@@ -173,7 +181,7 @@ impl<'a> ReplayDelivery<'a> {
     }
 
     /// When the next paused or rate-limited replay may continue.
-    pub(super) fn next_wake(&self, now: Instant) -> Option<Instant> {
+    pub(crate) fn next_wake(&self, now: Instant) -> Option<Instant> {
         if self.is_scanning {
             return Some(now + SCAN_PAUSE);
         }
@@ -194,7 +202,7 @@ impl<'a> ReplayDelivery<'a> {
     }
 
     /// Waits for the read in progress, or forever if there is none.
-    pub(super) async fn read(&mut self) {
+    pub(crate) async fn read(&mut self) {
         let Some((number, reading)) = &mut self.reading else { return std::future::pending().await };
         let (number, read) = (*number, reading.await);
         self.reading = None;
@@ -222,7 +230,7 @@ impl<'a> ReplayDelivery<'a> {
     }
 
     /// Grants replay jobs to waiting workers. Removes the served workers and returns each with its ticket.
-    pub(super) fn serve(
+    pub(crate) fn serve(
         &mut self,
         grants: &mut Grants<'_>,
         workers: &mut BTreeMap<String, WorkerQueue>,

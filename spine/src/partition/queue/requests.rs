@@ -1,18 +1,17 @@
 //! The requests that the queue task receives.
 
-use super::{explain::WaitingJob, reports::ReportReply};
-use arqon_proto::labels_in;
 use std::sync::Arc;
 
 use arqon_proto::{
-    Batch,
+    Batch, labels_in,
     wire::{self, WorkReplays},
 };
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
-    notices::Recipient,
-    receipts::Receipt,
+    ending::notices::Recipient,
+    inspection::{explain::WaitingJob, reports::ReportReply},
+    leases::receipts::Receipt,
     rig::{RigReply, RigRequest},
 };
 use crate::{
@@ -28,54 +27,54 @@ pub(crate) type WorkReply = Result<(wire::Leased, Vec<Batch>, Receipt), Error>;
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Labels {
     /// What it offers, sorted.
-    pub(super) offered: Arc<[String]>,
+    pub(crate) offered: Arc<[String]>,
     /// Whether it runs the version of the group's canary. Set before each round of dispatching.
-    pub(super) is_canary: bool,
+    pub(crate) is_canary: bool,
 }
 
 impl Labels {
-    pub(super) fn new(mut labels: Vec<String>) -> Self {
+    pub(crate) fn new(mut labels: Vec<String>) -> Self {
         labels.sort_unstable();
         Self { offered: labels.into(), is_canary: false }
     }
 
     /// Whether they include all of `needs`, as in a job's stamp.
-    pub(super) fn meet(&self, needs: &str) -> bool {
+    pub(crate) fn meet(&self, needs: &str) -> bool {
         labels_in(needs).all(|need| self.offered.binary_search_by(|label| label.as_str().cmp(need)).is_ok())
     }
 }
 
 /// A worker's long poll for jobs.
 pub(crate) struct WorkRequest {
-    pub(super) owner: Arc<LeaseOwner>,
-    pub(super) job_count_max: usize,
-    pub(super) since: Instant,
-    pub(super) deadline: Instant,
+    pub(crate) owner: Arc<LeaseOwner>,
+    pub(crate) job_count_max: usize,
+    pub(crate) since: Instant,
+    pub(crate) deadline: Instant,
     /// Type and version of the worker's operator.
-    pub(super) operator: Option<(String, String)>,
+    pub(crate) operator: Option<(String, String)>,
     /// Whether it may get live jobs and replays with effects.
-    pub(super) is_approved: bool,
-    pub(super) replays: WorkReplays,
+    pub(crate) is_approved: bool,
+    pub(crate) replays: WorkReplays,
     /// The queue's other groups, returned in the response if the worker's group is new.
-    pub(super) other_groups: Vec<String>,
+    pub(crate) other_groups: Vec<String>,
     /// Whether the worker runs jobs from a crashed worker one at a time.
-    pub(super) isolates: bool,
+    pub(crate) isolates: bool,
     /// Whether it reports the start of each such job.
-    pub(super) reports_isolated_starts: bool,
-    pub(super) labels: Labels,
+    pub(crate) reports_isolated_starts: bool,
+    pub(crate) labels: Labels,
     /// Why the worker asks for no jobs; usually empty.
-    pub(super) not_ready: String,
-    pub(super) reply: oneshot::Sender<WorkReply>,
+    pub(crate) not_ready: String,
+    pub(crate) reply: oneshot::Sender<WorkReply>,
 }
 
 impl WorkRequest {
     /// Whether the caller is still waiting for the response.
-    pub(super) fn is_wanted(&self) -> bool {
+    pub(crate) fn is_wanted(&self) -> bool {
         !self.reply.is_closed()
     }
 
     /// Whether it gets live jobs.
-    pub(super) fn accepts_live_jobs(&self, group: &str, replays: &Replays) -> bool {
+    pub(crate) fn accepts_live_jobs(&self, group: &str, replays: &Replays) -> bool {
         let waits = self.replays == WorkReplays::Only;
         let accepts = |(kind, version): &(String, String)| match replays.canary_of(group, &self.owner) {
             Some(canary) => canary.is_running() && !replays.stopped.contains(kind),
@@ -85,7 +84,7 @@ impl WorkRequest {
     }
 
     /// Whether it gets the jobs of a replay.
-    pub(super) fn accepts_replay_jobs(&self, spec: &wire::ReplaySpec, replays: &Replays) -> bool {
+    pub(crate) fn accepts_replay_jobs(&self, spec: &wire::ReplaySpec, replays: &Replays) -> bool {
         let is_target = |(kind, version): &(String, String)| {
             spec.is_for(kind, &self.owner.operator_id, version) && !replays.stopped.contains(kind)
         };
@@ -96,19 +95,19 @@ impl WorkRequest {
     }
 
     /// Responds with no jobs.
-    pub(super) fn respond_empty(self, replica: &Replica) {
+    pub(crate) fn respond_empty(self, replica: &Replica) {
         let leased = wire::Leased { other_groups: self.other_groups, ..leased(replica, Vec::new(), 0) };
         let _ = self.reply.send(Ok((leased, Vec::new(), Receipt::empty())));
     }
 
-    pub(super) fn reject(self, cause: Error) {
+    pub(crate) fn reject(self, cause: Error) {
         // The caller may have stopped waiting.
         let _ = self.reply.send(Err(cause));
     }
 }
 
 /// The response to a work request.
-pub(super) fn leased(replica: &Replica, leases: Vec<wire::Lease>, queue_id: u64) -> wire::Leased {
+pub(crate) fn leased(replica: &Replica, leases: Vec<wire::Lease>, queue_id: u64) -> wire::Leased {
     wire::Leased {
         leases,
         topic: replica.topic.name.clone(),
@@ -120,7 +119,7 @@ pub(super) fn leased(replica: &Replica, leases: Vec<wire::Lease>, queue_id: u64)
 
 /// What a [`Settle`] request does with its leases.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum SettleKind {
+pub(crate) enum SettleKind {
     Ack,
     Nack {
         delay_ms: u32,
@@ -166,49 +165,49 @@ pub(crate) enum Request {
 
 /// A request to pause or resume a queue.
 pub(crate) struct Pause {
-    pub(super) pause: wire::QueuePause,
-    pub(super) reply: oneshot::Sender<Result<(), Error>>,
+    pub(crate) pause: wire::QueuePause,
+    pub(crate) reply: oneshot::Sender<Result<(), Error>>,
 }
 
 /// A request to cancel a job.
 pub(crate) struct Cancel {
     /// The offset at which the job was published.
-    pub(super) first: u64,
+    pub(crate) first: u64,
     /// An expiry is refused while the job runs.
-    pub(super) end: wire::JobEnd,
+    pub(crate) end: wire::JobEnd,
     /// Whether the job ended by cancellation rather than for another reason.
-    pub(super) reply: oneshot::Sender<Result<bool, Error>>,
+    pub(crate) reply: oneshot::Sender<Result<bool, Error>>,
 }
 
 /// A request to delete a queue group.
 pub(crate) struct DeleteGroup {
-    pub(super) group: String,
-    pub(super) force: bool,
-    pub(super) only_check: bool,
+    pub(crate) group: String,
+    pub(crate) force: bool,
+    pub(crate) only_check: bool,
     /// Whether there is, or was, such a group.
-    pub(super) reply: oneshot::Sender<Result<bool, Error>>,
+    pub(crate) reply: oneshot::Sender<Result<bool, Error>>,
 }
 
 /// A request to ack, nack or renew leases.
 pub(crate) struct Settle {
-    pub(super) kind: SettleKind,
-    pub(super) group: String,
-    pub(super) leases: Vec<wire::LeaseRef>,
+    pub(crate) kind: SettleKind,
+    pub(crate) group: String,
+    pub(crate) leases: Vec<wire::LeaseRef>,
     /// The expected queue id; 0 means the group's current queue.
-    pub(super) queue_id: u64,
+    pub(crate) queue_id: u64,
     /// The connection that the request arrived on.
-    pub(super) connection: u64,
-    pub(super) reply: oneshot::Sender<Result<wire::Settled, Error>>,
+    pub(crate) connection: u64,
+    pub(crate) reply: oneshot::Sender<Result<wire::Settled, Error>>,
 }
 
 impl Settle {
     /// The expected queue, if it still exists. A re-created queue reuses the same numbers for different leases.
-    pub(super) fn queue<'a>(&self, state: &'a PartitionState) -> Option<&'a Queue> {
+    pub(crate) fn queue<'a>(&self, state: &'a PartitionState) -> Option<&'a Queue> {
         state.queue(&self.group).filter(|queue| self.queue_id == 0 || self.queue_id == queue.id())
     }
 
     /// Splits the request's leases into those still held in `queue` and those that are lost.
-    pub(super) fn split(&self, queue: Option<&Queue>) -> (Vec<wire::OffsetRange>, Vec<wire::LeaseRef>) {
+    pub(crate) fn split(&self, queue: Option<&Queue>) -> (Vec<wire::OffsetRange>, Vec<wire::LeaseRef>) {
         let Some(queue) = queue else { return (Vec::new(), self.leases.clone()) };
         let of = |leases: &[wire::LeaseRef]| ranges_of(leases.iter().map(|lease| (lease.offset, lease.attempt)));
         let all = of(&self.leases);
@@ -222,7 +221,7 @@ impl Settle {
 }
 
 impl Request {
-    pub(super) fn reject(self, cause: Error) {
+    pub(crate) fn reject(self, cause: Error) {
         match self {
             Self::Work { waiting, .. } => waiting.reject(cause),
             Self::Settle(settle) => drop(settle.reply.send(Err(cause))),

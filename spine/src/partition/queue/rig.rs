@@ -9,6 +9,7 @@
 //!
 //! A release says nothing about the hardware: a pulse that was not reported stays open (`open_pulses.rs`).
 
+pub(super) mod budget;
 mod open_pulses;
 
 use std::{
@@ -19,13 +20,10 @@ use std::{
 use arqon_proto::wire::{self, RigHolder, queue_command::Command as QueueCommand, rig_command::Command};
 use tokio::{sync::oneshot, time::Instant};
 
-pub(crate) use self::open_pulses::with_lost_pulse;
-pub(super) use self::open_pulses::{await_lost_pulse, is_lost_pulse_due};
 use super::{
-    budget,
     entry::{Assignment, Entry},
+    leases::timers::millis,
     requests::{Settle, SettleKind},
-    timers::millis,
 };
 use crate::{
     error::{Error, ErrorKind, error, invalid},
@@ -33,13 +31,16 @@ use crate::{
     state::{PartitionState, REPLAY_GROUP, ranges_of},
 };
 
+pub(crate) use self::open_pulses::with_lost_pulse;
+pub(crate) use self::open_pulses::{await_lost_pulse, is_lost_pulse_due};
+
 /// How long a group gets no jobs after a pulse exceeded the budget, unless the budget changes. Otherwise the job would
 /// be leased and returned in a tight loop.
 const BUDGET_PAUSE: Duration = Duration::from_secs(10);
 /// The same for a stopped operator. Once the stop is committed, it gets no jobs anyway.
 const STOP_PAUSE: Duration = Duration::from_secs(1);
 
-pub(super) type RigReply = oneshot::Sender<Result<wire::RigState, Error>>;
+pub(crate) type RigReply = oneshot::Sender<Result<wire::RigState, Error>>;
 
 /// A request about the rig.
 pub(crate) enum RigRequest {
@@ -61,7 +62,7 @@ pub(crate) struct Clearance {
 }
 
 /// The rig's state for one term.
-pub(super) struct RigKeeper<'a> {
+pub(crate) struct RigKeeper<'a> {
     replica: &'a Replica,
     queued: VecDeque<(RigRequest, RigReply)>,
     /// Waits for the entry in flight.
@@ -109,7 +110,7 @@ fn add(entry: &mut Entry, command: Command) {
 
 impl<'a> RigKeeper<'a> {
     /// `None` unless the queue is exclusive.
-    pub(super) fn new(replica: &'a Replica) -> Option<Self> {
+    pub(crate) fn new(replica: &'a Replica) -> Option<Self> {
         replica.topic.exclusive.then(|| Self {
             replica,
             queued: VecDeque::new(),
@@ -124,12 +125,12 @@ impl<'a> RigKeeper<'a> {
         })
     }
 
-    pub(super) fn push(&mut self, request: RigRequest, reply: RigReply) {
+    pub(crate) fn push(&mut self, request: RigRequest, reply: RigReply) {
         self.queued.push_back((request, reply));
     }
 
     /// Takes note of an ack, nack or renewal that is about to be added to an entry. Its lease may be lost.
-    pub(super) fn observe(&mut self, settle: &Settle, now: Instant) {
+    pub(crate) fn observe(&mut self, settle: &Settle, now: Instant) {
         let shared = self.replica.machine.lock();
         let Some(holder) = shared.state.rig().holder() else { return };
         if settle.leases.iter().any(|lease| is_lease(holder, &settle.group, settle.queue_id, *lease)) {
@@ -142,7 +143,7 @@ impl<'a> RigKeeper<'a> {
 
     /// Adds at most one request, since each is checked against the applied state, and releases the rig if it may.
     /// Must be called after settlements and expiries are added.
-    pub(super) fn add_to(&mut self, entry: &mut Entry, now: Instant) {
+    pub(crate) fn add_to(&mut self, entry: &mut Entry, now: Instant) {
         self.paused.retain(|_, until| *until > now);
         self.hook_expected_until.take_if(|until| *until <= now);
         let replica = self.replica;
@@ -288,7 +289,7 @@ impl<'a> RigKeeper<'a> {
     }
 
     /// Whether a job may be granted.
-    pub(super) fn is_free(&self) -> bool {
+    pub(crate) fn is_free(&self) -> bool {
         let state = &self.replica.machine.lock().state;
         // The proposed request may claim the rig, or open a pulse.
         self.proposed.is_none()
@@ -298,17 +299,17 @@ impl<'a> RigKeeper<'a> {
     }
 
     /// Why the budget refused the group's last pulse, if it did.
-    pub(super) fn refusal(&self, group: &str) -> Option<&String> {
+    pub(crate) fn refusal(&self, group: &str) -> Option<&String> {
         self.refusals.get(group)
     }
 
     /// The groups that get no jobs at the moment.
-    pub(super) fn paused_groups(&self) -> Vec<String> {
+    pub(crate) fn paused_groups(&self) -> Vec<String> {
         self.paused.keys().cloned().collect()
     }
 
     /// Gives the rig to the lease that this entry grants.
-    pub(super) fn acquire(&mut self, served: &Assignment, entry: &mut Entry, now: Instant) {
+    pub(crate) fn acquire(&mut self, served: &Assignment, entry: &mut Entry, now: Instant) {
         let [lease] = &served.granted.leases[..] else { panic!("an exclusive queue grants one job at a time") };
         let keeps_pulses = open_pulses::are_kept(&self.replica.machine.lock().state);
         let operator = served.waiting.operator.as_ref().filter(|_| keeps_pulses);
@@ -331,25 +332,25 @@ impl<'a> RigKeeper<'a> {
     }
 
     /// The grant had no effect, so no worker has the job.
-    pub(super) fn on_grant_lost(&mut self) {
+    pub(crate) fn on_grant_lost(&mut self) {
         self.is_returned = true;
     }
 
     /// The entry in flight was applied.
-    pub(super) fn on_applied(&mut self) {
+    pub(crate) fn on_applied(&mut self) {
         if let Some(reply) = self.proposed.take() {
             let _ = reply.send(Ok(self.replica.machine.lock().state.rig().status().clone()));
         }
     }
 
-    pub(super) fn fail_all(&mut self, cause: &Error) {
+    pub(crate) fn fail_all(&mut self, cause: &Error) {
         for reply in self.proposed.take().into_iter().chain(self.queued.drain(..).map(|(_, reply)| reply)) {
             let _ = reply.send(Err(cause.clone()));
         }
     }
 
     /// When the rig may be released or a group's pause ends, if that is after `now`.
-    pub(super) fn next_wake(&self, now: Instant) -> Option<Instant> {
+    pub(crate) fn next_wake(&self, now: Instant) -> Option<Instant> {
         let lapses_at = self.replica.machine.lock().state.rig().holder().map(|it| self.heard_at + millis(it.lease_ms));
         self.paused.values().copied().chain(lapses_at).chain(self.hook_expected_until).filter(|at| *at > now).min()
     }

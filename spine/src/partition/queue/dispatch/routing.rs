@@ -8,7 +8,7 @@ use super::{Cursor, Dispatcher, Lane, Round, Source, View};
 use crate::{
     partition::{
         canary,
-        queue::{candidates::Route, job_batch::JobBatch},
+        queue::delivery::{candidates::Route, job_batch::JobBatch},
     },
     state::iter_from,
 };

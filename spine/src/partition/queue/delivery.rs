@@ -1,0 +1,17 @@
+//! Decides which worker gets which job.
+//!
+//! ```text
+//!   waiting.rs         waiting workers, by group        grants.rs      assigns jobs to workers
+//!   known_workers.rs   all workers of this term         candidates.rs  the next jobs of a group
+//!   polling_groups.rs  warns of additional groups       job_batch.rs   batches read for grants
+//!   schema_routing.rs  matches schemas to workers       parked.rs      skips undeliverable offsets
+//! ```
+
+pub(super) mod candidates;
+pub(super) mod grants;
+pub(super) mod job_batch;
+pub(super) mod known_workers;
+pub(super) mod parked;
+pub(super) mod polling_groups;
+pub(super) mod schema_routing;
+pub(super) mod waiting;

@@ -1,0 +1,16 @@
+//! Answers questions about jobs.
+//!
+//! ```text
+//!   describe.rs  the status of a job        listing.rs  pages of jobs
+//!   explain.rs   why a job waits            reports.rs  stores progress and logs
+//!   ends.rs      whether a job has ended    job_log.rs  reads them
+//!   held.rs      the leases of one worker
+//! ```
+
+pub(super) mod describe;
+pub(super) mod ends;
+pub(super) mod explain;
+pub(super) mod held;
+pub(super) mod job_log;
+pub(super) mod listing;
+pub(super) mod reports;
