@@ -1,4 +1,4 @@
-//! Decides which worker gets which job.
+//! Decides which worker gets which job. `granter.rs` owns the state, and is all that the leader calls.
 //!
 //! ```text
 //!   waiting.rs         waiting workers, by group        grants.rs      assigns jobs to workers
@@ -8,6 +8,7 @@
 //! ```
 
 pub(super) mod candidates;
+pub(super) mod granter;
 pub(super) mod grants;
 pub(super) mod job_batch;
 pub(super) mod known_workers;

@@ -91,6 +91,13 @@ impl Entry {
         }
     }
 
+    /// The jobs that this entry withdraws from all groups.
+    pub(crate) fn withdrawn(&self) -> BTreeSet<u64> {
+        let Some(jobs) = &self.record.jobs else { return BTreeSet::new() };
+        let handled = leases_in(&jobs.handled).map(|(offset, _)| offset);
+        jobs.withdrawn.iter().map(|job| job.offset).chain(handled).collect()
+    }
+
     /// Whether another command fits. The entry may exceed the limit by at most one command.
     pub(crate) fn has_capacity(&self) -> bool {
         self.range_count < ENTRY_RANGE_COUNT_MAX

@@ -30,6 +30,11 @@ impl Candidate {
         Self { offset, attempt: 1, started: 1, is_unblocked, is_suspect: false }
     }
 
+    /// Whether the job was never delivered or held, so that the queue's state does not know it.
+    pub(crate) fn is_fresh(self) -> bool {
+        self.attempt == 1 && !self.is_unblocked
+    }
+
     /// The next attempt of a pending job.
     pub(crate) fn retry(queue: &Queue, offset: u64) -> Option<Self> {
         let pending = queue.pending().get(&offset)?;

@@ -1,12 +1,14 @@
 //! Grants for a group whose jobs are delivered in log order.
 
-use arqon_proto::{Feature, Offset};
+use std::collections::VecDeque;
+
+use arqon_proto::{Feature, Offset, limits};
 use tokio::time::Instant;
 
 use super::{Grants, Served};
 use crate::partition::queue::{
     delivery::{
-        candidates::{Admission, Candidate, Candidates, Route, Selector, Target},
+        candidates::{self, Admission, Candidate, Candidates, Route, Selector, Target},
         job_batch::JobBatch,
         schema_routing::SchemaRouting,
         waiting::WorkerQueue,
@@ -59,6 +61,33 @@ impl Grants<'_> {
             self.next.push((next, self.size - size_before));
         }
         Some(out)
+    }
+
+    /// The jobs before `end` that are available to the group, in log order within each priority.
+    fn candidates(
+        &self,
+        (group, target): (&str, Target),
+        group_timers: &mut GroupTimers,
+        wanted_count: usize,
+        end: u64,
+    ) -> Candidates {
+        let log_start = self.replica.queue_start().0;
+        let shared = self.replica.machine.lock();
+        let jobs = shared.state.jobs();
+        let Some(queue) = shared.state.queue(group) else {
+            let (fresh, _) = candidates::fresh(jobs, jobs.by_priority(), None, (target.floor, end), wanted_count);
+            let free_count = limits::OUTSTANDING_COUNT_MAX;
+            return Candidates { target, redeliveries: VecDeque::new(), fresh, free_count, end };
+        };
+        let next = |offset: &u64| Candidate::retry(queue, *offset);
+        let free = queue.order().free().chain(candidates::freed(queue, group, self.commands));
+        let free = free.map(|offset| Candidate::first_attempt(offset, true));
+        let redeliveries = group_timers.ready.iter().filter_map(next).chain(free).take(wanted_count).collect();
+        let from = log_start.max(group_timers.scanned);
+        let (fresh, scanned) = candidates::fresh(jobs, jobs.by_priority(), Some(queue), (from, end), wanted_count);
+        group_timers.scanned = scanned;
+        let free_count = limits::OUTSTANDING_COUNT_MAX.saturating_sub(queue.outstanding_count());
+        Candidates { target, redeliveries, fresh, free_count, end }
     }
 }
 
