@@ -36,7 +36,7 @@ export class StreamWriter {
     this.id = id;
     this.schema = schema;
     this.headers = Object.entries(headers);
-    this.queue(START, {});
+    this.queue(this.encode(START, {}));
   }
 
   /** The number of the next chunk. */
@@ -46,12 +46,14 @@ export class StreamWriter {
 
   /**
    * Copies and queues a chunk of at most 1 MiB, and resolves with its number. Waits only under backpressure. Once a
-   * chunk has failed, for example with `PRODUCER_FENCED`, all calls reject with that error.
+   * chunk has failed, for example with `PRODUCER_FENCED`, all calls reject with that error. A chunk that does not
+   * fit in the client's send buffer is the exception: it rejects with `OVERLOADED`, and readers see a gap.
    */
   async write(chunk: Payload): Promise<number> {
     const number = this.next;
-    this.queue(CHUNK, { [NUMBER_HEADER]: String(number) }, encodePayload(chunk));
+    const record = this.encode(CHUNK, { [NUMBER_HEADER]: String(number) }, encodePayload(chunk));
     this.next += 1;
+    this.queue(record);
     if (this.unwrittenSize > WRITER_BUFFER_SIZE) await this.flush();
     return number;
   }
@@ -80,16 +82,19 @@ export class StreamWriter {
   }
 
   private finish(headers: Record<string, string>): Promise<void> {
-    this.queue(END, { [NUMBER_HEADER]: String(this.next), ...headers });
+    this.queue(this.encode(END, { [NUMBER_HEADER]: String(this.next), ...headers }));
     this.hasEnded = true;
     return this.flush();
   }
 
-  private queue(type: number, reserved: Record<string, string>, payload: Uint8Array = new Uint8Array()): void {
+  private encode(type: number, reserved: Record<string, string>, payload: Uint8Array = new Uint8Array()): Uint8Array {
     if (this.failure) throw this.failure;
     if (this.hasEnded) throw new BusError("CLOSED", `the stream "${this.id}" has ended`);
     const headers = [...this.headers, ...Object.entries(reserved)];
-    const record = encodeRecord({ type, schema: this.schema, key: streamKey(this.id), headers, payload });
+    return encodeRecord({ type, schema: this.schema, key: streamKey(this.id), headers, payload });
+  }
+
+  private queue(record: Uint8Array): void {
     const outcome = this.send(record).then(
       () => (this.unwrittenSize -= record.length),
       (error: unknown) => (this.failure ??= asBusError(error)),

@@ -83,6 +83,18 @@ simulated("nothing is written after a rejected chunk", async (client, broker) =>
   assert.equal(broker.partitions[0].end, 2);
 });
 
+simulated("a chunk that does not fit in the send buffer is a gap", async (client) => {
+  const writer = await client.beginStream(topic, "m");
+  // An audio callback does not wait for its writes.
+  const writes = Array.from({ length: 32 }, () => writer.write(new Uint8Array(1 << 20)));
+  await assert.rejects(writes[31], { code: "OVERLOADED" });
+  await writer.write("a");
+  await writer.end();
+  const items = await summarize(await client.readStreams({ topic, stream: "m", from: 31 }));
+  assert.equal(items.at(-1), "end 33");
+  assert.deepEqual(items.slice(-3, -1), ["31..32", "32=a"]);
+});
+
 simulated("a plain publish to a streams topic warns once, and is read as an event", async (client, _, t) => {
   const warn = t.mock.method(console, "warn", () => undefined);
   for (const text of ["a", "b"]) await client.publish(topic, text, { key: "m" });
