@@ -8,6 +8,7 @@ import { Empty, Loaded, Notice } from "../components/states";
 import { Table } from "../components/table";
 import { Badge, Count, isQueue, topicClasses } from "../components/values";
 import { counted, duration, relative, size, sum } from "../format";
+import { parse, toLines } from "../payload/json";
 import { useGet } from "../polling";
 import { current, link } from "../router";
 import { OpenPulses } from "./open-pulses";
@@ -25,6 +26,11 @@ function lastPass({ pass_ms, end, dirty_size }: Schemas["CompactionStatus"]): st
 
 function rateLimit(rate?: Schemas["Rate"]): string | undefined {
   return rate && `${rate.count} per ${duration(rate.period_ms)}`;
+}
+
+function indented(json: string): string {
+  const value = parse(json);
+  return value === undefined ? json : toLines(value, {}).join("\n");
 }
 
 function Partitions({
@@ -90,7 +96,7 @@ function Partitions({
                 {name} {index === 0 && <span class="muted">(also for events that name none)</span>}
               </summary>
               <pre class="code" tabIndex={0}>
-                {JSON.stringify(JSON.parse(definition), undefined, 2)}
+                {indented(definition)}
               </pre>
             </details>
           ))}
