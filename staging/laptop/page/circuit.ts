@@ -1,6 +1,11 @@
 /** Follows one sound through the circuit in staging/bus/circuits/sound.yaml. Other pages may use it at the same time. */
 import type { BusEvent, Client, StreamItem, Subscription } from "arqonbus";
 
+/** The page cannot detect such a refusal: its token may not read the quarantine, which all topics share. */
+const WAITING_FOR_JOB =
+  "Waiting for the circuit. If this lasts, a policy or schema may have refused the job: " +
+  "see the topics overseer.quarantine and overseer.verdicts in the console, then reload this page.";
+
 /** See operators/bowlnet/result.schema.json. */
 export interface Features {
   simulated: boolean;
@@ -29,11 +34,12 @@ export async function play(client: Client, wav: Blob, observer: Observer): Promi
     const streams = await client.readStreams({ topic: "nvm.streams", from: "latest", signal });
     await client.publish("input.audio", { id, wav: artifact });
 
-    observer.progress("Waiting for the rig. If it is stopped or out of budget, the console says so.");
+    observer.progress(WAITING_FOR_JOB);
     const failed = eventOf(id, failures).then((event) => {
       throw new Error(`The circuit refused the sound: ${event.headers["arqonbus-failed-reason"]}`);
     });
     const nvmJob = await Promise.race([eventOf(id, nvmJobs), failed]);
+    observer.progress("Waiting for the rig. If it is stopped or out of budget, the console says so.");
     const streamed = showStream(streams, nvmJob, observer);
     const captured = client.result(nvmJob, { signal });
     await Promise.race([captured, streamed]);
@@ -43,8 +49,9 @@ export async function play(client: Client, wav: Blob, observer: Observer): Promi
     if (!result.capture) throw new Error(`The rig could not store its capture: ${result.capture_error ?? ""}`);
     observer.captured(await client.getArtifact(result.capture));
 
-    observer.progress("Waiting for the bowls…");
+    observer.progress(WAITING_FOR_JOB);
     const bowlnetJob = await Promise.race([eventOf(id, bowlnetJobs), failed]);
+    observer.progress("Waiting for the bowls…");
     return (await client.result(bowlnetJob)).json<Features>();
   } finally {
     over.abort();
