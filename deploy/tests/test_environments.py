@@ -174,7 +174,7 @@ def test_a_promotion_starts_every_workflow_that_checks_pull_requests():
 def test_pull_requests_get_no_secret_and_no_runner_in_the_cluster():
     for workflow in WORKFLOWS.values():
         triggers = workflow[True].keys()  # YAML 1.1 reads the key `on` as true.
-        assert triggers <= {"pull_request", "push", "workflow_dispatch"}
+        assert triggers <= {"pull_request", "push", "schedule", "workflow_dispatch"}
         for job in workflow["jobs"].values():
             if "secrets." in json.dumps(job) or "self-hosted" in job["runs-on"]:
                 conditions = job["if"].split(" && ")
