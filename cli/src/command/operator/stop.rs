@@ -108,6 +108,9 @@ async fn send_stop(client: &Client, name: &str, now: bool, reason: &str) -> Resu
             Err(Failure::from(error)
                 .followed_by("; NOTHING WAS STOPPED; name an operator type of `arqon operator list`"))
         }
+        Err(error) if error.code() == Some(wire::ErrorCode::AuthorizationDenied) => {
+            Err(Failure::from(error).followed_by("; NOTHING WAS STOPPED"))
+        }
         status => Ok(status?),
     }
 }
