@@ -11,6 +11,7 @@ use std::{
 };
 
 use arqon_proto::wire::OrderedJob;
+use roaring::RoaringTreemap;
 
 use super::ranges::Ranges;
 
@@ -22,7 +23,7 @@ pub struct Order {
     /// Jobs that were skipped and never delivered.
     held: Ranges<()>,
     /// The held jobs that are ready to run.
-    free: Ranges<()>,
+    free: RoaringTreemap,
 }
 
 /// The jobs of one key, in their order. Most keys have a single one.
@@ -61,15 +62,15 @@ impl KeyQueue {
 }
 
 /// Updates `free` when a key's ready job changes from `before` to `now`.
-fn update_free(free: &mut Ranges<()>, before: Option<u64>, now: Option<u64>) {
+fn update_free(free: &mut RoaringTreemap, before: Option<u64>, now: Option<u64>) {
     if before == now {
         return;
     }
     if let Some(offset) = before {
-        free.remove(offset, offset + 1);
+        free.remove(offset);
     }
     if let Some(offset) = now {
-        free.insert(offset, offset + 1, &());
+        free.insert(offset);
     }
 }
 
@@ -90,7 +91,7 @@ impl Order {
 
     /// Whether the job is held and ready to run.
     pub fn is_free(&self, offset: u64) -> bool {
-        self.free.get(offset).is_some()
+        self.free.contains(offset)
     }
 
     pub fn held(&self) -> &Ranges<()> {
@@ -99,7 +100,12 @@ impl Order {
 
     /// Held jobs that are ready to run.
     pub fn free(&self) -> impl Iterator<Item = u64> {
-        self.free.each().map(|(offset, ())| offset)
+        self.free.iter()
+    }
+
+    /// As [`Self::free`], without `excluded`. A set operation is much faster than a lookup for each job.
+    pub fn free_except(&self, excluded: &RoaringTreemap) -> RoaringTreemap {
+        &self.free - excluded
     }
 
     /// Held jobs that become ready once the delivered jobs in `first..end` are done.

@@ -11,12 +11,20 @@
 //!
 //! The grants say `any_order`, so skipping a job changes no replicated state. Everything here is the leader's own, and
 //! a new leader finds its place in each lane by passing over the jobs that are settled or outstanding.
+//!
+//! The order of the lanes (`dispatch/cursors.rs`) and of the throttled keys (`dispatch/throttled.rs`) is kept between
+//! rounds, so a round does not visit them all. A job that is offered but neither taken nor skipped keeps its position.
 
+mod classes;
+mod cursors;
 pub(super) mod limits;
 mod routing;
+#[cfg(test)]
+mod tests;
+mod throttled;
+mod urgent;
 
 use std::{
-    cmp::Reverse,
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
     time::Duration,
@@ -26,7 +34,13 @@ use arqon_proto::{limits::OUTSTANDING_COUNT_MAX, wire::Canary};
 use roaring::RoaringTreemap;
 use tokio::time::Instant;
 
-use self::limits::{KeyLimiter, Limits};
+use self::{
+    classes::Class,
+    cursors::{Cursors, Turn},
+    limits::{KeyLimiter, Limits},
+    throttled::Throttled,
+    urgent::Urgent,
+};
 use super::{
     delivery::{
         candidates::{Admission, Candidate, Route, Selector},
@@ -45,8 +59,6 @@ use crate::{
 const THROTTLED_PER_ROUND_MAX: usize = 10_000;
 /// The same for the jobs that are for other workers, for each version of a canary.
 const DIVERTED_PER_ROUND_MAX: usize = 2_000;
-/// Extra urgent jobs that a round considers once some have turned out to be for another schema.
-const URGENT_LOOK_AHEAD: usize = 256;
 /// How soon to look again when the limiter can track no more keys, or jobs wait for the workers of a schema.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
@@ -83,35 +95,15 @@ pub(crate) fn would_pass_over(replica: &Replica, group: &str, jobs: &VecDeque<Ca
 /// What the leader remembers about one group between entries.
 #[derive(Debug, Default)]
 pub(crate) struct Dispatcher {
-    cursors: BTreeMap<Lane, Cursor>,
+    cursors: Cursors,
     canary: Option<Arc<Canary>>,
     /// Urgent jobs that are known to be for the old version, and for the canary, on their first attempt.
     assigned: [RoaringTreemap; 2],
-    /// The jobs of the lanes that have a schema. None is empty.
-    set_aside: BTreeMap<Lane, RoaringTreemap>,
     /// Urgent jobs that were not for some worker, by schema.
     urgent_schemas: BTreeMap<Arc<str>, RoaringTreemap>,
-    turn_count: u64,
     /// When the last lease was due under the queue's rate limit.
     pub(crate) last_due: Option<Instant>,
     pub(crate) keys: KeyLimiter,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Lane {
-    key: LaneKey,
-    /// Whether this is the canary's part of the lane.
-    is_canary: bool,
-    /// For the part that is set aside: the schema of its jobs.
-    schema: Option<Arc<str>>,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-struct Cursor {
-    /// The lane's jobs before this offset are delivered, held or throttled.
-    next: u64,
-    /// The value of `turn_count` when the lane was last served, or first seen.
-    turn: u64,
 }
 
 impl Dispatcher {
@@ -121,7 +113,7 @@ impl Dispatcher {
 
     /// Whether jobs are waiting for the workers of their schemas.
     pub(crate) fn routes_schemas(&self) -> bool {
-        !self.set_aside.is_empty() || !self.urgent_schemas.is_empty()
+        !self.cursors.set_aside().is_empty() || !self.urgent_schemas.is_empty()
     }
 
     /// Marks the canary's workers. If the canary has changed, the jobs that were passed over are looked at again.
@@ -147,9 +139,8 @@ impl Dispatcher {
 
     /// Forgets which jobs were chosen, because their entry was not committed.
     pub(crate) fn rewind(&mut self) {
-        self.cursors.clear();
-        self.set_aside.clear();
-        self.keys.release_all();
+        self.cursors = Cursors::default();
+        self.keys.throttled = Throttled::default();
     }
 }
 
@@ -198,32 +189,9 @@ impl<'a> View<'a> {
     }
 }
 
-/// A job that goes before the lanes.
-struct Urgent {
-    job: Candidate,
-    needs: Arc<str>,
-    /// Empty until it has kept the job from a worker.
-    schema: Arc<str>,
-    /// Its key, if it is throttled.
-    throttled_key: Option<u64>,
-    /// Whether it is for the canary; `None` until its key has been read.
-    is_for_canary: Option<bool>,
-}
-
-impl Urgent {
-    fn is_for(&self, labels: &Labels, routing: &SchemaRouting<'_>) -> bool {
-        self.is_for_canary.is_none_or(|is_for_canary| is_for_canary == labels.is_canary)
-            && labels.meet(&self.needs)
-            && routing.allows(labels, &self.schema)
-    }
-}
-
-/// The order in which lanes are served.
-type Turn = (Reverse<i32>, u64, Lane);
-
 /// Where the current job is.
 enum Source {
-    Urgent(usize),
+    Urgent,
     Lane(Turn),
 }
 
@@ -249,10 +217,13 @@ pub(crate) struct Round<'a> {
     routing: &'a SchemaRouting<'a>,
     limits: Limits,
     now: Instant,
-    end: u64,
-    urgent: VecDeque<Urgent>,
-    /// The lanes that have a fresh job, with its offset.
-    lanes: BTreeMap<Turn, u64>,
+    ready: &'a BTreeSet<u64>,
+    workers: &'a [Labels],
+    wanted_count: usize,
+    /// By offset. The jobs of a throttled key are added when a worker reaches the first of them.
+    urgent: BTreeMap<u64, Urgent>,
+    /// No lane before this one is for a worker with the current labels.
+    first_turn: Option<Turn>,
     /// How many more leases the queue's limit allows, and how many more first deliveries its state can hold.
     allowed_count: usize,
     free_count: usize,
@@ -275,7 +246,7 @@ impl<'a> Round<'a> {
         group: &'a str,
         dispatcher: &'a mut Dispatcher,
         routing: &'a SchemaRouting<'a>,
-        input: &RoundInput<'_>,
+        input: &RoundInput<'a>,
     ) -> Self {
         let now = Instant::now();
         if dispatcher.routes_schemas() {
@@ -290,9 +261,11 @@ impl<'a> Round<'a> {
             group,
             limits: input.limits,
             now,
-            end: input.offsets.end,
-            urgent: VecDeque::new(),
-            lanes: BTreeMap::new(),
+            ready: input.ready,
+            workers: input.workers,
+            wanted_count: input.wanted_count,
+            urgent: BTreeMap::new(),
+            first_turn: None,
             allowed_count: input.limits.queue.allowance(leased_count, dispatcher.last_due, now),
             free_count: OUTSTANDING_COUNT_MAX.saturating_sub(view.queue.map_or(0, Queue::outstanding_count)),
             labels: Labels::default(),
@@ -306,86 +279,31 @@ impl<'a> Round<'a> {
             routing,
         };
         if round.allowed_count > 0 {
-            round.dispatcher.keys.sweep(&input.limits.key, now);
-            round.find_urgent(&view, input);
-            round.find_lanes(&view, input.offsets.start);
+            round.refresh(&view, input.offsets.clone());
         }
         round
     }
 
-    fn find_urgent(&mut self, view: &View<'_>, input: &RoundInput<'_>) {
-        let (Dispatcher { keys, canary, assigned, urgent_schemas, .. }, limit, group) =
-            (&mut *self.dispatcher, &self.limits.key, self.group);
-        assigned.iter_mut().for_each(|jobs| _ = jobs.remove_range(..input.offsets.start));
-        urgent_schemas.retain(|_, jobs| {
-            jobs.remove_range(..input.offsets.start);
-            !jobs.is_empty()
-        });
-        let routing = self.routing;
-        let wanted = |job: Candidate, throttled_key| {
-            let needs = view.jobs.lanes().needs_of(job.offset);
-            let known = urgent_schemas.iter().find(|(_, jobs)| jobs.contains(job.offset));
-            let schema = known.map(|(schema, _)| schema.clone()).unwrap_or_default();
-            let is_for_canary = match canary.as_deref() {
-                None => Some(false),
-                // A job that has failed gets its other attempts from the old version.
-                Some(canary) if job.started > 1 => Some(canary::gets_job(canary, group, &needs, &schema, false)),
-                Some(_) => assigned.iter().position(|jobs| jobs.contains(job.offset)).map(|side| side == 1),
-            };
-            let urgent = Urgent { job, needs, schema, throttled_key, is_for_canary };
-            input.workers.iter().any(|labels| urgent.is_for(labels, routing)).then_some(urgent)
-        };
-        let unblocked = view.queue.into_iter().flat_map(|queue| queue.order().free());
-        let returning = input.ready.iter().copied().chain(unblocked).filter(|offset| !keys.is_throttled(*offset));
-        let is_unwanted =
-            |(schema, _): &(&Arc<str>, _)| !input.workers.iter().any(|labels| routing.allows(labels, schema));
-        let unwanted = Vec::from_iter(urgent_schemas.iter().filter(is_unwanted).map(|(_, jobs)| jobs));
-        let returning = returning.filter(|offset| !unwanted.iter().any(|jobs| jobs.contains(*offset)));
-        let count_max = input.wanted_count + if unwanted.is_empty() { 0 } else { URGENT_LOOK_AHEAD };
-        let returning = returning.filter_map(|offset| view.candidate(offset, input.ready));
-        let mut urgent: Vec<_> = returning.filter_map(|job| wanted(job, None)).take(count_max).collect();
-        let mut ended = Vec::new();
-        for (key, offsets) in keys.throttled() {
-            let allowance = keys.allowance(limit, *key, self.now).min(input.wanted_count);
-            let due = keys.next_due(limit, *key, self.now).filter(|due| *due > self.now);
-            self.wake_at = earlier(self.wake_at, due);
-            let jobs = offsets.iter().filter_map(|offset| {
-                let job = view.candidate(*offset, input.ready);
-                ended.extend(job.is_none().then_some((*key, *offset)));
-                wanted(job?, Some(*key))
-            });
-            urgent.extend(jobs.take(allowance));
+    /// Catches up with the changes since the last round.
+    fn refresh(&mut self, view: &View<'_>, offsets: std::ops::Range<u64>) {
+        let floor = offsets.start;
+        if self.dispatcher.cursors.is_outdated(view, floor) {
+            self.dispatcher.rewind();
         }
-        ended.into_iter().for_each(|(key, offset)| keys.release(key, offset));
-        urgent.sort_by_key(|urgent| urgent.job.offset);
-        self.urgent = urgent.into();
+        let ready = self.ready;
+        let Dispatcher { cursors, canary, keys, .. } = &mut *self.dispatcher;
+        cursors.refresh(view, offsets, canary.is_some());
+        keys.throttled.sweep(|offset| view.candidate(offset, ready).is_none());
+        keys.refresh(&self.limits.key, self.now);
+        self.wake_at = keys.throttled.first_due();
+        self.dispatcher.forget_settled(view, floor);
+        self.urgent = self.find_returning(view);
     }
 
-    fn find_lanes(&mut self, view: &View<'_>, floor: u64) {
-        let plain = |priority| LaneKey { priority, ..LaneKey::default() };
-        let is_open = |offsets: &RoaringTreemap| offsets.max().is_some_and(|last| last >= floor);
-        let priorities = view.jobs.by_priority().iter().filter(|(_, offsets)| is_open(offsets));
-        let listed = view.jobs.lanes().iter().filter(|(_, offsets)| is_open(offsets)).map(|(lane, _)| lane.clone());
-        let known = std::mem::take(&mut self.dispatcher.cursors);
-        let lanes = priorities.map(|(priority, _)| plain(*priority)).chain([plain(0)]).chain(listed);
-        let sides = if self.dispatcher.canary.is_some() { &[true, false][..] } else { &[false] };
-        let lanes = lanes
-            .flat_map(|key| sides.iter().map(move |&is_canary| Lane { key: key.clone(), is_canary, schema: None }));
-        for lane in lanes.chain(Vec::from_iter(self.dispatcher.set_aside.keys().cloned())) {
-            // A new lane queues behind those that are waiting. Otherwise a stream of new keys would starve them.
-            let cursor = known.get(&lane).copied().unwrap_or(Cursor { next: 0, turn: self.dispatcher.turn_count });
-            self.advance(view, lane, Cursor { next: cursor.next.max(floor), ..cursor });
-        }
-    }
-
-    /// Moves a lane's cursor to its next fresh job, and queues the lane if there is one.
-    fn advance(&mut self, view: &View<'_>, lane: Lane, cursor: Cursor) {
-        let head = match lane.schema {
-            None => view.head(&lane.key, cursor.next, self.end),
-            Some(_) => self.dispatcher.first_set_aside(view, &lane, cursor.next),
-        };
-        self.lanes.extend(head.map(|head| ((Reverse(lane.key.priority), cursor.turn, lane.clone()), head)));
-        self.dispatcher.cursors.insert(lane, Cursor { next: head.unwrap_or(self.end.max(cursor.next)), ..cursor });
+    /// Calls `with` under the lock of the partition's state.
+    fn with_cursors<T>(&mut self, with: impl FnOnce(&mut Cursors, &View<'_>) -> T) -> T {
+        let shared = self.replica.machine.lock();
+        with(&mut self.dispatcher.cursors, &View::new(&shared.state, self.group))
     }
 
     /// When to choose again even if nothing else changes.
@@ -395,37 +313,34 @@ impl<'a> Round<'a> {
         earlier(earlier(self.wake_at, due), self.dispatcher.routes_schemas().then(|| self.now + RECHECK_DELAY))
     }
 
-    fn choose(&self) -> Option<(Candidate, Source)> {
-        let has_room = |job: &Candidate| self.free_count > 0 || job.attempt > 1;
-        let urgent =
-            self.urgent.iter().position(|urgent| has_room(&urgent.job) && urgent.is_for(&self.labels, self.routing));
-        if let Some(index) = urgent {
-            return Some((self.urgent[index].job, Source::Urgent(index)));
+    fn choose(&mut self) -> Option<(Candidate, Source)> {
+        if let Some(job) = self.first_urgent() {
+            return Some((job, Source::Urgent));
         }
-        let is_for_worker = |lane: &Lane| {
-            lane.is_canary == self.labels.is_canary
-                && self.labels.meet(&lane.key.needs)
-                && lane.schema.as_ref().is_none_or(|schema| self.routing.allows(&self.labels, schema))
-        };
-        let (turn, head) = self.lanes.iter().find(|((.., lane), _)| is_for_worker(lane))?;
-        Some((Candidate::first_attempt(*head, false), Source::Lane(turn.clone()))).filter(|(job, _)| has_room(job))
+        if self.free_count == 0 {
+            return None;
+        }
+        loop {
+            let is_for_worker = |class: &Class| class.is_for(&self.labels, self.routing);
+            let turn = self.dispatcher.cursors.first(self.first_turn.as_ref(), is_for_worker)?;
+            self.first_turn = Some(turn.clone());
+            if let Some(head) = self.with_cursors(|cursors, view| cursors.head(view, &turn.2)) {
+                return Some((Candidate::first_attempt(head, false), Source::Lane(turn)));
+            }
+        }
     }
 
     /// Removes the current job from this round, and from the throttled jobs. Returns it.
     fn pop(&mut self) -> Option<Candidate> {
         let (job, source) = self.current.take()?;
         match source {
-            Source::Urgent(index) => {
-                let key = self.urgent.remove(index).and_then(|urgent| urgent.throttled_key);
-                key.into_iter().for_each(|key| self.dispatcher.keys.release(key, job.offset));
+            Source::Urgent => {
+                let key = self.urgent.remove(&job.offset).and_then(|urgent| urgent.throttled_key);
+                key.into_iter().for_each(|key| self.dispatcher.keys.throttled.remove(key, job.offset));
             }
-            Source::Lane(turn) => {
-                self.lanes.remove(&turn);
-                self.dispatcher.turn_count += 1;
+            Source::Lane((.., lane)) => {
                 self.position = Some(job.offset + 1);
-                let cursor = Cursor { next: job.offset + 1, turn: self.dispatcher.turn_count };
-                let replica = self.replica;
-                self.advance(&View::new(&replica.machine.lock().state, self.group), turn.2, cursor);
+                self.with_cursors(|cursors, view| cursors.end_turn(view, &lane));
             }
         }
         Some(job)
@@ -436,6 +351,9 @@ impl Selector for Round<'_> {
     const ANY_ORDER: bool = true;
 
     fn set_worker(&mut self, labels: &Labels) {
+        if self.labels != *labels {
+            self.first_turn = None;
+        }
         (self.labels, self.current) = (labels.clone(), None);
     }
 
@@ -462,21 +380,31 @@ impl Selector for Round<'_> {
     }
 
     fn admit_first(&mut self, key: impl FnOnce() -> Option<u64>) -> Admission {
-        let Some((job, _)) = self.current.as_ref().filter(|_| self.limits.key.is_set()) else { return Admission::Now };
+        let Some((job, source)) = self.current.as_ref().filter(|_| self.limits.key.is_set()) else {
+            return Admission::Now;
+        };
         self.current_key = key();
         let Some(key) = self.current_key else { return Admission::Now };
-        let (keys, offset) = (&self.dispatcher.keys, job.offset);
-        let was_throttled = keys.is_throttled(offset);
+        let offset = job.offset;
+        let class = match source {
+            Source::Urgent => self.urgent[&offset].class(self.labels.is_canary),
+            // A throttled job has a schema only if `urgent_schemas` lists it.
+            Source::Lane((.., lane)) => Class { schema: Arc::default(), ..lane.class() },
+        };
+        // The jobs that the key has throttled so far go before this one.
+        self.add_throttled(key);
+        let keys = &self.dispatcher.keys;
+        let was_throttled = keys.throttled.offsets().contains(offset);
         if !was_throttled && keys.is_full() {
             self.wake_at = earlier(self.wake_at, Some(self.now + RECHECK_DELAY));
             return Admission::Stop;
         }
-        let is_next = was_throttled || !keys.throttled().contains_key(&key);
+        let is_next = was_throttled || !keys.has_throttled_jobs(key);
         if is_next && keys.allowance(&self.limits.key, key, self.now) > 0 {
             return Admission::Now;
         }
         self.pop();
-        self.dispatcher.keys.throttle(key, offset);
+        self.dispatcher.keys.throttled.insert(key, class, offset);
         // The next round looks at the key's throttled jobs, and at those behind this one if this round ends first.
         self.wake_at = Some(self.now);
         self.throttled_count += 1;

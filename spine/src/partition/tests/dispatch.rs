@@ -6,6 +6,7 @@ use arqon_proto::{
     DELAY_HEADER, FAIRNESS_KEY_HEADER, JoinedJobs, NEEDS_HEADER, PRIORITY_HEADER, Record, limits,
     wire::{self, ErrorCode, JobState, Lease, LeaseRef, ScheduleCatchUp, ScheduleOverlap, WaitReason},
 };
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::{task::yield_now, time::timeout};
 
 use super::{
@@ -251,4 +252,41 @@ async fn new_fairness_keys_do_not_starve_an_old_one() {
         turn_count += usize::from(poll(&jobs, 1, &[]).await[0].offset < 20);
     }
     assert!(turn_count >= 4, "{turn_count}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_gets_the_oldest_jobs_whose_keys_have_a_free_slot() {
+    let cluster = Cluster::start(1).await;
+    let jobs = cluster.leader(JOBS).await;
+    let mut random = StdRng::seed_from_u64(1);
+    let keys: Vec<u32> = (0..200).map(|_| random.random_range(0..6)).collect();
+    put(&jobs, keys.iter().map(|key| job("", &key.to_string(), &[(PRIORITY_HEADER, "1")]))).await;
+    limit(&jobs, wire::QueueSettings { key_concurrency: 2, ..Default::default() });
+    let mut waiting: Vec<u64> = (0..200).collect();
+    let mut running: Vec<Lease> = Vec::new();
+    while !waiting.is_empty() {
+        let count = random.random_range(1..5u32);
+        let mut expected = offsets(&running);
+        for _ in 0..count {
+            let has_slot =
+                |job: &u64| expected.iter().filter(|other| keys[**other as usize] == keys[*job as usize]).count() < 2;
+            let next = waiting.iter().position(has_slot);
+            expected.extend(next.map(|index| waiting.remove(index)));
+        }
+        running.extend(poll(&jobs, count, &[]).await);
+        assert_eq!(offsets(&running), expected);
+        let ended: Vec<Lease> = running.extract_if(.., |_| random.random_bool(0.2)).collect();
+        if ended.is_empty() {
+            continue;
+        }
+        if random.random_bool(0.8) {
+            jobs.ack(ack(&ended)).await.unwrap();
+        } else {
+            // A job that waits for its retry holds no slot.
+            let leases = ack(&ended).leases;
+            jobs.nack(wire::Nack { group: "g".into(), leases, delay_ms: 3_600_000, ..Default::default() })
+                .await
+                .unwrap();
+        }
+    }
 }

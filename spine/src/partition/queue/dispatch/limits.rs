@@ -3,16 +3,14 @@
 //! Running jobs are counted from the replicated leases, so a slot cannot leak. Rates are measured on the leader's clock,
 //! so a new leader may grant one job early.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use arqon_proto::{limits, wire};
 use roaring::RoaringTreemap;
 use tokio::time::Instant;
 
-use crate::partition::Replica;
+use super::throttled::{Throttled, Wait};
+use crate::{partition::Replica, state::Queue};
 
 /// Leases that are up to this late are made up, so that timer granularity and commits do not lower a high rate.
 const BURST_TIME: Duration = Duration::from_millis(20);
@@ -83,15 +81,18 @@ impl Limit {
 pub(crate) struct KeyLimiter {
     /// The key of each leased job, if it has one.
     leased: BTreeMap<u64, Option<u64>>,
+    leased_offsets: RoaringTreemap,
+    /// Whether `leased` includes all leases of the group, and none of a replay.
+    pub(crate) tracks_group: bool,
     running_counts: BTreeMap<u64, usize>,
     /// When the last lease of each key was due.
     last_due: BTreeMap<u64, Instant>,
     /// Size of `last_due` at which its outdated entries are dropped.
     sweep_at: usize,
     swept_at: Option<Instant>,
-    /// The jobs that were skipped because their key was at its limit.
-    throttled: BTreeMap<u64, BTreeSet<u64>>,
-    throttled_offsets: RoaringTreemap,
+    pub(super) throttled: Throttled,
+    /// The limit by which `throttled` is indexed.
+    limit: Limit,
 }
 
 impl KeyLimiter {
@@ -100,11 +101,55 @@ impl KeyLimiter {
         let known = std::mem::take(&mut self.leased);
         let with_key = |offset: &u64| (*offset, known.get(offset).copied().unwrap_or_else(|| key_of(*offset)));
         self.leased = offsets.iter().map(with_key).collect();
-        self.running_counts.clear();
+        self.leased_offsets = self.leased.keys().copied().collect();
+        self.tracks_group = false;
+        let before = std::mem::take(&mut self.running_counts);
         // A replay and its baseline may run the same job.
         for key in offsets.iter().filter_map(|offset| self.leased[offset]) {
             *self.running_counts.entry(key).or_default() += 1;
         }
+        // A ready key is checked again when it is offered, so only the keys that had leases matter.
+        for (key, count) in before {
+            if self.running_counts.get(&key) != Some(&count) {
+                self.throttled.mark_changed(key);
+            }
+        }
+    }
+
+    /// Stops counting the jobs that the group has settled, without visiting its other leases. Returns whether exactly
+    /// the group's leases remain. If not, as after a failed attempt, [`Self::set_leases`] must follow.
+    pub(crate) fn release_settled(&mut self, queue: &Queue) -> bool {
+        if !self.tracks_group {
+            return false;
+        }
+        let mut settled = self.leased_offsets.clone() & queue.settled_above_floor();
+        settled.extend(self.leased.range(..queue.floor()).map(|(offset, _)| *offset));
+        for offset in settled {
+            self.leased_offsets.remove(offset);
+            let Some(key) = self.leased.remove(&offset).flatten() else { continue };
+            if let Some(count @ 2..) = self.running_counts.remove(&key) {
+                self.running_counts.insert(key, count - 1);
+            }
+            self.throttled.mark_changed(key);
+        }
+        self.leased.len() == queue.leases().len()
+    }
+
+    /// Starts a round: finds the throttled keys that `limit` allows a job again.
+    pub(super) fn refresh(&mut self, limit: &Limit, now: Instant) {
+        self.sweep(limit, now);
+        // Without a limit, leases are not recorded.
+        self.tracks_group &= limit.is_set();
+        let mut throttled = std::mem::take(&mut self.throttled);
+        if std::mem::replace(&mut self.limit, *limit) != *limit {
+            throttled.mark_all_changed();
+        }
+        throttled.refresh(now, |key| match self.next_due(limit, key, now) {
+            Some(due) if due > now => Wait::Rate(due),
+            _ if self.allowance(limit, key, now) == 0 => Wait::Slot,
+            _ => Wait::Worker,
+        });
+        self.throttled = throttled;
     }
 
     /// Forgets the keys whose rate allows a lease again, once there are many.
@@ -119,7 +164,7 @@ impl KeyLimiter {
 
     /// Whether nothing more can be tracked, so that jobs must wait in their lanes.
     pub(crate) fn is_full(&self) -> bool {
-        self.throttled_offsets.len() as usize >= limits::THROTTLED_COUNT_MAX
+        self.throttled.offsets().len() as usize >= limits::THROTTLED_COUNT_MAX
             || self.last_due.len() >= limits::THROTTLED_COUNT_MAX
     }
 
@@ -134,35 +179,16 @@ impl KeyLimiter {
 
     pub(crate) fn record_lease(&mut self, limit: &Limit, key: Option<u64>, offset: u64, now: Instant) {
         self.leased.insert(offset, key);
+        // A job that is counted twice would be released only once.
+        self.tracks_group &= self.leased_offsets.insert(offset);
         let Some(key) = key else { return };
+        self.throttled.mark_changed(key);
         *self.running_counts.entry(key).or_default() += 1;
         self.last_due.extend(self.next_due(limit, key, now).map(|due| (key, due)));
     }
 
-    /// The throttled jobs by key.
-    pub(crate) fn throttled(&self) -> &BTreeMap<u64, BTreeSet<u64>> {
-        &self.throttled
-    }
-
-    pub(crate) fn is_throttled(&self, offset: u64) -> bool {
-        self.throttled_offsets.contains(offset)
-    }
-
-    pub(crate) fn throttle(&mut self, key: u64, offset: u64) {
-        self.throttled.entry(key).or_default().insert(offset);
-        self.throttled_offsets.insert(offset);
-    }
-
-    pub(crate) fn release(&mut self, key: u64, offset: u64) {
-        self.throttled_offsets.remove(offset);
-        if self.throttled.get_mut(&key).is_some_and(|offsets| offsets.remove(&offset) && offsets.is_empty()) {
-            self.throttled.remove(&key);
-        }
-    }
-
-    pub(crate) fn release_all(&mut self) {
-        self.throttled.clear();
-        self.throttled_offsets.clear();
+    pub(crate) fn has_throttled_jobs(&self, key: u64) -> bool {
+        self.throttled.has_key(key)
     }
 }
 

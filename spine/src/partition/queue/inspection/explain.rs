@@ -48,7 +48,7 @@ pub(crate) fn explain(replica: &Replica, state: &PartitionState, group: &GroupFa
     let unreleased_count = group.timers.map_or(0, |timers| timers.unreleased().count());
     let leased_count = queue.map_or(0, |queue| queue.leases().len()) + unreleased_count + replayed_count(state);
     let is_key_limited = group.dispatcher.zip(job.key).is_some_and(|(dispatcher, key)| {
-        dispatcher.keys.throttled().contains_key(&key) || dispatcher.keys.allowance(&limits.key, key, now) == 0
+        dispatcher.keys.has_throttled_jobs(key) || dispatcher.keys.allowance(&limits.key, key, now) == 0
     });
     let last_due = group.dispatcher.and_then(|dispatcher| dispatcher.last_due);
     let has_match = workers.iter().any(|labels| labels.is_none_or(|labels| labels.meet(&job.needs)));
