@@ -36,6 +36,8 @@ Form = Literal["plain", "exact", "sparse"]
 
 CONTENT_HEADER = "arqonbus-content"
 """Marks a result as `text` or `bytes`."""
+JSON_TYPES = frozenset({dict, list, str, int, float, bool, type(None)})
+"""A value of exactly one of these types needs none of the slower tests for arrays, tables and records."""
 TAG = re.compile(rb'"\$(float|bytes|array|series|dataframe|arrow)"')
 
 
@@ -75,9 +77,11 @@ def dumps(value: object, *, form: Form = "plain", root: str = "payload") -> byte
     """Encodes a value. Raises `Invalid` with the path of the part that cannot be encoded."""
     encoder = ENCODERS[form]
     try:
-        # The encoder has no hook for NaN or for keys.
-        with suppress(TypeError, ValueError):
+        try:
             return encoder.encode(value).encode()
+        except (TypeError, ValueError):
+            # The encoder has no hook for NaN or for keys.
+            pass
         return encoder.encode(_plain(value, form, root, "")).encode()
     except RecursionError:
         raise Invalid(
@@ -174,7 +178,8 @@ ENCODERS = {
 
 
 def has_tags(payload: bytes) -> bool:
-    return b'"$' in payload and TAG.search(payload) is not None
+    # `in` is slower, because it first tries to read its operand as an integer.
+    return payload.find(b'"$') >= 0 and TAG.search(payload) is not None
 
 
 def loads(payload: bytes) -> Any:

@@ -18,7 +18,13 @@ def check_equal(sent: Any, received: Any, path: str) -> None:
     Plain JSON may stand for the annotated type, such as a text for a `Path` or a dict for a model. Lists, tuples and
     arrays may stand for each other.
     """
-    if arrays.is_array(sent) or arrays.is_array(received):
+    if type(sent) in values.JSON_TYPES and type(received) in values.JSON_TYPES:
+        try:
+            if sent == received:
+                return
+        except (ValueError, TypeError, RuntimeError):
+            pass
+    elif arrays.is_array(sent) or arrays.is_array(received):
         sent, received = (arrays.to_list(it) if arrays.is_array(it) else it for it in (sent, received))
     if isinstance(sent, range):
         sent = list(sent)

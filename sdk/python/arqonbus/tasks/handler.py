@@ -69,13 +69,14 @@ class Handler:
         return [ends[job] for job in jobs]
 
     def _arguments(self, bus: BusClient, job: JobMessage) -> Arguments:
-        signature, headers = self._signature, job.event.headers
+        # `event.headers` builds a dict, so it is tested last.
+        signature, event = self._signature, job.event
         first = signature.names[0] if signature.names else None
-        if first and arrays.DTYPE_HEADER in headers and "array" in job.payload:
+        if first and "array" in job.payload and arrays.DTYPE_HEADER in event.headers:
             arguments = signature.decode(None, {first: job.payload["array"]})
         else:
-            arguments = signature.decode(job.event.payload, job.payload)
-        if first and first not in arguments and "arqonbus-after" in headers:
+            arguments = signature.decode(event.payload, job.payload)
+        if first and first not in arguments and "arqonbus-after" in event.headers:
             arguments |= signature.decode(None, {first: _joined_values(bus, job, self._member_value)})
         signature.check_complete(arguments)
         return arguments
@@ -115,7 +116,7 @@ class Handler:
             # The function may have returned early, and the job must start no further step.
             return Retry(reason="the job was cancelled, timed out or lost its lease")
         try:
-            if isinstance(value, TaskHandle | TaskMap):
+            if isinstance(value, (TaskHandle, TaskMap)):
                 raise Invalid(
                     "result: to hand over, return `task.call(...)` or `task.join(...)`", "INVALID", field="result"
                 )

@@ -42,6 +42,7 @@ class Signature:
         self._variadic = next((it.name for it in every if it.kind is Parameter.VAR_POSITIONAL), None)
         self._has_positional = any(it.kind in (it.POSITIONAL_ONLY, it.VAR_POSITIONAL) for it in every)
         self.names = list(self._parameters)
+        self._known = frozenset(self.names)
         if is_batched and (self._keywords or self._variadic or not self.names):
             raise Invalid(f"{name} is batched, so it needs named parameters only", "INVALID", field="batch_size")
         self._required = [
@@ -72,6 +73,8 @@ class Signature:
 
     def bind_item(self, item: Any) -> Arguments:
         """The arguments for an item of `map`: a dict of them, a tuple of them, or the first one."""
+        if type(item) is not dict and type(item) in values.JSON_TYPES:
+            return self.bind((item,), {})
         if isinstance(item, Mapping):
             is_only = len(self.names) == 1 and not self._keywords
             if list(item) == self.names if is_only else not self.names or item.keys() & self.names:
@@ -124,8 +127,10 @@ class Signature:
         self._check_known(arguments)
         self.check_complete(arguments if joined is None else arguments | {joined: None})
         # The members of a union may differ only in their unset fields.
-        with suppress(Invalid):
+        try:
             return self._encode(arguments, "sparse")
+        except Invalid:
+            pass
         return self._encode(arguments, "exact")
 
     def _encode(self, arguments: Arguments, form: values.Form) -> bytes:
@@ -143,7 +148,8 @@ class Signature:
     def decode(self, payload: bytes | None, parsed: Mapping[str, Any]) -> Arguments:
         """Validates the arguments that a job has. `payload` is their JSON, if they came in that form."""
         arguments: Arguments = self._arguments.convert(parsed) if payload is None else self._arguments.read(payload)
-        if others := {name: value for name, value in parsed.items() if name not in self._parameters}:
+        if not self._known.issuperset(parsed):
+            others = {name: value for name, value in parsed.items() if name not in self._known}
             if self._keywords:
                 if payload is not None and values.has_tags(payload):
                     tagged = TaggedPayload(payload, self._others_kind).value
@@ -155,7 +161,8 @@ class Signature:
         return arguments
 
     def _check_known(self, arguments: Mapping[str, Any]) -> None:
-        for name in () if self._keywords else arguments.keys() - self._parameters.keys():
+        if not self._keywords and not self._known.issuperset(arguments):
+            name = next(name for name in arguments if name not in self._known)
             message = f"{name} is not a parameter of {self._name}({', '.join(self.names)})"
             raise Invalid(message, "INVALID", field=str(name))
 
@@ -194,7 +201,8 @@ class Signature:
     # Results
 
     def encode_result(self, value: Any) -> _core.NewEvent:
-        if arrays.is_array(value) and arrays.from_tensor(value).dtype.kind in "biufcV" and not hasattr(value, "mask"):
+        is_array = type(value) not in values.JSON_TYPES and arrays.is_array(value)
+        if is_array and arrays.from_tensor(value).dtype.kind in "biufcV" and not hasattr(value, "mask"):
             event = new_event(value, outcome="succeeded")
             check_equal(value, self._result.convert(arrays.from_tensor(value)), "result")
             return event
@@ -203,10 +211,13 @@ class Signature:
         return _core.NewEvent(payload, outcome="succeeded")
 
     def decode_result(self, result: _core.Event) -> Any:
-        if result.headers.keys().isdisjoint((arrays.DTYPE_HEADER, values.CONTENT_HEADER)):
-            # A worker in another language may answer with plain text.
-            with suppress(json.JSONDecodeError, UnicodeDecodeError):
+        headers = result.headers
+        if arrays.DTYPE_HEADER not in headers and values.CONTENT_HEADER not in headers:
+            try:
                 return self._result.read(result.payload)
+            except (json.JSONDecodeError, UnicodeDecodeError):
+                # A worker in another language may answer with plain text.
+                pass
         return self._result.convert(values.value_of(result))
 
 
