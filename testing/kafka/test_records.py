@@ -1,7 +1,7 @@
 """Producing and fetching."""
 
 import pytest
-from clients import refused, result, send, stored, values
+from clients import receive, refused, result, send, stored, values
 from cluster import TIMEOUT, wait_until
 from confluent_kafka import TIMESTAMP_CREATE_TIME, Producer, TopicPartition
 from confluent_kafka.admin import OffsetSpec
@@ -107,3 +107,12 @@ def test_records_are_fetched_from_the_archive(own_brokers, connect, tmp_path):
     wait_until(is_remote, "the records to leave the disks")
     kafka.write("old", b"new")
     assert values(kafka.read("old", 101)) == [*sent, b"new"]
+
+
+def test_a_fetch_below_its_minimum_size_ends_with_more_records_or_at_its_timeout(kafka, topic):
+    kafka.write(topic, b"small")
+    waiting = kafka.consumer(fetch_min_bytes=1_000, fetch_wait_max_ms=30_000)
+    waiting.assign([TopicPartition(topic, 0, 0)])
+    assert values(kafka.read(topic, 1, fetch_min_bytes=1_000)) == [b"small"]
+    kafka.write(topic, bytes(1_000))
+    assert values(receive(waiting, 2)) == [b"small", bytes(1_000)]

@@ -19,7 +19,7 @@ use crate::{
 
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
-/// How often a fetch that has less than its minimum size looks again.
+/// A fetch that has less than its minimum size reads again when there are new records, but at most this often.
 const REFILL_INTERVAL: Duration = Duration::from_millis(50);
 /// After this time, a fetch that has records does not go on to further partitions. Reads from the archive are slow.
 const READ_TIME_MAX: Duration = Duration::from_secs(1);
@@ -215,12 +215,18 @@ impl Client {
         }
         // No records are held while waiting, whether for more of them or for memory.
         let mut pass = loop {
+            // Taken before the read, so that records that arrive during it end the wait.
+            let ends: Vec<(&Source, u64)> =
+                all().filter_map(|(_, source)| source.as_ref().ok()).map(|source| (source, source.end())).collect();
             let pass = read_all(&sources, self.share.response_size_max().min(request.size_max.max(0) as usize)).await;
             if pass.is_final || pass.size as i64 >= request.size_min.into() || Instant::now() >= deadline {
                 break pass;
             }
             drop(pass);
             sleep_until(deadline.min(Instant::now() + REFILL_INTERVAL)).await;
+            let mut changes = FuturesUnordered::new();
+            changes.extend(ends.into_iter().map(|(source, end)| source.changed(end as i64)));
+            timeout_at(deadline, changes.next()).await.ok();
         };
         let (lock, size) = (self.share.lock_responses().await, pass.size);
         let mut memory = self.share.try_reserve(&lock, size);
