@@ -1,6 +1,7 @@
 //! The plain consumer: reads partitions from a position on, without a group.
 
 mod feed;
+mod fetch_size;
 pub(crate) mod group;
 mod member;
 pub(crate) mod offsets;
@@ -21,6 +22,7 @@ use wire::ErrorCode;
 
 use self::{
     feed::Feed,
+    fetch_size::FetchSize,
     offsets::{ExpectedTopic, From, list_offsets},
     order::ReadOrder,
     payloads::{HeldEvent, PayloadLoader},
@@ -45,7 +47,8 @@ pub struct ConsumerOptions {
     /// Stop at the end offset that each partition had when the consumer started. If compaction passes that offset
     /// meanwhile, the consumer reads on to the end of the compacted events, so that it misses no key.
     pub stop_at_end: bool,
-    /// Fetch size in bytes. Two fetches per partition are prefetched.
+    /// Fetch size in bytes. Two fetches per partition are prefetched. With the default of 1 MiB, a consumer that is
+    /// falling behind fetches up to 4 MiB, if the topic has fewer than 16 partitions.
     pub bytes_max: u32,
     /// Long-poll timeout of a fetch at the end of a partition.
     pub wait: Duration,
@@ -59,7 +62,7 @@ impl Default for ConsumerOptions {
             partitions: None,
             any_replica_of: None,
             stop_at_end: false,
-            bytes_max: 1 << 20,
+            bytes_max: fetch_size::SIZE_DEFAULT,
             wait: Duration::from_secs(5),
         }
     }
@@ -202,7 +205,7 @@ impl Consumer {
             tenant: router.tenant(),
             topic_id: position.topic_id().clone(),
             node,
-            bytes_max: options.bytes_max,
+            first_fetch_size: FetchSize::new(options.bytes_max, description.partitions.len()),
             wait_ms: options.wait.as_millis().min(u128::from(POLL_WAIT_MS_MAX)) as u32,
             order: watch::Sender::new(ReadOrder::new(grows, description.first_partition_count)),
             messages: sender,

@@ -42,7 +42,7 @@ pub struct GroupOptions {
     /// Auto-commit interval. An event counts as processed once [`GroupConsumer::next`] is called again. `None` disables
     /// auto-commit; use [`GroupConsumer::commit`].
     pub commit_interval: Option<Duration>,
-    /// Fetch size in bytes. Two fetches per partition are prefetched.
+    /// Fetch size in bytes, as in [`ConsumerOptions::bytes_max`].
     pub bytes_max: u32,
     /// This consumer's display name in the group. If empty, the client name is used.
     pub name: String,
@@ -55,7 +55,7 @@ impl Default for GroupOptions {
             from: From::Earliest,
             session: Duration::from_secs(15),
             commit_interval: Some(Duration::from_secs(5)),
-            bytes_max: 1 << 20,
+            bytes_max: super::fetch_size::SIZE_DEFAULT,
             name: String::new(),
         }
     }

@@ -10,10 +10,11 @@ use bytes::Bytes;
 use futures_util::future::{FutureExt, join};
 use tokio::{
     sync::{mpsc, watch},
-    time::sleep,
+    time::{Instant, sleep},
 };
 
 use super::{
+    fetch_size::FetchSize,
     order::{Blocker, ReadOrder},
     position::Cursor,
 };
@@ -38,7 +39,7 @@ pub(crate) struct Source {
     pub(crate) topic_id: Bytes,
     /// Read the replica on this node.
     pub(crate) node: Option<u64>,
-    pub(crate) bytes_max: u32,
+    pub(crate) first_fetch_size: FetchSize,
     pub(crate) wait_ms: u32,
     pub(crate) order: watch::Sender<ReadOrder>,
     pub(crate) messages: mpsc::Sender<Result<ReaderMessage, Error>>,
@@ -114,6 +115,7 @@ fn bad_data(origin: &Origin, source: DecodeError) -> Error {
 pub(crate) struct Reader {
     source: Arc<Source>,
     partition: u32,
+    fetch_size: FetchSize,
     recoveries: u32,
     next: u64,
     end: Option<u64>,
@@ -129,7 +131,8 @@ struct Answer {
 impl Reader {
     /// Reads from `cursor` on, up to the offset `end` if there is one.
     pub(crate) fn new(source: Arc<Source>, partition: u32, cursor: Cursor, end: Option<u64>) -> Self {
-        Self { source, partition, recoveries: cursor.recoveries, next: cursor.offset, end }
+        let fetch_size = source.first_fetch_size;
+        Self { source, partition, fetch_size, recoveries: cursor.recoveries, next: cursor.offset, end }
     }
 
     /// Runs until the end offset or a permanent error, which is first reported to the consumer.
@@ -177,6 +180,9 @@ impl Reader {
             }
             // Start the next fetch before decoding, to keep the server busy.
             let after = answer.as_ref().ok().and_then(|(_, payload)| offset_after(payload));
+            if let (Some(after), Ok((fetched, _))) = (after, &answer) {
+                self.fetch_size.record(Instant::now(), fetched.committed.saturating_sub(after));
+            }
             let mut ahead = after.and_then(|after| self.wanted(after)).map(|after| self.fetch(after, wait_ms).boxed());
             let early = ahead.as_mut().and_then(|ahead| ahead.now_or_never());
             let answer = answer.and_then(|(fetched, payload)| self.read(&fetched, payload));
@@ -202,7 +208,7 @@ impl Reader {
 
     async fn fetch(&self, offset: u64, wait_ms: u32) -> Result<(wire::Fetched, Bytes), Error> {
         let cursor = Cursor { offset, recoveries: self.recoveries };
-        self.source.fetch(self.partition, cursor, self.source.bytes_max, wait_ms).await
+        self.source.fetch(self.partition, cursor, self.fetch_size.get(), wait_ms).await
     }
 
     /// Decodes a response into its events and the offset after them.
