@@ -78,7 +78,10 @@ features! {
     18  KeptReplication    "New partitions, artifacts and replay results keep a replication factor above the node count."
     18  RigStops           "Stops that hold exclusive queues."
     18  RequireIdempotence "The queue setting `require_idempotence`."
+    18  EmbeddedGrants     "Grants and acks in the entry of a job."
     18  Schemas            "The JSON Schemas of topics."
+    18  Rosters            "One heartbeat record for all operators of a process."
+    18  QueuePlacement     "A queue's jobs, results and dead letters are placed and balanced together."
 }
 
 /// The constants that releases up to 0.4.0 exported.

@@ -13,8 +13,15 @@
 //! replicas are moving. A partition is eligible only if all its replicas are running, undamaged, caught up and on nodes
 //! that may lead. The administrator's choices (`pinned`) are left alone.
 //!
+//! A partition of a queue moves together with its results and dead letters (unit.rs). Queues are balanced among
+//! themselves, and so are the other topics: in one total, idle partitions would make up for busy queues.
+//!
 //! Rounds are stateless and each one improves the balance, so the process converges even if the metadata leader
 //! changes.
+
+#[cfg(test)]
+mod queue_tests;
+mod unit;
 
 use std::{
     cmp::Reverse,
@@ -26,6 +33,7 @@ use std::{
 use arqon_proto::{GroupId, NodeId, wire};
 use wire::metadata_command::Command;
 
+use self::unit::Unit;
 use super::Health;
 use crate::{
     metadata::MetadataState,
@@ -35,7 +43,7 @@ use crate::{
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Maximum number of concurrent preferred leader changes.
+/// Maximum number of concurrent preferred leader changes. A round exceeds it only to complete a unit.
 const CHANGE_COUNT_MAX: usize = 8;
 
 /// No replica is moved to another zone while this many partitions are moving.
@@ -59,14 +67,15 @@ impl Balancer {
     /// Changes the preferred leaders of a few partitions if the nodes are unbalanced. Runs on the metadata leader.
     pub(crate) async fn balance_leaders(&self) {
         // Skip polling the nodes if there is nothing to change anyway.
-        if plan_changes(&self.router.metadata.published().state, |_| true).is_empty() {
+        if plan_changes(&self.router.metadata.published().state, 1, |_| true).is_empty() {
             return;
         }
         let statuses = self.statuses().await;
         let published = self.router.metadata.published();
         let (settled, displaced_count) = settled(&published.state, &statuses);
-        let changes = plan_changes(&published.state, |group| settled.contains(&group));
-        for change in changes.into_iter().take(CHANGE_COUNT_MAX.saturating_sub(displaced_count)) {
+        let count_max = CHANGE_COUNT_MAX.saturating_sub(displaced_count);
+        let changes = plan_changes(&published.state, count_max, |group| settled.contains(&group));
+        for change in changes {
             let Change { group, from, to } = change;
             // The administrator may have made a change in the meantime. Admission catches a pin that is in flight.
             if !is_still_valid(&self.router.metadata.published().state, change) {
@@ -182,42 +191,51 @@ fn settled(state: &MetadataState, statuses: &BTreeMap<u64, ReplicaStatus>) -> (H
     (settled, displaced_count)
 }
 
-/// Plans a few changes, in order, that improve the balance. Considers only unpinned groups for which `may_change` is
-/// true, and plans nothing while replicas are moving.
-fn plan_changes(state: &MetadataState, may_change: impl Fn(u64) -> bool) -> Vec<Change> {
+/// Plans changes, in order, that improve the balance or bring a unit together, until there are `count_max`. Considers
+/// only units for all of whose groups `may_change` is true, and plans nothing while replicas are moving.
+fn plan_changes(state: &MetadataState, count_max: usize, may_change: impl Fn(u64) -> bool) -> Vec<Change> {
     if state.topics().flat_map(|topic| &topic.partitions).any(|at| !at.target.is_empty()) {
         return Vec::new();
     }
-    let mut preferences = Preferences::of(state, may_change);
     let mut changes = Vec::new();
-    while changes.len() < CHANGE_COUNT_MAX
-        && let Some(path) = preferences.path()
-    {
-        changes.extend(path.into_iter().map(|step| preferences.apply(step)));
+    for units in Unit::all(state) {
+        let mut preferences = Preferences::of(units, &may_change);
+        while changes.len() < count_max
+            && let Some(path) = preferences.path()
+        {
+            for step in path {
+                // The next round finds the rest of a truncated path, as a shorter path.
+                if changes.len() < count_max {
+                    changes.extend(preferences.apply(step));
+                }
+            }
+        }
+        // This comes second, so that no results follow jobs that are about to move.
+        for preference in preferences.list.iter().filter(|preference| preference.may_change) {
+            if changes.len() < count_max {
+                changes.extend(preference.unit.changes());
+            }
+        }
     }
-    // The next round finds the rest of a truncated path, as a shorter path.
-    changes.truncate(CHANGE_COUNT_MAX);
     changes
 }
 
-/// The preferred leader of one partition.
+/// The preferred leader of one unit.
 struct Preference<'a> {
-    at: &'a wire::PartitionPlacement,
-    topic: u64,
-    node: u64,
+    unit: Unit<'a>,
     may_change: bool,
 }
 
-/// The preferred leaders of all partitions.
+/// The preferred leaders of units that are balanced against each other.
 struct Preferences<'a> {
     list: Vec<Preference<'a>>,
-    /// Number of partitions that prefer each node; 0 for nodes that only hold other replicas.
+    /// Number of units that prefer each node; 0 for nodes that are only candidates.
     counts: BTreeMap<u64, usize>,
     /// The same per topic and node; a missing entry means 0.
     topic_counts: HashMap<(u64, u64), usize>,
 }
 
-/// The transfer of one partition from one node to another.
+/// The transfer of one unit from one node to another.
 #[derive(Clone, Copy)]
 struct Step {
     from: u64,
@@ -227,19 +245,16 @@ struct Step {
 }
 
 impl<'a> Preferences<'a> {
-    fn of(state: &'a MetadataState, may_change: impl Fn(u64) -> bool) -> Self {
+    fn of(units: Vec<Unit<'a>>, may_change: impl Fn(u64) -> bool) -> Self {
         let mut all = Self { list: Vec::new(), counts: BTreeMap::new(), topic_counts: HashMap::new() };
-        for topic in state.topics() {
-            for at in &topic.partitions {
-                let Some(node) = preferred(at) else { continue };
-                for replica in &at.replicas {
-                    all.counts.entry(replica.node).or_default();
-                }
-                *all.counts.entry(node).or_default() += 1;
-                *all.topic_counts.entry((topic.id, node)).or_default() += 1;
-                let may_change = !at.pinned && may_change(at.group);
-                all.list.push(Preference { at, topic: topic.id, node, may_change });
+        for unit in units {
+            for node in &unit.candidates {
+                all.counts.entry(*node).or_default();
             }
+            *all.counts.entry(unit.node).or_default() += 1;
+            *all.topic_counts.entry((unit.topic, unit.node)).or_default() += 1;
+            let may_change = unit.members.iter().all(|at| may_change(at.group));
+            all.list.push(Preference { unit, may_change });
         }
         all
     }
@@ -276,17 +291,18 @@ impl<'a> Preferences<'a> {
         })
     }
 
-    /// For each pair of nodes, the partition to transfer: one from the topic that is least balanced between them.
+    /// For each pair of nodes, the unit to transfer: one from the topic that is least balanced between them.
     fn steps(&self) -> BTreeMap<u64, BTreeMap<u64, usize>> {
         let count = |topic: u64, node: u64| self.topic_counts.get(&(topic, node)).copied().unwrap_or_default();
         let surplus = |index: usize, to: u64| {
-            let Preference { topic, node, .. } = self.list[index];
+            let Unit { topic, node, .. } = self.list[index].unit;
             count(topic, node) as i64 - count(topic, to) as i64
         };
         let mut steps = BTreeMap::<u64, BTreeMap<u64, usize>>::new();
         for (index, preference) in self.list.iter().enumerate().filter(|(_, preference)| preference.may_change) {
-            for to in preference.at.replicas.iter().map(|at| at.node).filter(|to| *to != preference.node) {
-                let best = steps.entry(preference.node).or_default().entry(to).or_insert(index);
+            let unit = &preference.unit;
+            for to in unit.candidates.iter().copied().filter(|to| *to != unit.node) {
+                let best = steps.entry(unit.node).or_default().entry(to).or_insert(index);
                 if surplus(index, to) > surplus(*best, to) {
                     *best = index;
                 }
@@ -295,17 +311,18 @@ impl<'a> Preferences<'a> {
         steps
     }
 
-    /// Applies a step. Its partition is not moved again in this round.
-    fn apply(&mut self, step: Step) -> Change {
+    /// Applies a step. Its unit is not moved again in this round.
+    fn apply(&mut self, step: Step) -> Vec<Change> {
         let Step { from, to, index } = step;
         let preference = &mut self.list[index];
-        (preference.node, preference.may_change) = (to, false);
-        let (group, topic) = (preference.at.group, preference.topic);
+        preference.unit.node = to;
+        preference.may_change = false;
+        let topic = preference.unit.topic;
         *self.counts.entry(from).or_default() -= 1;
         *self.counts.entry(to).or_default() += 1;
         *self.topic_counts.entry((topic, from)).or_default() -= 1;
         *self.topic_counts.entry((topic, to)).or_default() += 1;
-        Change { group, from, to }
+        preference.unit.changes()
     }
 }
 
@@ -367,14 +384,15 @@ mod tests {
     }
 
     fn counts(state: &MetadataState) -> Vec<usize> {
-        Preferences::of(state, |_| true).counts.into_values().collect()
+        let [_, units] = Unit::all(state);
+        Preferences::of(units, |_| true).counts.into_values().collect()
     }
 
     /// Runs rounds until the cluster is balanced, and returns the number of changes.
     fn finish(state: &mut MetadataState, may_change: impl Fn(u64) -> bool) -> usize {
         let mut change_count = 0;
         loop {
-            let changes = plan_changes(state, &may_change);
+            let changes = plan_changes(state, CHANGE_COUNT_MAX, &may_change);
             if changes.is_empty() {
                 return change_count;
             }
@@ -398,7 +416,7 @@ mod tests {
             // No other node has a replica to take over.
             placed(&[&[&[1], &[1], &[1], &[2, 3]]]),
         ] {
-            assert_eq!(plan_changes(&state, |_| true), []);
+            assert_eq!(plan_changes(&state, CHANGE_COUNT_MAX, |_| true), []);
         }
     }
 
@@ -408,7 +426,7 @@ mod tests {
         let mut state = placed(&[&all[..]]);
         assert_eq!(finish(&mut state, |_| true), 16, "the minimum number of changes");
         assert_eq!(counts(&state), [6, 6, 5, 5]);
-        assert_eq!(plan_changes(&state, |_| true), []);
+        assert_eq!(plan_changes(&state, CHANGE_COUNT_MAX, |_| true), []);
     }
 
     /// The busiest node may share no partition with the least busy one.
@@ -416,7 +434,7 @@ mod tests {
     fn leadership_is_balanced_through_an_intermediate_node() {
         let mut state = placed(&[&[&[1, 2], &[1, 2], &[1, 2], &[2, 3], &[2, 3], &[3, 2]]]);
         assert_eq!(counts(&state), [3, 2, 1]);
-        let changes = plan_changes(&state, |_| true);
+        let changes = plan_changes(&state, CHANGE_COUNT_MAX, |_| true);
         let expected = [Change { group: 4, from: 2, to: 3 }, Change { group: 1, from: 1, to: 2 }];
         assert_eq!(changes, expected);
         finish(&mut state, |_| true);
@@ -426,13 +444,13 @@ mod tests {
     #[test]
     fn the_least_balanced_topic_is_rebalanced_first() {
         let state = placed(&[&[&[1, 2], &[2, 1]], &[&[1, 2], &[1, 2]]]);
-        assert_eq!(plan_changes(&state, |_| true), [Change { group: 3, from: 1, to: 2 }]);
+        assert_eq!(plan_changes(&state, CHANGE_COUNT_MAX, |_| true), [Change { group: 3, from: 1, to: 2 }]);
     }
 
     #[test]
     fn balancing_skips_pinned_and_ineligible_partitions() {
         let mut state = placed(&[&[&[1, 2], &[1, 2], &[1, 2], &[1, 2], &[1, 2]]]);
-        assert_eq!(plan_changes(&state, |_| false), []);
+        assert_eq!(plan_changes(&state, CHANGE_COUNT_MAX, |_| false), []);
         prefer(&mut state, 1, 1, true);
         assert_eq!(finish(&mut state, |group| group <= 2), 1);
         assert_eq!(counts(&state), [4, 1]);
@@ -475,7 +493,7 @@ mod tests {
         let moving = &mut state.topics[0].partitions[2];
         moving.target = moving.replicas.clone();
         let state = MetadataState::decode(&state.encode_to_vec()).unwrap();
-        assert_eq!(plan_changes(&state, |_| true), []);
+        assert_eq!(plan_changes(&state, CHANGE_COUNT_MAX, |_| true), []);
     }
 
     #[test]

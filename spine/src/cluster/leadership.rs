@@ -1,9 +1,9 @@
 //! Returns leadership to the preferred leaders, which `balance.rs` chooses, and transfers it on request and at
-//! shutdown.
+//! shutdown. While a queue's preferred leader is unavailable, its results follow the leader of its jobs.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use arqon_proto::{GroupId, NodeId};
+use arqon_proto::{GroupId, NodeId, wire};
 use arqon_raft::Group;
 use tokio::{
     sync::watch,
@@ -26,6 +26,9 @@ const HAND_BACK_INTERVAL: Duration = Duration::from_secs(1);
 const HAND_BACK_COUNT_MAX: usize = 32;
 /// A node must have been reachable for this long before leadership returns to it.
 const REACHABLE_TIME_MIN: Duration = Duration::from_secs(5);
+/// A node must have been unable to lead for this long before its queues are brought together elsewhere, so that a
+/// restart causes no extra transfers.
+const UNAVAILABLE_TIME_MIN: Duration = Duration::from_secs(10);
 /// How long an announcement waits for the other nodes.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(250);
 /// How often a node that is shutting down repeats [`hand_over`].
@@ -39,6 +42,7 @@ pub(crate) async fn restore_preferred_leaders(
     mut stopping: watch::Receiver<bool>,
 ) {
     let mut reachable_since: HashMap<NodeId, Instant> = HashMap::new();
+    let mut unavailable_since: HashMap<NodeId, Instant> = HashMap::new();
     loop {
         tokio::select! {
             () = sleep(HAND_BACK_INTERVAL) => {}
@@ -48,7 +52,13 @@ pub(crate) async fn restore_preferred_leaders(
         for info in router.nodes().iter().filter(|info| router.host.peer_reachable(info.node.into())) {
             reachable_since.entry(info.node.into()).or_insert_with(Instant::now);
         }
-        let transfers = partitions_to_hand_back(&router, &health, &reachable_since);
+        unavailable_since = router
+            .others()
+            .into_iter()
+            .filter(|node| !reachable_since.contains_key(node) || !health.may_lead(*node))
+            .map(|node| (node, unavailable_since.get(&node).copied().unwrap_or_else(Instant::now)))
+            .collect();
+        let transfers = plan_transfers(&router, &health, &reachable_since, &unavailable_since);
         if transfers.is_empty() {
             continue;
         }
@@ -88,19 +98,30 @@ pub(crate) async fn keep_handing_over(router: Arc<Router>, health: Arc<Health>) 
     }
 }
 
-// Partitions led here whose preferred leader is another node that could take over now.
-fn partitions_to_hand_back(
+// Partitions led here that another node should lead and could take over now.
+fn plan_transfers(
     router: &Router,
     health: &Health,
     reachable_since: &HashMap<NodeId, Instant>,
+    unavailable_since: &HashMap<NodeId, Instant>,
 ) -> Vec<(Partition, NodeId)> {
     let published = router.metadata.published();
     let is_stably_reachable =
         |node: NodeId| reachable_since.get(&node).is_some_and(|since| since.elapsed() >= REACHABLE_TIME_MIN);
+    let is_out =
+        |node: &NodeId| unavailable_since.get(node).is_some_and(|since| since.elapsed() >= UNAVAILABLE_TIME_MIN);
+    let queues = if unavailable_since.keys().any(is_out) { published.state.queue_partitions() } else { Vec::new() };
+    // The jobs stay where they are, so two leaders cannot swap their partitions.
+    let following = queues.into_iter().filter_map(|queue| {
+        let node = preferred_leader(queue.jobs).filter(is_out)?;
+        let results = queue.results.filter(|results| preferred_leader(results) == Some(node))?;
+        Some((results, router.leader(queue.jobs)?))
+    });
     let placements = published.state.topics().flat_map(|topic| &topic.partitions);
     placements
-        .filter_map(|placement| {
-            let successor = NodeId(wanted_replicas(placement).first()?.node);
+        .filter_map(|placement| Some((placement, preferred_leader(placement)?)))
+        .chain(following)
+        .filter_map(|(placement, successor)| {
             if successor == router.node || !is_stably_reachable(successor) || !health.may_lead(successor) {
                 return None;
             }
@@ -113,6 +134,10 @@ fn partitions_to_hand_back(
         })
         .take(HAND_BACK_COUNT_MAX)
         .collect()
+}
+
+fn preferred_leader(placement: &wire::PartitionPlacement) -> Option<NodeId> {
+    wanted_replicas(placement).first().map(|at| NodeId(at.node))
 }
 
 /// Transfers leadership of a group led here to the node `to`, at the request of another node.

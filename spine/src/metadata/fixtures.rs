@@ -755,7 +755,8 @@ fn format_18_matches_its_fixture() {
 fn the_schemas_and_rig_stops_of_format_18_match_their_fixture() {
     let mut state = state();
     let rig = wire::TopicConfig { name: "lamp.jobs".into(), exclusive: true, retention_ms: 1, ..Default::default() };
-    for command in [Command::RaiseFormat(wire::RaiseFormatCommand { format: 18 }), topic(rig, b"")] {
+    let raise = |format| Command::RaiseFormat(wire::RaiseFormatCommand { format });
+    for command in [raise(17), topic(rig, b""), raise(18)] {
         state.apply(wire::MetadataCommand { command: Some(command) }).unwrap();
     }
     let add = vec![wire::Schema { name: "lamp.job.v1".into(), definition: "{}".into() }];
@@ -776,4 +777,25 @@ fn the_schemas_and_rig_stops_of_format_18_match_their_fixture() {
     assert_eq!(bytes, state.encode());
     assert_eq!(MetadataState::decode(&bytes).unwrap(), state);
     assert!(state.operator_stops().map(|stop| stop.holds("lamp.jobs")).eq([true]));
+}
+
+#[test]
+fn the_queue_placement_of_format_18_matches_its_fixture() {
+    let create = |name: &str, partitions| {
+        topic(wire::TopicConfig { name: name.into(), partitions, retention_ms: 1, ..Default::default() }, b"")
+    };
+    let mut state = MetadataState::default();
+    for command in [
+        Command::FormCluster(wire::FormClusterCommand { nodes: (1..=5).map(info).collect() }),
+        Command::RaiseFormat(wire::RaiseFormatCommand { format: 18 }),
+        create("a.jobs", 2),
+        create("b.results", 1),
+        create("b.jobs", 1),
+        create("c.jobs", 4),
+        create("events", 2),
+        Command::DrainNode(wire::DrainNodeCommand { node: 2, cancel: false }),
+    ] {
+        state.apply(wire::MetadataCommand { command: Some(command) }).unwrap();
+    }
+    assert_eq!(state_fixture("metadata-state-v18-queues.bin", &state.encode()), state.encode());
 }

@@ -16,7 +16,7 @@
 //! from the Raft group. Replica ids are never reused: a replica that lost its durable state gets a new id, so Raft
 //! treats it as a new member.
 
-use std::sync::Arc;
+use std::{cmp::Reverse, sync::Arc};
 
 use arqon_proto::{Feature, OPERATOR_TOPIC, SYSTEM_TENANT, wire};
 
@@ -248,14 +248,18 @@ impl MetadataState {
     }
 
     /// Moves each replica on `node` to the least loaded node of the zones with the fewest replicas of its partition.
+    /// Within those zones, the groups of a queue partition choose the same node.
     fn move_all_from(&mut self, node: u64) {
+        let mut affinity = self.affinity();
         let (mut load, zones) = (self.load(), self.zones());
         let (addresses, mut next_replica) = (self.nodes.clone(), self.next_replica);
         for placement in self.placements() {
             let mut target = wanted_replicas(placement).to_vec();
             let Some(at) = target.iter().position(|at| at.node == node) else { continue };
             let free = load.iter_mut().filter(|(_, other)| target.iter().all(|at| at.node != *other));
-            let Some(least) = free.min_by_key(|load| (zones.neighbours(load.1, &target, Some(node)), **load)) else {
+            let rank =
+                |to: u64| (zones.neighbours(to, &target, Some(node)), Reverse(affinity.count(placement.group, to)));
+            let Some(least) = free.min_by_key(|load| (rank(load.1), **load)) else {
                 // This is an internal topic: a node that user topics need is not allowed to leave.
                 if target.len() > 1 {
                     target.remove(at);
@@ -264,6 +268,7 @@ impl MetadataState {
                 continue;
             };
             least.0 += 1;
+            affinity.add(placement.group, least.1);
             let info = addresses.iter().find(|info| info.node == least.1);
             let peer_address = info.map(|info| info.peer_address.clone()).unwrap_or_default();
             target[at] = replica_for(placement, least.1, &peer_address, &mut next_replica);
@@ -377,6 +382,7 @@ impl MetadataState {
         let topic = self.topics().find(|topic| topic.partitions.iter().any(|at| at.group == group));
         let wanted = topic.map_or(0, |topic| topic.config.replication as usize);
         let (load, zones) = (self.load(), self.zones());
+        let affinity = self.affinity();
         let (nodes, replica) = (self.nodes.clone(), self.next_replica);
         let placement = self.placement(group)?;
         if !placement.target.is_empty() || placement.replicas.len() >= wanted {
@@ -387,7 +393,8 @@ impl MetadataState {
         }
         let is_free = |node: &u64| placement.replicas.iter().all(|at| at.node != *node);
         let free = load.iter().filter(|(_, node)| is_free(node));
-        let least = free.min_by_key(|load| (zones.neighbours(load.1, &placement.replicas, None), **load));
+        let rank = |to: u64| (zones.neighbours(to, &placement.replicas, None), Reverse(affinity.count(group, to)));
+        let least = free.min_by_key(|load| (rank(load.1), **load));
         let Some(info) = least.and_then(|(_, node)| nodes.iter().find(|info| info.node == *node)) else {
             return Err(invalid("group", "no node is available for another replica"));
         };

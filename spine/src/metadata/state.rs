@@ -9,6 +9,7 @@ mod compaction;
 mod format;
 mod lease_claims;
 mod node_settings;
+mod queue_placement;
 mod queue_settings;
 mod schedules;
 mod schemas;
@@ -19,6 +20,7 @@ mod zones;
 use std::{collections::BTreeMap, sync::Arc};
 
 pub(crate) use node_settings::{REQUIRE_APPROVAL, requires_approval};
+pub(crate) use queue_placement::QueuePartition;
 pub use topic_identity::ExpectedTopic;
 
 use arqon_proto::{
@@ -316,10 +318,12 @@ impl MetadataState {
                 format!("the cluster would exceed the limit of {PARTITION_TOTAL_MAX} partitions"),
             ));
         }
+        let first_group = self.next_group;
         for companion in wanted.drain(1..) {
             self.place(companion, &command.request_id);
         }
-        Ok(self.place(config, &command.request_id))
+        let topic = self.place(config, &command.request_id);
+        Ok(self.place_queue(topic, first_group))
     }
 
     // Fills in defaults and rejects invalid settings.
@@ -488,11 +492,20 @@ impl MetadataState {
         Ok(())
     }
 
-    fn place_partition(&mut self, replication: u32) -> wire::PartitionPlacement {
+    /// Allocates `count` groups, round robin over the nodes. The groups of queues do not count in that rotation, because
+    /// [`Self::place_queue`] chooses their nodes.
+    fn place_partitions(&mut self, count: usize, replication: u32) -> Vec<wire::PartitionPlacement> {
+        let skipped = self.queue_partitions().into_iter().flat_map(QueuePartition::members).count();
+        let first = self.next_group.saturating_sub(skipped as u64);
+        (first..).take(count).map(|rotation| self.place_partition(rotation, replication)).collect()
+    }
+
+    fn place_partition(&mut self, rotation: u64, replication: u32) -> wire::PartitionPlacement {
         let group = self.next_group;
         self.next_group += 1;
         // An internal topic gets its missing replicas when nodes are added.
-        let replicas = self.choose_nodes(group, replication as usize).into_iter().map(|info| {
+        let nodes = self.choose_nodes(self.node_ring(rotation), replication as usize);
+        let replicas = nodes.into_iter().map(|info| {
             let replica = self.next_replica;
             self.next_replica += 1;
             wire::ReplicaNode { replica, node: info.node, peer_address: info.peer_address }
@@ -501,7 +514,7 @@ impl MetadataState {
     }
 
     pub(super) fn place(&mut self, config: wire::TopicConfig, request_id: &Bytes) -> Arc<Topic> {
-        let partitions = (0..config.partitions).map(|_| self.place_partition(config.replication)).collect();
+        let partitions = self.place_partitions(config.partitions as usize, config.replication);
         let (tenant, name) = (config.tenant.clone(), config.name.clone());
         let topic = Arc::new(Topic {
             id: self.next_topic,

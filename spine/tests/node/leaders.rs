@@ -125,17 +125,8 @@ async fn a_transfer_of_leadership_is_not_undone() {
     let cluster = Cluster::start(3).await;
     cluster.create(0, "chosen", 6).await.unwrap();
     cluster.create(0, "free", 6).await.unwrap();
-    let mut control = cluster.control(0).await;
     for partition in 0..6 {
-        let request = wire::TransferLeaderRequest { topic: "chosen".into(), partition, to: 1, ..Default::default() };
-        until("leadership is transferred to node 1", async || {
-            let sent = control.transfer_leader(authorized(request.clone(), &cluster.operator())).await;
-            if let Err(late) = &sent {
-                assert_eq!(late.code(), tonic::Code::Unavailable, "{late:?}");
-            }
-            sent.is_ok()
-        })
-        .await;
+        cluster.pin_leader("chosen", partition, 0).await;
     }
     let first = |description: wire::TopicDescription| -> Vec<u64> {
         description.partitions.iter().map(|at| at.replica_nodes[0]).collect()
@@ -160,5 +151,32 @@ async fn a_transfer_of_leadership_is_not_undone() {
         !first(describe(&cluster, 0, "free").await).contains(&1),
         "node 1 is no longer a preferred leader of the other topic"
     );
+    cluster.shutdown().await;
+}
+
+/// The leader of each partition of the queue, if the same nodes lead its results.
+async fn queue_leaders(cluster: &Cluster) -> Option<Vec<u64>> {
+    let both = [describe(cluster, 0, "a.jobs").await, describe(cluster, 0, "a.results").await];
+    let [jobs, results] = both.map(|topic| topic.partitions.iter().map(|at| at.leader_node).collect::<Vec<_>>());
+    (jobs == results).then_some(jobs)
+}
+
+/// The administrator transfers a queue's jobs to one node. That node stops, and each group gets a successor of its own.
+/// Later the node returns.
+#[tokio::test(flavor = "multi_thread")]
+async fn results_follow_their_jobs_through_a_transfer_an_outage_and_a_restart() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.create(0, "a.jobs", 3).await.unwrap();
+    for partition in 0..3 {
+        cluster.pin_leader("a.jobs", partition, 2).await;
+    }
+    until("node 3 leads the queue", async || queue_leaders(&cluster).await == Some(vec![3; 3])).await;
+    cluster.stop(2).await;
+    until("the other nodes lead jobs and results together", async || {
+        queue_leaders(&cluster).await.is_some_and(|leaders| leaders.iter().all(|leader| [1, 2].contains(leader)))
+    })
+    .await;
+    cluster.restart(2).await;
+    until("node 3 leads the queue again", async || queue_leaders(&cluster).await == Some(vec![3; 3])).await;
     cluster.shutdown().await;
 }

@@ -134,8 +134,10 @@ async fn dead_letters_are_forwarded_to_leaders_on_other_nodes() {
     let mut control = cluster.control(0).await;
     let create = wire::CreateTopicRequest { config: Some(config) };
     control.create_topic(authorized(create, &cluster.admin())).await.unwrap();
+    for (node, topic) in ["nvm.jobs", "nvm.results", "nvm.jobs.dead"].into_iter().enumerate() {
+        cluster.pin_leader(topic, 0, node).await;
+    }
     let leader = cluster.leader_of(0, "nvm.jobs", 0).await;
-    // Three single-partition topics on three nodes, so the writes are forwarded.
     assert_ne!(cluster.leader_of(0, "nvm.results", 0).await, leader);
     let mut client = cluster.connect(leader, &cluster.admin()).await;
     client.produce("nvm.jobs", 0, batch(&["hopeless"])).await.unwrap();

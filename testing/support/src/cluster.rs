@@ -389,6 +389,26 @@ impl Cluster {
         }
     }
 
+    /// Transfers a partition to the node at `index`, which the balancer then respects. Returns once every running node
+    /// reports the new leader.
+    pub async fn pin_leader(&self, topic: &str, partition: u32, index: usize) {
+        let mut control = self.control(index).await;
+        let request =
+            wire::TransferLeaderRequest { topic: topic.into(), partition, to: index as u64 + 1, ..Default::default() };
+        until("leadership is transferred", async || {
+            let sent = control.transfer_leader(authorized(request.clone(), &self.operator())).await;
+            if let Err(late) = &sent {
+                assert_eq!(late.code(), tonic::Code::Unavailable, "{late:?}");
+            }
+            sent.is_ok()
+        })
+        .await;
+        for via in (0..self.nodes.len()).filter(|via| self.nodes[*via].is_some()) {
+            until("the new leader is known", async || self.leader_of(via, topic, partition as usize).await == index)
+                .await;
+        }
+    }
+
     /// GET on the admin port: status and text.
     pub async fn get(&self, index: usize, path: &str) -> (u16, String) {
         let mut stream = TcpStream::connect(self.addresses[index].admin).await.unwrap();

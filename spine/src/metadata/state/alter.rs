@@ -101,13 +101,15 @@ impl MetadataState {
         }
         // Everything is checked: from here on nothing fails.
         self.record_schemas(tenant, changed.schema_list());
+        let first_group = self.next_group;
         for companion in growing.iter().skip(1) {
             let config = wire::TopicConfig { partitions: config.partitions, ..(*companion.config).clone() };
             self.replace(companion, config);
         }
         let keeps_unworked = command.keeps_unworked.unwrap_or(topic.keeps_unworked);
         let strict_retention = command.strict_retention.unwrap_or(topic.strict_retention);
-        Ok(self.replace(&Topic { keeps_unworked, strict_retention, ..changed }, config))
+        let replaced = self.replace(&Topic { keeps_unworked, strict_retention, ..changed }, config);
+        Ok(self.place_queue(replaced, first_group))
     }
 
     fn check_rig_settings(&self, config: &wire::TopicConfig, queue: wire::QueueSettings) -> Result<(), Error> {
@@ -204,8 +206,7 @@ impl MetadataState {
     fn replace(&mut self, topic: &Topic, config: wire::TopicConfig) -> Arc<Topic> {
         let mut topic = topic.clone();
         let added = (config.partitions as usize).saturating_sub(topic.partitions.len());
-        let placements: Vec<_> = (0..added).map(|_| self.place_partition(config.replication)).collect();
-        topic.partitions.extend(placements);
+        topic.partitions.extend(self.place_partitions(added, config.replication));
         topic.config = Arc::new(config);
         let topic = Arc::new(topic);
         let (tenant, name) = (topic.config.tenant.clone(), topic.config.name.clone());

@@ -2,7 +2,10 @@
 //!
 //! A node without a zone shares its zone with no other, so a cluster without zones places replicas round robin.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use arqon_proto::{NodeId, OPERATOR_TOPIC, wire};
 
@@ -82,18 +85,24 @@ impl MetadataState {
         staying.filter(|node| !zones.is_empty() && !zones.contains_key(node)).collect()
     }
 
-    /// Up to `count` nodes for a new group, the preferred leader first. Groups take turns on a list of the nodes that
-    /// alternates between zones (as in KIP-36), and skip a node while another zone has fewer of their replicas.
-    pub(super) fn choose_nodes(&self, group: u64, count: usize) -> Vec<wire::NodeInfo> {
+    /// The nodes that are not leaving, alternating between zones (as in KIP-36), and rotated left by `rotation`.
+    pub(super) fn node_ring(&self, rotation: u64) -> Vec<&wire::NodeInfo> {
         let zones = self.zones();
         let staying = || self.nodes.iter().filter(|info| !info.leaving);
-        let mut free: Vec<_> = staying().collect();
-        free.sort_by_cached_key(|info| {
+        let mut ring: Vec<_> = staying().collect();
+        ring.sort_by_cached_key(|info| {
             let earlier = staying().map(|other| other.node).filter(|other| *other < info.node);
             (zones.count(info.node, earlier), zones.0.get(&info.node))
         });
-        let turn = group.checked_rem(free.len() as u64).unwrap_or(0);
-        free.rotate_left(turn as usize);
+        let start = rotation.checked_rem(ring.len() as u64).unwrap_or(0);
+        ring.rotate_left(start as usize);
+        ring
+    }
+
+    /// Up to `count` nodes for a new group, the preferred leader first. Takes them from `free` in order, but skips a node
+    /// while another zone has fewer of the group's replicas.
+    pub(super) fn choose_nodes(&self, mut free: Vec<&wire::NodeInfo>, count: usize) -> Vec<wire::NodeInfo> {
+        let zones = self.zones();
         let mut chosen = Vec::<wire::NodeInfo>::new();
         while chosen.len() < count {
             let neighbours = |index: &usize| zones.count(free[*index].node, chosen.iter().map(|info| info.node));
@@ -130,13 +139,16 @@ impl MetadataState {
             return Vec::new();
         }
         let load = self.load();
+        let affinity = self.affinity();
         let plan = |at: &wire::PartitionPlacement| {
             let nodes = nodes_of(at);
-            let (_, from) =
-                *load.iter().filter(|(_, node)| nodes.contains(node) && zones.is_critical(*node, &nodes)).max()?;
+            // The groups of a queue partition repeat the move that the first of them made.
+            let apart = |node: u64| Reverse(affinity.count(at.group, node));
+            let critical = load.iter().filter(|(_, node)| nodes.contains(node) && zones.is_critical(*node, &nodes));
+            let (_, from) = *critical.max_by_key(|(count, node)| (apart(*node), *count, *node))?;
             let neighbours = |node: u64| zones.neighbours(node, &at.replicas, Some(from));
             let free = load.iter().filter(|(_, node)| !nodes.contains(node) && may_receive(*node));
-            let (_, to) = *free.min_by_key(|(count, node)| (neighbours(*node), *count))?;
+            let (_, to) = *free.min_by_key(|(count, node)| (neighbours(*node), apart(*node), *count))?;
             (neighbours(to) < neighbours(from)).then_some(wire::MovePartitionCommand { group: at.group, from, to })
         };
         self.topics().flat_map(|topic| &topic.partitions).filter(|at| at.target.is_empty()).filter_map(plan).collect()
