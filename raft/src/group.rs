@@ -118,6 +118,7 @@ struct Inner {
     repairs: Arc<Repairs>,
     readable: watch::Receiver<Readable>,
     status: watch::Receiver<Status>,
+    server_metrics: ServerMetrics,
     uncommitted: Arc<Semaphore>,
     /// Held while a proposal is being appended to the log.
     proposing: tokio::sync::Mutex<Arc<Appended>>,
@@ -125,6 +126,8 @@ struct Inner {
     /// Held for the whole of a trim, which serialises trims.
     blank: tokio::sync::Mutex<Box<dyn StateMachine>>,
 }
+
+type ServerMetrics = openraft::type_config::alias::WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>;
 
 impl std::fmt::Debug for Group {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -198,6 +201,7 @@ impl Group {
             inner: Arc::new(Inner {
                 id,
                 replica,
+                server_metrics: raft.server_metrics(),
                 raft,
                 liveness,
                 apply_delay,
@@ -233,6 +237,19 @@ impl Group {
 
     pub(crate) fn raft(&self) -> &Raft {
         &self.inner.raft
+    }
+
+    /// Cheaper than the receiver that openraft creates for each caller.
+    pub(crate) fn server_metrics(&self) -> &ServerMetrics {
+        &self.inner.server_metrics
+    }
+
+    /// Whether this replica leads, and every other member has acknowledged its whole log.
+    pub(crate) fn is_replicated(&self) -> bool {
+        let metrics = self.inner.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let Some(targets) = &metrics.replication else { return false };
+        targets.values().all(|matching| matching.as_ref().map(|id| id.index()) == metrics.last_log_index)
     }
 
     pub(crate) fn liveness(&self) -> &Liveness {
@@ -278,6 +295,7 @@ impl Group {
     /// # Errors
     /// [`ProposeError`]; all but `UnknownOutcome` mean that the batch was not written.
     pub async fn propose(&self, term: Term, batch: Batch) -> Result<Proposal, ProposeError> {
+        self.inner.liveness.record_activity();
         let proposing = self.inner.proposing.lock().await;
         match self.try_propose(&proposing, term, batch.clone()).await? {
             Ok(proposal) => Ok(proposal),
@@ -415,6 +433,7 @@ impl Group {
         if planted::has(Bug::StaleLeaderRead) {
             return Ok(());
         }
+        self.inner.liveness.record_activity();
         let raft = &self.inner.raft;
         if raft.ensure_linearizable(ReadPolicy::ReadIndex).await.is_ok() {
             return Ok(());

@@ -2,7 +2,10 @@
 
 use std::{
     collections::HashMap,
-    sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+    sync::{
+        PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
 };
 
 use arqon_proto::{GroupId, NodeId, ReplicaId, wire};
@@ -18,11 +21,12 @@ pub(crate) enum Replica {
 pub(crate) struct GroupTable {
     node: NodeId,
     groups: RwLock<HashMap<GroupId, Replica>>,
+    is_changed: AtomicBool,
 }
 
 impl GroupTable {
     pub(crate) fn new(node: NodeId) -> Self {
-        Self { node, groups: RwLock::default() }
+        Self { node, groups: RwLock::default(), is_changed: AtomicBool::default() }
     }
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, HashMap<GroupId, Replica>> {
@@ -30,7 +34,14 @@ impl GroupTable {
     }
 
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, HashMap<GroupId, Replica>> {
-        self.groups.write().unwrap_or_else(PoisonError::into_inner)
+        let groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
+        self.is_changed.store(true, SeqCst);
+        groups
+    }
+
+    /// Whether the table may have changed since the last call. Only the heartbeat task calls it.
+    pub(crate) fn take_changed(&self) -> bool {
+        self.is_changed.swap(false, SeqCst)
     }
 
     /// A local replica, or the error to return to the peer.

@@ -8,7 +8,7 @@
 //!   leader's node                                    follower's node
 //!   every 250 ms   Beats [group, term, ..] ────────► if leader and term match, record the time
 //!                  ◄──────────── BeatsReply [group]  groups with another leader, or none
-//!   every 2 s per group, and immediately
+//!   every 2 s per group (60 s if idle), and immediately
 //!   if a `Beats` entry was not recognised:
 //!   openraft's own heartbeat ──────────────────────► openraft
 //!                                                    on timeout: `election.rs`
@@ -18,10 +18,10 @@
 //!
 //! None of this affects safety. A coalesced heartbeat changes no Raft state: it only keeps the timer disabled and votes
 //! from being granted while the leader is alive. It is sent only while openraft reports that it is the leader, has not
-//! stopped, and has recently sent a heartbeat of its own.
+//! stopped, and sends the heartbeats that are triggered.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -35,11 +35,11 @@ use openraft::{ServerState, async_runtime::watch::WatchReceiver as _};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::{
-    config::HEARTBEAT_MS,
+    config::{ELECTION_MS_MIN, HEARTBEAT_MS},
     election::{self, Metrics},
     group::Group,
     group_table::Replica,
-    liveness::mix,
+    liveness::PROBE_MS,
     peer::{
         Failure,
         framed::Body,
@@ -53,8 +53,6 @@ use crate::{
 const ROUND_MS: u64 = 50;
 /// Rounds between coalesced heartbeats.
 const HEARTBEAT_ROUND_COUNT: u64 = HEARTBEAT_MS / ROUND_MS;
-/// Interval of openraft's own heartbeats, unless triggered earlier.
-const PROBE_MS: u64 = 2_000;
 /// A group is left out of coalesced heartbeats if openraft has sent none of its own for this long.
 const OPENRAFT_HEARTBEAT_AGE_MS_MAX: u64 = 3 * PROBE_MS;
 /// Maximum silence counted per round, so that a local pause is not mistaken for leader failure.
@@ -70,6 +68,8 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     let mut rounds = interval(Duration::from_millis(ROUND_MS));
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut last_ms = shared.clock.now_ms();
+    // Before this time no election can be due, unless a node exits or a replica opens.
+    let mut stable_until_ms = 0;
     for round in 0_u64.. {
         tokio::select! {
             _ = rounds.tick() => {}
@@ -79,7 +79,12 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         let pause_ms = (now_ms - last_ms).saturating_sub(ROUND_MS_MAX);
         let empty = || shared.peers.nodes().into_iter().map(|node| (node, wire::Beats::default())).collect();
         let mut beats: Option<Beats> = round.is_multiple_of(HEARTBEAT_ROUND_COUNT).then(empty);
-        tick_groups(&shared, now_ms, pause_ms, beats.as_mut());
+        let exited = shared.peers.exited(shared.clock);
+        let has_news = shared.groups.take_changed() || !exited.is_empty() || pause_ms > 0;
+        if has_news || beats.is_some() || now_ms >= stable_until_ms {
+            let is_stable = tick_groups(&shared, &exited, now_ms, pause_ms, beats.as_mut());
+            stable_until_ms = if is_stable { now_ms + ELECTION_MS_MIN } else { 0 };
+        }
         for (node, beats) in beats.into_iter().flatten() {
             tokio::spawn(send(shared.clone(), shared.peers.get(node), beats, now_ms));
         }
@@ -89,16 +94,22 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 
 type Beats = HashMap<NodeId, wire::Beats>;
 
-fn tick_groups(shared: &Shared, now_ms: u64, pause_ms: u64, mut beats: Option<&mut Beats>) {
-    let exited = shared.peers.exited(shared.clock);
+/// Returns whether every group has a valid leader lease, or a leader that is its only voter.
+fn tick_groups(
+    shared: &Shared,
+    exited: &BTreeMap<NodeId, u64>,
+    now_ms: u64,
+    pause_ms: u64,
+    mut beats: Option<&mut Beats>,
+) -> bool {
+    let mut is_stable = true;
     for replica in shared.groups.read().values() {
         let Replica::Running(group) = replica else { continue };
         let liveness = group.liveness();
         if pause_ms > 0 {
             liveness.timer_start_ms.store(liveness.silent_since_ms() + pause_ms, Relaxed);
         }
-        let metrics = group.raft().server_metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = group.server_metrics().borrow_watched();
         let wants_tick = match metrics.state {
             ServerState::Leader => {
                 tick_leader(&shared.peers, group, &metrics, now_ms, beats.as_deref_mut());
@@ -106,15 +117,20 @@ fn tick_groups(shared: &Shared, now_ms: u64, pause_ms: u64, mut beats: Option<&m
             }
             ServerState::Follower | ServerState::Candidate => {
                 let may_campaign = liveness.may_campaign.load(Relaxed) && !shared.abstains_in(group.id());
-                election::tick(group, &metrics, &exited, now_ms, may_campaign)
+                election::tick(group, &metrics, exited, now_ms, may_campaign)
             }
             ServerState::Learner | ServerState::Shutdown => false,
         };
+        let leads_alone = || {
+            metrics.state == ServerState::Leader && metrics.membership_config.membership().voter_ids().eq([metrics.id])
+        };
+        is_stable &= !wants_tick && (liveness.has_lease(now_ms) || leads_alone());
         drop(metrics);
         if liveness.is_ticking.swap(wants_tick, Relaxed) != wants_tick {
             group.raft().runtime_config().elect(wants_tick);
         }
     }
+    is_stable
 }
 
 /// One round for a leader: triggers an openraft heartbeat if due, and adds the group to the coalesced heartbeats.
@@ -126,14 +142,16 @@ fn tick_leader(peers: &PeerTable, group: &Group, metrics: &Metrics, now_ms: u64,
         liveness.openraft_heartbeat_sent_ms.store(now_ms, Relaxed);
         liveness.openraft_heartbeat_triggered_ms.store(now_ms, Relaxed);
         liveness.is_heartbeat_rejected.store(false, Relaxed);
+        liveness.record_activity();
     }
     let Some(beats) = beats.filter(|_| !liveness.has_resigned(term)) else { return };
-    // Each group has its own phase, which spreads the heartbeats over time.
-    let phase_ms = mix(metrics.id) % PROBE_MS;
-    let period = |at_ms: u64| (at_ms + phase_ms) / PROBE_MS;
     let is_heartbeat_rejected = liveness.is_heartbeat_rejected.swap(false, Relaxed);
-    if is_heartbeat_rejected || period(liveness.openraft_heartbeat_triggered_ms.load(Relaxed)) != period(now_ms) {
-        liveness.openraft_heartbeat_triggered_ms.store(now_ms, Relaxed);
+    let membership = metrics.membership_config.membership();
+    if membership.nodes().all(|(id, _)| *id == metrics.id) {
+        // No heartbeat has a recipient, so none is overdue when a learner joins.
+        liveness.openraft_heartbeat_sent_ms.store(now_ms, Relaxed);
+    }
+    if liveness.take_probe(metrics.id, now_ms, is_heartbeat_rejected, || group.is_replicated()) {
         // If the group is too busy, this is retried later; its other messages count as heartbeats.
         drop(group.raft().trigger().heartbeat().now_or_never());
     }
@@ -142,7 +160,6 @@ fn tick_leader(peers: &PeerTable, group: &Group, metrics: &Metrics, now_ms: u64,
     {
         return;
     }
-    let membership = metrics.membership_config.membership();
     let others = membership.nodes().filter(|(id, _)| **id != metrics.id);
     for (target, at) in others {
         let beats = beats.entry(NodeId(at.node)).or_default();
@@ -171,6 +188,7 @@ fn acknowledged_ms(peers: &PeerTable, node: u64) -> Option<u64> {
 }
 
 async fn send(shared: Arc<Shared>, peer: Arc<Peer>, beats: wire::Beats, sent_ms: u64) {
+    let listed = beats.groups.clone();
     let frame = PeerFrame { body: Some(Message::Beats(beats)), ..Default::default() };
     let was_connected = peer.control.is_connected();
     // If the timeout fires late, this node was paused, and the reply may be waiting to be read.
@@ -185,12 +203,20 @@ async fn send(shared: Arc<Shared>, peer: Arc<Peer>, beats: wire::Beats, sent_ms:
                 }
             }
             peer.acknowledged_ms.fetch_max(sent_ms, Relaxed);
+            return;
         }
         Err(Failure::TimedOut) if was_connected && !was_paused() => peer.control.reset(),
         // A new dial hangs too. Once the network is back, appends on the old connection would wait for TCP's backoff.
         Err(Failure::TimedOut) if !peer.control.is_connected() && !was_paused() => peer.bulk.reset(),
         // The next heartbeats follow soon.
         Ok(_) | Err(_) => {}
+    }
+    // The peer may be restarting, or a reply that asked for probes was lost.
+    let groups = shared.groups.read();
+    for group in listed {
+        if let Some(Replica::Running(group)) = groups.get(&GroupId(group)) {
+            group.liveness().record_activity();
+        }
     }
 }
 
@@ -218,7 +244,10 @@ fn receive(shared: &Shared, beats: &wire::Beats) -> wire::BeatsReply {
             Some(Replica::Running(running))
                 if running.replica().0 == *target && follows(running, &Vote::new_committed(*term, *leader)) =>
             {
-                running.liveness().heard_ms.store(now_ms, Relaxed);
+                // A reopened replica needs a probe: it has the commit index, and exposes lost entries.
+                if running.liveness().heard_ms.swap(now_ms, Relaxed) == 0 {
+                    unknown.push(*group);
+                }
             }
             _ => unknown.push(*group),
         }
@@ -227,8 +256,7 @@ fn receive(shared: &Shared, beats: &wire::Beats) -> wire::BeatsReply {
 }
 
 fn follows(group: &Group, leader: &Vote) -> bool {
-    let metrics = group.raft().server_metrics();
-    let metrics = metrics.borrow_watched();
+    let metrics = group.server_metrics().borrow_watched();
     metrics.vote == *leader && matches!(metrics.state, ServerState::Follower | ServerState::Learner)
 }
 
@@ -245,8 +273,7 @@ fn reject_vote_during_lease(
     if !is_ordinary_vote || !group.liveness().has_lease(shared.clock.now_ms()) {
         return None;
     }
-    let metrics = group.raft().server_metrics();
-    let vote = metrics.borrow_watched().vote;
+    let vote = group.server_metrics().borrow_watched().vote;
     let last = group.log().last().map(|last| wire_log_id(&crate::types::log_id(last)));
     vote.committed.then(|| Message::VoteReply(wire::VoteReply { vote: Some(wire_vote(&vote)), granted: false, last }))
 }

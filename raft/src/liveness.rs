@@ -17,6 +17,12 @@ const STARTUP_MS: u64 = 700;
 const STARTUP_JITTER_MS: u64 = 300;
 /// Time for the other followers to notice that the leader's process has exited. Until then they reject pre-votes.
 const EXIT_NOTICE_MS: u64 = 60;
+/// Interval of openraft's own heartbeats (probes), unless triggered earlier.
+pub(crate) const PROBE_MS: u64 = 2_000;
+/// A group is idle after this many probes without activity.
+const ACTIVE_PROBE_COUNT: u64 = 5;
+/// An idle group sends one probe in this many intervals.
+const IDLE_PROBE_FACTOR: u64 = 30;
 
 /// Liveness of one group's leader. Times are on the host's clock.
 pub(crate) struct Liveness {
@@ -33,10 +39,12 @@ pub(crate) struct Liveness {
     pub may_campaign: AtomicBool,
     /// When this replica was last due to start a pre-vote.
     pub campaigned_ms: AtomicU64,
-    /// When openraft last sent a heartbeat of its own.
+    /// When openraft last sent a heartbeat of its own, or an idle group skipped one.
     pub openraft_heartbeat_sent_ms: AtomicU64,
-    /// When an openraft heartbeat was last triggered.
+    /// When an openraft heartbeat was last triggered or skipped.
     pub openraft_heartbeat_triggered_ms: AtomicU64,
+    /// Probe intervals since the last activity.
+    quiet_count: AtomicU64,
     /// The term in which this replica was last seen to lead.
     pub led_term: AtomicU64,
     /// The term in which this replica started a leadership transfer. openraft then accepts no more proposals, so the
@@ -62,6 +70,7 @@ impl Liveness {
             campaigned_ms: AtomicU64::default(),
             openraft_heartbeat_sent_ms: AtomicU64::default(),
             openraft_heartbeat_triggered_ms: AtomicU64::default(),
+            quiet_count: AtomicU64::default(),
             led_term: AtomicU64::default(),
             resigned_term: AtomicU64::default(),
             resigned: Notify::new(),
@@ -73,6 +82,39 @@ impl Liveness {
     /// Records that openraft has sent a heartbeat.
     pub(crate) fn record_openraft_heartbeat(&self) {
         self.openraft_heartbeat_sent_ms.store(self.clock.now_ms(), Relaxed);
+    }
+
+    /// Ends the group's idleness, because it has a request, or a follower may have missed something.
+    pub(crate) fn record_activity(&self) {
+        self.quiet_count.store(0, Relaxed);
+    }
+
+    /// Whether the leader must trigger an openraft heartbeat now.
+    pub(crate) fn take_probe(
+        &self,
+        replica: u64,
+        now_ms: u64,
+        is_rejected: bool,
+        is_replicated: impl FnOnce() -> bool,
+    ) -> bool {
+        // Each group has its own phase, which spreads the probes over time.
+        let phase_ms = mix(replica) % (IDLE_PROBE_FACTOR * PROBE_MS);
+        let period = |at_ms: u64| (at_ms + phase_ms) / PROBE_MS;
+        let triggered_ms = self.openraft_heartbeat_triggered_ms.load(Relaxed);
+        if !is_rejected && period(triggered_ms) == period(now_ms) {
+            return false;
+        }
+        self.openraft_heartbeat_triggered_ms.store(now_ms, Relaxed);
+        // If openraft has not sent the last probe, its task may hang. Skipping the next would hide that.
+        if is_rejected || self.openraft_heartbeat_sent_ms.load(Relaxed) < triggered_ms || !is_replicated() {
+            self.record_activity();
+        }
+        let is_active = self.quiet_count.fetch_add(1, Relaxed) < ACTIVE_PROBE_COUNT;
+        if is_active || period(now_ms).is_multiple_of(IDLE_PROBE_FACTOR) {
+            return true;
+        }
+        self.openraft_heartbeat_sent_ms.store(now_ms, Relaxed);
+        false
     }
 
     /// Marks a leadership transfer: this replica stops sending heartbeats as the leader of `term`.
@@ -162,6 +204,36 @@ mod tests {
 
     fn timeout_ms(liveness: &Liveness, replica: u64) -> u64 {
         (0..10_000).find(|ms| liveness.is_overdue(replica, liveness.silent_since_ms() + ms)).unwrap()
+    }
+
+    /// The probes in one minute. A hanging openraft task sends none of them.
+    fn probe_count(liveness: &Liveness, minute: u64, is_replicated: bool, hangs: bool) -> u64 {
+        let mut count = 0;
+        for now_ms in (1..=240).map(|round| minute * 60_000 + round * 250) {
+            if liveness.take_probe(7, now_ms, false, || is_replicated) {
+                count += 1;
+                liveness.openraft_heartbeat_sent_ms.fetch_max(if hangs { 0 } else { now_ms }, Relaxed);
+            }
+        }
+        count
+    }
+
+    #[test]
+    fn an_idle_group_probes_once_a_minute_unless_a_follower_lags_or_objects() {
+        let liveness = liveness(true, 1, 0);
+        assert!(probe_count(&liveness, 0, true, false) >= ACTIVE_PROBE_COUNT);
+        assert_eq!(probe_count(&liveness, 1, true, false), 1);
+        assert!(liveness.take_probe(7, 120_000, true, || true));
+        assert_eq!(probe_count(&liveness, 2, false, false), 30);
+    }
+
+    #[test]
+    fn a_request_exposes_the_hanging_task_of_an_idle_group() {
+        let liveness = liveness(true, 1, 0);
+        probe_count(&liveness, 0, true, false);
+        liveness.record_activity();
+        assert_eq!(probe_count(&liveness, 1, true, true), 30);
+        assert!(liveness.openraft_heartbeat_sent_ms.load(Relaxed) <= 60_000);
     }
 
     #[test]

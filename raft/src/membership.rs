@@ -131,6 +131,7 @@ impl Group {
             if !self.is_ready() || wanted.replicas.is_empty() {
                 return Err(not_leader());
             }
+            self.liveness().record_activity();
             let Some(members) = Members::of(self) else { return Err(not_leader()) };
             let wanted_ids: BTreeSet<u64> = wanted.replicas.keys().map(|replica| replica.0).collect();
             let mut others = wanted.replicas.iter();
