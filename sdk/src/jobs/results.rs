@@ -6,8 +6,7 @@
 //!   JobHandle::result ──┘
 //! ```
 //!
-//! `waiters.rs` decides what each fetch asks for. A waiter that is added during a long poll ends that poll, so long poll
-//! timeouts are used only when no waiter has been added for a while.
+//! `waiters.rs` decides what each fetch asks for. No fetch is abandoned, because it would stay pending on the server.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -17,9 +16,10 @@ use std::{
 
 use arqon_proto::{DecodeError, cause_offsets, wire};
 use bytes::Bytes;
+use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::{
     sync::{AcquireError, Notify, Semaphore, SemaphorePermit, oneshot},
-    time::{Instant, sleep},
+    time::{Instant, sleep, sleep_until},
 };
 use wire::ErrorCode;
 
@@ -46,11 +46,8 @@ const STATUS_PAUSE: Duration = Duration::from_millis(20);
 const ARRIVING_TIME: Duration = Duration::from_secs(1);
 /// Fetch size in bytes, unless a single batch is larger.
 const FETCH_SIZE: u32 = 1 << 20;
-/// Initial long-poll time. Short, because more waiters may be added soon.
-const WAIT_MIN: Duration = Duration::from_millis(250);
-const WAIT_MAX: Duration = Duration::from_secs(10);
-/// A long poll may go on for this long after a waiter was added. Waiters that are added meanwhile share the next fetch.
-const GATHER_TIME: Duration = Duration::from_millis(5);
+/// Beyond this many partitions, those without waiters are forgotten, with the offsets that were looked up in them.
+const PARTITION_COUNT_MAX: usize = 1_024;
 /// Offsets are looked up for multiples of this time, and this many are remembered.
 const OFFSET_STEP_MS: u64 = 5_000;
 const OFFSET_COUNT_MAX: usize = 64;
@@ -191,13 +188,15 @@ impl Results {
         let (reply, result) = oneshot::channel();
         let partition = self.waiters(source);
         let mut state = partition.state();
+        // The reader knows of earlier uncovered waiters, and this one will share their fetch.
+        let is_first = !state.waiters.has_uncovered();
         let key = state.waiters.add(jobs.clone(), offset, from, reply);
         let has_reader = std::mem::replace(&mut state.has_reader, true);
         drop(state);
-        if has_reader {
-            partition.waiter_added.notify_one();
-        } else {
+        if !has_reader {
             tokio::spawn(partition.clone().read(router.clone(), source.clone()));
+        } else if is_first {
+            partition.waiter_added.notify_one();
         }
         Wait { partition, key, result }
     }
@@ -244,7 +243,9 @@ impl Results {
         if let Some(waiters) = partitions.get(source) {
             return waiters.clone();
         }
-        partitions.retain(|_, waiters| Arc::strong_count(waiters) > 1);
+        if partitions.len() >= PARTITION_COUNT_MAX {
+            partitions.retain(|_, waiters| Arc::strong_count(waiters) > 1);
+        }
         partitions.entry(source.clone()).or_default().clone()
     }
 }
@@ -254,56 +255,74 @@ impl PartitionWaiters {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Fetches results until no waiter is left.
+    /// Fetches results until no waiter is left and no fetch is pending.
     async fn read(self: Arc<Self>, router: Arc<Router>, source: ResultsPartition) {
-        let (mut is_at_end, mut poll_wait, mut backoff) = (false, WAIT_MIN, Backoff::new(&router.options));
-        while let Some(round) = self.next_round() {
-            let wait = if is_at_end && round.is_complete { poll_wait } else { Duration::ZERO };
-            let is_wanted = |job| self.state().waiters.awaits(job);
-            let found = tokio::select! {
-                found = source.fetch(&router, round.from, round.jobs.clone(), wait, false, is_wanted) => found,
-                // Only long polls are interrupted for a new waiter; otherwise a stream of new waiters would starve all.
-                () = self.gather_after(&round), if !wait.is_zero() => {
-                    (is_at_end, poll_wait) = (false, WAIT_MIN);
-                    continue;
+        let mut backoff = Backoff::new(&router.options);
+        let mut retry_at = Instant::now();
+        let mut pending = FuturesUnordered::new();
+        loop {
+            {
+                let mut state = self.state();
+                while let Some(round) = state.waiters.next_round() {
+                    pending.push(self.fetch(&router, &source, round, retry_at));
                 }
+                if pending.is_empty() {
+                    state.has_reader = false;
+                    return;
+                }
+            }
+            let (round, found) = tokio::select! {
+                biased;
+                Some(ended) = pending.next() => ended,
+                () = self.waiter_added.notified() => continue,
             };
-            match found {
-                Ok(found) => {
-                    backoff.reset();
-                    is_at_end = found.next >= found.end || found.next == round.from;
-                    let mut state = self.state();
-                    if state.waiters.finish_round(&round, found.results, found.next) > 0 {
-                        (state.delivered_at, poll_wait) = (Some(Instant::now()), WAIT_MIN);
-                    } else if !wait.is_zero() {
-                        poll_wait = (poll_wait * 2).min(WAIT_MAX);
-                    }
-                }
-                // Results that retention deleted in the meantime cannot be found.
-                Err(Error::Server { code: ErrorCode::OffsetOutOfRange, details, .. })
-                    if details.log_start > round.from =>
-                {
-                    self.state().waiters.skip_to(details.log_start);
-                }
-                Err(error) if error.is_transient() => sleep(backoff.after(&error)).await,
-                Err(error) => self.state().waiters.fail(&error),
+            let finished = self.state().finish(&round, found);
+            match finished {
+                Ok(()) => backoff.reset(),
+                // Fetches that fail together count as one failure.
+                Err(_) if Instant::now() < retry_at => {}
+                Err(error) => retry_at = Instant::now() + backoff.after(&error),
             }
         }
     }
 
-    /// Resolves shortly after a waiter is added that `round` does not know.
-    async fn gather_after(&self, round: &Round) {
-        while !self.state().waiters.has_grown_since(round) {
-            self.waiter_added.notified().await;
+    async fn fetch(
+        &self,
+        router: &Router,
+        source: &ResultsPartition,
+        round: Round,
+        not_before: Instant,
+    ) -> (Round, Result<Found, Error>) {
+        if Instant::now() < not_before {
+            sleep_until(not_before).await;
         }
-        sleep(GATHER_TIME).await;
+        let is_wanted = |job| self.state().waiters.awaits(job);
+        let found = source.fetch(router, round.from, round.jobs(), round.wait, false, is_wanted).await;
+        (round, found)
     }
+}
 
-    /// The next fetch. `None` ends the reader task.
-    fn next_round(&self) -> Option<Round> {
-        let mut state = self.state();
-        let round = state.waiters.next_round();
-        state.has_reader = round.is_some();
-        round
+impl State {
+    /// Passes the response to `round` on to the waiters. Returns only transient errors.
+    fn finish(&mut self, round: &Round, found: Result<Found, Error>) -> Result<(), Error> {
+        let error = match found {
+            Ok(found) => {
+                if self.waiters.finish_round(round, found.results, found.next) > 0 {
+                    self.delivered_at = Some(Instant::now());
+                }
+                return Ok(());
+            }
+            Err(error) => error,
+        };
+        self.waiters.finish_round(round, Vec::new(), round.from);
+        match error {
+            // Results that retention deleted in the meantime cannot be found.
+            Error::Server { code: ErrorCode::OffsetOutOfRange, details, .. } if details.log_start > round.from => {
+                self.waiters.skip_to(details.log_start);
+            }
+            error if error.is_transient() => return Err(error),
+            error => self.waiters.fail(&error),
+        }
+        Ok(())
     }
 }

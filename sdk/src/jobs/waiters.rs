@@ -1,5 +1,10 @@
 //! The jobs of one partition whose results a client awaits, and which results to fetch next. No I/O.
 //!
+//! While few jobs are awaited, each is listed in a long poll. A new waiter gets a poll of its own, and pending polls
+//! go on. When a poll times out, the next one lists all jobs, so that slow jobs end up sharing one poll.
+//!
+//! With many jobs, one unfiltered poll follows the tail of the log:
+//!
 //! ```text
 //!   results log   ────────┬────────────────┬──────────────┬──►
 //!                       start of         cursor          end
@@ -7,12 +12,14 @@
 //!                         └── catch-up ────┴──── tail ────┘
 //! ```
 //!
-//! No awaited job has a result before the cursor, except jobs that are *behind*: they were added later, and the results
-//! from their own start on are still to be searched. While few jobs are awaited, one fetch lists them all. With more,
-//! unfiltered fetches of the tail alternate with catch-up fetches for some of the jobs that are behind. So the work per
-//! job depends neither on the number of waiters nor on the length of the log.
+//! A new job is then listed only until catch-up fetches have searched up to the cursor for it. So the work per job
+//! depends neither on the number of waiters nor on the length of the log.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use arqon_proto::wire;
 use bytes::Bytes;
@@ -20,34 +27,82 @@ use tokio::sync::oneshot;
 
 use crate::{error::Error, event::Event, limits};
 
+/// The longest wait of a poll in ms, by the number of fetches that are already pending. A poll cannot be cancelled, so
+/// their number is limited, and the last ones are short: a new waiter may have to wait for one of them to end.
+const WAITS_MS_MAX: [u64; 6] = [10_000, 1_000, 250, 100, 25, 5];
+/// The wait of a poll for new jobs. It doubles with each timeout.
+const WAIT_FIRST: Duration = Duration::from_secs(1);
+
 /// A job's original offset, and a number that tells apart the waiters of one offset.
 pub(super) type Key = (u64, u64);
 pub(super) type Reply = oneshot::Sender<Result<Box<Event>, Error>>;
 
 #[derive(Default)]
 pub(super) struct Waiters {
-    /// Each with the topic of its job.
-    all: BTreeMap<Key, (Arc<wire::TopicDescription>, Reply)>,
-    /// The waiters that are behind, each with the offset up to which results were searched for it.
-    behind: BTreeMap<Key, u64>,
+    all: BTreeMap<Key, Waiter>,
+    /// The waiters with [`Coverage::None`].
+    uncovered: BTreeSet<Key>,
+    /// Whether the tail is read unfiltered. Only that read then moves the cursor.
+    follows_tail: bool,
     cursor: u64,
+    /// The fetches in flight, by number.
+    pending: Vec<(u64, Kind)>,
+    /// The wait of a poll that has just ended without a result for its waiters.
+    timed_out: Option<Duration>,
+    /// Numbers both waiters and rounds.
     next_number: u64,
-    was_catch_up: bool,
 }
 
-/// One fetch.
+struct Waiter {
+    /// The topic of its job.
+    jobs: Arc<wire::TopicDescription>,
+    reply: Reply,
+    /// Its result is not before this offset.
+    from: u64,
+    coverage: Coverage,
+}
+
+/// Which fetch will find a waiter's result.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Coverage {
+    None,
+    /// The round with this number.
+    Round(u64),
+    /// That of the tail: the result is not before the cursor.
+    Tail,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Poll,
+    Tail,
+    CatchUp,
+}
+
+/// One fetch. It must be passed to [`Waiters::finish_round`], even if it fails.
 pub(super) struct Round {
     pub from: u64,
-    /// The waiters that are behind and whose results it searches.
-    behind: Vec<Key>,
+    pub wait: Duration,
+    number: u64,
+    kind: Kind,
+    listed: Vec<Key>,
+    /// The cursor when it began.
+    cursor: u64,
+}
+
+impl Round {
     /// The job filter, sorted. Empty: all results.
-    pub jobs: Vec<u64>,
-    /// Whether it also searches for all waiters that are not behind.
-    moves_cursor: bool,
-    /// Whether it searches for every waiter, so that it may be a long poll.
-    pub is_complete: bool,
-    /// Waiters from this number on were added after it began.
-    next_number: u64,
+    pub(super) fn jobs(&self) -> Vec<u64> {
+        let mut jobs: Vec<u64> = self.listed.iter().map(|(offset, _)| *offset).collect();
+        jobs.dedup();
+        jobs
+    }
+}
+
+impl Waiter {
+    fn searched_to(&self, cursor: u64) -> u64 {
+        if self.coverage == Coverage::Tail { self.from.max(cursor) } else { self.from }
+    }
 }
 
 /// The original offset of a result's job; `None` for the result of a replay.
@@ -73,22 +128,22 @@ impl Waiters {
     pub(super) fn add(&mut self, jobs: Arc<wire::TopicDescription>, offset: u64, from: u64, reply: Reply) -> Key {
         let key = (offset, self.next_number);
         self.next_number += 1;
-        if self.all.is_empty() {
+        if !self.follows_tail {
             self.cursor = self.cursor.max(from);
         }
-        self.all.insert(key, (jobs, reply));
-        self.behind.insert(key, from);
+        self.all.insert(key, Waiter { jobs, reply, from, coverage: Coverage::None });
+        self.uncovered.insert(key);
         key
     }
 
     pub(super) fn remove(&mut self, key: Key) {
         self.all.remove(&key);
-        self.behind.remove(&key);
+        self.uncovered.remove(&key);
     }
 
     /// The offset up to which results were searched for a waiter; `None` once it has its result.
     pub(super) fn searched_to(&self, key: Key) -> Option<u64> {
-        self.all.contains_key(&key).then(|| self.behind.get(&key).copied().unwrap_or(self.cursor))
+        self.all.get(&key).map(|waiter| waiter.searched_to(self.cursor))
     }
 
     /// Whether a job with this original offset is awaited.
@@ -96,41 +151,88 @@ impl Waiters {
         self.all.range((job, 0)..).next().is_some_and(|((offset, _), _)| *offset == job)
     }
 
-    /// Whether a waiter was added after `round` began.
-    pub(super) fn has_grown_since(&self, round: &Round) -> bool {
-        self.next_number > round.next_number
+    /// Whether some waiter still needs a fetch to be started.
+    pub(super) fn has_uncovered(&self) -> bool {
+        !self.uncovered.is_empty()
     }
 
-    /// The next fetch; `None` if no waiter is left.
+    fn is_pending(&self, kind: Kind) -> bool {
+        self.pending.iter().any(|(_, pending)| *pending == kind)
+    }
+
+    /// A fetch to start now. If there is none and none is pending, no waiter is left.
     pub(super) fn next_round(&mut self) -> Option<Round> {
-        let lists_all = self.all.len() <= limits::FILTERED_JOB_COUNT_MAX;
-        self.was_catch_up = !lists_all && !self.was_catch_up && !self.behind.is_empty();
-        let count = if lists_all || self.was_catch_up { limits::FILTERED_JOB_COUNT_MAX } else { 0 };
-        let behind = self.behind.iter().take(count);
-        let moves_cursor = !self.was_catch_up;
-        let needs_cursor = moves_cursor && (!lists_all || self.all.len() > self.behind.len());
-        let from = behind.clone().map(|(_, from)| *from).chain(needs_cursor.then_some(self.cursor)).min()?;
-        let behind: Vec<Key> = behind.map(|(key, _)| *key).collect();
-        let mut jobs: Vec<u64> = match lists_all {
-            true => self.all.keys().map(|(offset, _)| *offset).collect(),
-            false => behind.iter().map(|(offset, _)| *offset).collect(),
-        };
-        jobs.dedup();
-        let is_complete = moves_cursor && behind.len() == self.behind.len();
-        Some(Round { from, behind, jobs, moves_cursor, is_complete, next_number: self.next_number })
+        let wait_max = Duration::from_millis(*WAITS_MS_MAX.get(self.pending.len())?);
+        let timed_out = self.timed_out.take();
+        let wait = (timed_out.unwrap_or_default() * 2).max(WAIT_FIRST).min(wait_max);
+        if self.is_pending(Kind::Tail) {
+            return if self.is_pending(Kind::CatchUp) { None } else { self.list(Kind::CatchUp, Duration::ZERO) };
+        }
+        if self.all.len() > limits::FILTERED_JOB_COUNT_MAX {
+            self.follows_tail = true;
+            return Some(self.begin(Kind::Tail, wait));
+        }
+        if std::mem::take(&mut self.follows_tail) || timed_out.is_some() {
+            for waiter in self.all.values_mut() {
+                waiter.from = waiter.searched_to(self.cursor);
+                waiter.coverage = Coverage::None;
+            }
+            self.uncovered = self.all.keys().copied().collect();
+        }
+        self.list(Kind::Poll, wait)
+    }
+
+    fn begin(&mut self, kind: Kind, wait: Duration) -> Round {
+        let number = self.next_number;
+        self.next_number += 1;
+        self.pending.push((number, kind));
+        Round { from: self.cursor, wait, number, kind, listed: Vec::new(), cursor: self.cursor }
+    }
+
+    /// Begins a round for the uncovered waiters, if there are any.
+    fn list(&mut self, kind: Kind, wait: Duration) -> Option<Round> {
+        if self.uncovered.is_empty() {
+            return None;
+        }
+        let mut round = Round { from: u64::MAX, ..self.begin(kind, wait) };
+        while round.listed.len() < limits::FILTERED_JOB_COUNT_MAX
+            && let Some(key) = self.uncovered.pop_first()
+        {
+            let waiter = self.all.get_mut(&key).expect("a waiter leaves both collections together");
+            waiter.coverage = Coverage::Round(round.number);
+            round.from = round.from.min(waiter.from);
+            round.listed.push(key);
+        }
+        Some(round)
     }
 
     /// Delivers the `results` of `round`, which has searched up to the offset `next`. Returns how many were awaited.
+    ///
+    /// `results` must include those of every waiter that an earlier call of [`Self::next_round`] has seen.
     pub(super) fn finish_round(&mut self, round: &Round, results: Vec<Event>, next: u64) -> usize {
+        self.pending.retain(|(number, _)| *number != round.number);
         let count = results.into_iter().map(|result| self.deliver(result)).filter(|was_awaited| *was_awaited).count();
-        if round.moves_cursor {
+        if round.kind == Kind::Tail || !self.follows_tail {
             self.cursor = self.cursor.max(next);
         }
-        for key in &round.behind {
-            match self.behind.get_mut(key) {
-                Some(from) if next.max(*from) < self.cursor => *from = next.max(*from),
-                _ => drop(self.behind.remove(key)),
+        let mut needs_successor = round.kind == Kind::Tail;
+        for key in &round.listed {
+            let Some(waiter) = self.all.get_mut(key) else { continue };
+            waiter.from = waiter.from.max(next);
+            if waiter.coverage != Coverage::Round(round.number) {
+                continue;
             }
+            // Since this round began, the tail has been searched for the waiter too.
+            if round.kind == Kind::CatchUp && waiter.from >= round.cursor {
+                waiter.coverage = Coverage::Tail;
+            } else {
+                waiter.coverage = Coverage::None;
+                self.uncovered.insert(*key);
+                needs_successor = true;
+            }
+        }
+        if needs_successor && count == 0 {
+            self.timed_out = Some(round.wait);
         }
         count
     }
@@ -138,17 +240,18 @@ impl Waiters {
     fn deliver(&mut self, result: Event) -> bool {
         let Some(offset) = job_of(&result) else { return false };
         let keys = (offset, 0)..=(offset, u64::MAX);
-        let answered = self.all.extract_if(keys, |_, (jobs, _)| is_result_of(&result, jobs, offset));
-        let mut replies: Vec<Reply> = answered
-            .map(|(key, (_, reply))| {
-                self.behind.remove(&key);
-                reply
-            })
-            .collect();
-        let Some(last) = replies.pop() else { return false };
+        let mut last: Option<Reply> = None;
         let result = detached(result);
-        // A waiter may be in the middle of being dropped.
-        replies.into_iter().for_each(|reply| drop(reply.send(Ok(result.clone()))));
+        for (key, waiter) in self.all.extract_if(keys, |_, waiter| is_result_of(&result, &waiter.jobs, offset)) {
+            if waiter.coverage == Coverage::None {
+                self.uncovered.remove(&key);
+            }
+            // A send fails if its waiter is in the middle of being dropped.
+            if let Some(reply) = last.replace(waiter.reply) {
+                drop(reply.send(Ok(result.clone())));
+            }
+        }
+        let Some(last) = last else { return false };
         drop(last.send(Ok(result)));
         true
     }
@@ -156,13 +259,13 @@ impl Waiters {
     /// Gives up on the results before `log_start`, which retention has deleted.
     pub(super) fn skip_to(&mut self, log_start: u64) {
         self.cursor = self.cursor.max(log_start);
-        self.behind.values_mut().for_each(|from| *from = log_start.max(*from));
+        self.all.values_mut().for_each(|waiter| waiter.from = log_start.max(waiter.from));
     }
 
     /// Fails all waiters.
     pub(super) fn fail(&mut self, error: &Error) {
-        self.behind.clear();
-        std::mem::take(&mut self.all).into_values().for_each(|(_, reply)| drop(reply.send(Err(error.clone()))));
+        self.uncovered.clear();
+        std::mem::take(&mut self.all).into_values().for_each(|waiter| drop(waiter.reply.send(Err(error.clone()))));
     }
 }
 
@@ -186,7 +289,8 @@ mod tests {
 
     /// Serves a round from `log`, which lists the job of each result. Returns the number of results sent.
     fn serve(waiters: &mut Waiters, round: &Round, log: &[u64]) -> usize {
-        let is_listed = |job: &u64| round.jobs.is_empty() || round.jobs.binary_search(job).is_ok();
+        let jobs = round.jobs();
+        let is_listed = |job: &u64| jobs.is_empty() || jobs.binary_search(job).is_ok();
         // As with the server's index, the scan starts at the first result that is listed.
         let rest = log.iter().enumerate().skip(round.from as usize).skip_while(|(_, job)| !is_listed(job));
         let scanned: Vec<_> = rest.take(FETCH_COUNT).collect();
@@ -202,6 +306,48 @@ mod tests {
         count
     }
 
+    fn rounds(waiters: &mut Waiters) -> Vec<Round> {
+        std::iter::from_fn(|| waiters.next_round()).collect()
+    }
+
+    #[test]
+    fn a_result_costs_one_fetch_that_starts_at_once_beside_an_open_wait() {
+        let mut waiters = Waiters::default();
+        let mut log = Vec::new();
+        let _open = wait(&mut waiters, 0, 0);
+        assert_eq!(rounds(&mut waiters).len(), 1);
+        for job in 1..100 {
+            let mut receiver = wait(&mut waiters, job, 0);
+            let round = waiters.next_round().unwrap();
+            assert_eq!((round.jobs(), round.wait), (vec![job], WAIT_FIRST));
+            log.push(job);
+            serve(&mut waiters, &round, &log);
+            assert!(receiver.try_recv().is_ok());
+            assert!(waiters.next_round().is_none());
+        }
+    }
+
+    #[test]
+    fn pending_polls_are_bounded_and_slow_jobs_come_to_share_one() {
+        let mut waiters = Waiters::default();
+        let mut receivers = Vec::new();
+        let mut pending: Vec<(Duration, Round)> = Vec::new();
+        for now_ms in 0..30_000 {
+            let now = Duration::from_millis(now_ms);
+            if now_ms < 400 {
+                receivers.push(wait(&mut waiters, now_ms, 0));
+            }
+            for (_, round) in pending.extract_if(.., |(deadline, _)| *deadline <= now) {
+                serve(&mut waiters, &round, &[]);
+            }
+            pending.extend(rounds(&mut waiters).into_iter().map(|round| (now + round.wait, round)));
+            assert!(pending.len() <= WAITS_MS_MAX.len());
+            assert!(waiters.uncovered.iter().all(|(added_ms, _)| now_ms - added_ms < 5));
+        }
+        let left: Vec<_> = pending.iter().map(|(_, round)| (round.jobs().len(), round.wait.as_secs())).collect();
+        assert_eq!(left, [(400, 10)]);
+    }
+
     #[test]
     fn every_waiter_gets_its_result_whenever_it_is_added() {
         for seed in 0..20 {
@@ -212,10 +358,11 @@ mod tests {
             results.chunks_mut(random.random_range(1..4_000)).for_each(|part| part.shuffle(&mut random));
             let (mut waiters, mut receivers, mut written) = (Waiters::default(), Vec::new(), 0);
             let (add_max, write_max) = (random.random_range(50..900), random.random_range(50..900));
+            let mut pending: Vec<(Round, usize)> = Vec::new();
             for round_count in 0.. {
                 assert!(round_count < 1_000, "seed {seed}: the search makes no progress");
-                let round = waiters.next_round();
-                if round.is_none() && receivers.len() == order.len() {
+                pending.extend(rounds(&mut waiters).into_iter().map(|round| (round, written)));
+                if pending.is_empty() && receivers.len() == order.len() {
                     break;
                 }
                 // Jobs are added and finish while the fetch is in flight.
@@ -225,8 +372,14 @@ mod tests {
                     receivers.push((at as u64, wait(&mut waiters, *job, from)));
                 }
                 written = (written + random.random_range(0..write_max)).min(results.len());
-                if let Some(round) = round {
-                    serve(&mut waiters, &round, &results[..written]);
+                // Responses arrive in any order, and some fetches fail.
+                pending.shuffle(&mut random);
+                if let Some((round, written_before)) = pending.pop() {
+                    if random.random_range(0..10) == 0 {
+                        waiters.finish_round(&round, Vec::new(), round.from);
+                    } else {
+                        serve(&mut waiters, &round, &results[..random.random_range(written_before..=written)]);
+                    }
                 }
             }
             for (at, mut receiver) in receivers {
@@ -243,8 +396,9 @@ mod tests {
         for step in 0..200 {
             receivers.extend((0..100).map(|job| wait(&mut waiters, 2_000 + step * 100 + job, 0)));
             log.extend((1..=100).map(|job| step * 100 + job));
-            let round = waiters.next_round().unwrap();
-            sent_count += serve(&mut waiters, &round, &log);
+            for round in rounds(&mut waiters) {
+                sent_count += serve(&mut waiters, &round, &log);
+            }
         }
         assert!(receivers[19_000].try_recv().is_ok());
         assert!(sent_count <= 2 * log.len(), "{sent_count} results were sent for {}", log.len());
