@@ -206,7 +206,7 @@ const APPEND_TOPIC: &str = "jepsen.append";
 const PRODUCERS_TOPIC: &str = "jepsen.producers";
 /// The topics of [`Kind::Queue`].
 const JOBS_TOPIC: &str = "jepsen.queue.jobs";
-const RESULTS_TOPIC: &str = "jepsen.queue.results";
+pub(crate) const RESULTS_TOPIC: &str = "jepsen.queue.results";
 /// The topic of [`Kind::Tokens`].
 const TOKENS_TOPIC: &str = "jepsen.tokens";
 /// The topic of [`Kind::Expiry`].

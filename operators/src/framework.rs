@@ -17,12 +17,11 @@ pub mod tasks;
 #[cfg(test)]
 mod tests;
 
-use std::time::Duration;
-
 use arqon_proto::{limits, wire};
 use arqon_sdk::Client;
 use uuid::Uuid;
 
+pub use arqon_proto::operator::{HEARTBEAT_SCHEMA, REGISTRATION_SCHEMA};
 pub use backoff::Backoff;
 use batch::BatchHandler;
 pub use batch::{BatchJob, BatchOperator, BatchResults, Batching};
@@ -32,7 +31,6 @@ pub use metrics::{JobEnd, Metrics};
 pub use operator::{AttemptError, JobError, Operator, failed_result, job_id, result_id};
 pub use options::{DRAIN_MAX, PARALLELISM_MAX, RunOptions, check_registration};
 pub use presence::Presence;
-pub use registration::{HEARTBEAT_SCHEMA, REGISTRATION_SCHEMA};
 pub use reporter::JobReporter;
 use rig::RigHandler;
 pub(crate) use rig::Running;
@@ -41,7 +39,6 @@ use run_loop::run_on;
 
 use crate::Error;
 
-const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(limits::OPERATOR_HEARTBEAT_MS);
 /// Random digits in an instance name: enough to distinguish all processes that ever share an operator id.
 const INSTANCE_DIGITS: usize = 12;
 
@@ -89,8 +86,7 @@ pub async fn run_batches<O: BatchOperator>(
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Error> {
     let queue = SdkQueue::new(client, &mut registration, &options, batching, operator.replays())?;
-    run_on(SdkBus::new(client), queue, registration, options, BatchHandler(operator), HEARTBEAT_INTERVAL, shutdown)
-        .await
+    run_on(SdkBus::new(client), queue, registration, options, BatchHandler(operator), shutdown).await
 }
 
 /// Like [`run`], for an operator that drives hardware. It confirms emergency stops, also while its device is unavailable.
@@ -120,7 +116,7 @@ pub(crate) async fn run_rig_in_group<R: Rig>(
     queue.is_group_named = is_group_named;
     client.watch_stops(&options.jobs_topic, &registration.operator_id, &registration.instance).await?;
     let _hook = queue.set_silence_hook(rig.silence_hook()).await?;
-    run_on(SdkBus::new(client), queue, registration, options, RigHandler(rig), HEARTBEAT_INTERVAL, shutdown).await
+    run_on(SdkBus::new(client), queue, registration, options, RigHandler(rig), shutdown).await
 }
 
 /// Like [`run`]. Unless `is_group_named` is set, warns if the queue already has another group.
@@ -134,5 +130,5 @@ pub(crate) async fn run_in_group<O: Operator>(
 ) -> Result<(), Error> {
     let mut queue = SdkQueue::new(client, &mut registration, &options, Batching::SINGLE, operator.replays())?;
     queue.is_group_named = is_group_named;
-    run_on(SdkBus::new(client), queue, registration, options, operator, HEARTBEAT_INTERVAL, shutdown).await
+    run_on(SdkBus::new(client), queue, registration, options, operator, shutdown).await
 }

@@ -47,6 +47,7 @@ mod batch_slice;
 mod compaction;
 mod compression;
 mod cron_steps;
+mod embedded_control;
 mod error;
 mod format;
 mod frame;
@@ -62,6 +63,7 @@ mod lease;
 pub mod lifecycle;
 pub mod limits;
 mod name;
+pub mod operator;
 mod outcome;
 mod partitioner;
 mod permission_check;
@@ -88,6 +90,8 @@ mod token;
 #[cfg(feature = "server")]
 mod verdicts;
 mod version;
+#[cfg(feature = "server")]
+mod watches;
 pub mod wire;
 mod work_request_id;
 mod zstandard;
@@ -148,4 +152,6 @@ pub use token::{
 #[cfg(feature = "server")]
 pub use verdicts::VerdictSums;
 pub use version::{CLIENT_VERSIONS, PEER_VERSIONS, VersionRange};
+#[cfg(feature = "server")]
+pub use watches::{Watch, WatchTicket, Watches};
 pub use work_request_id::{RetryLayer, WorkRequestId};

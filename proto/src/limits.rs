@@ -34,6 +34,12 @@ pub const SNAPSHOT_PART_SIZE: usize = FRAME_SIZE_MAX - FRAME_HEADER_SIZE_MAX;
 pub const FETCH_SIZE_MAX: usize = 8 << 20;
 /// Longest long-poll, in milliseconds.
 pub const POLL_WAIT_MS_MAX: u32 = 30_000;
+/// Longest wait of a `Complete` request for the next job.
+pub const COMPLETE_WAIT_MS_MAX: u32 = 100;
+/// Watches that one `WatchWork` request may add.
+pub const WATCH_COUNT_MAX: usize = 256;
+/// The request of one watch, in bytes. A worker with a larger one polls instead.
+pub const WATCH_SIZE_MAX: usize = 4 << 10;
 /// Jobs granted by one work request.
 pub const WORK_JOB_COUNT_MAX: u32 = 1_000;
 /// Leases outstanding per queue group and partition.
@@ -243,6 +249,8 @@ pub const SCRUB_RATE_MAX: u64 = 4 << 20;
 pub const OPERATOR_HEARTBEAT_MS: u64 = 5_000;
 /// An operator silent for this long is expired and loses its leases, in milliseconds.
 pub const OPERATOR_EXPIRY_MS: u64 = 15_000;
+/// Live operator instances of one tenant. Each task of a worker process is one.
+pub const OPERATOR_INSTANCE_COUNT_MAX: usize = 10_000;
 /// Operator types of one tenant that are stopped at the same time.
 pub const STOPPED_TYPE_COUNT_MAX: usize = 256;
 /// Longest accepted access token, in bytes.

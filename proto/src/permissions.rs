@@ -67,6 +67,10 @@ needs! {
     Ack(request) => Need::Group(Verb::Subscribe, &request.topic, &request.group),
     Nack(request) => Need::Group(Verb::Subscribe, &request.topic, &request.group),
     Renew(request) => Need::Group(Verb::Subscribe, &request.topic, &request.group),
+    // The ack and the request for jobs are checked as if they were sent alone.
+    Complete(request) => request.produce.as_ref().map_or(Need::Token, Needs::need),
+    // Each watch is checked as its `Work` request.
+    WatchWork(_request) => Need::Token,
     ConsumerSync(request) => Need::Group(Verb::Subscribe, &request.topic, &request.group),
     // A client that may publish jobs may also inspect and cancel them.
     DescribeJob(request) => Need::AnyOfTopic(&request.topic),
@@ -214,6 +218,8 @@ impl<'a> Need<'a> {
             Body::Ack(request) => request.need(),
             Body::Nack(request) => request.need(),
             Body::Renew(request) => request.need(),
+            Body::Complete(request) => request.need(),
+            Body::WatchWork(request) => request.need(),
             Body::ConsumerSync(request) => request.need(),
             Body::DescribeJob(request) => request.need(),
             Body::CancelJob(request) => request.need(),
@@ -250,6 +256,8 @@ impl<'a> Need<'a> {
             | Body::TopicDescription(_)
             | Body::Leased(_)
             | Body::Settled(_)
+            | Body::Completed(_)
+            | Body::WorkReady(_)
             | Body::OffsetsListed(_)
             | Body::JobDescription(_)
             | Body::JobList(_)
@@ -354,7 +362,7 @@ mod tests {
     const CONTROL: &str = include_str!("../proto/arqonbus/v1/control.proto");
 
     /// Connection-level frames, which need no permission, and responses.
-    const OTHERS: [&str; 30] = [
+    const OTHERS: [&str; 32] = [
         "Detach",
         "Hello",
         "Credit",
@@ -369,6 +377,8 @@ mod tests {
         "TopicDescription",
         "Leased",
         "Settled",
+        "Completed",
+        "WorkReady",
         "OffsetsListed",
         "ConsumerAssignment",
         "JobDescription",
@@ -401,7 +411,7 @@ mod tests {
     #[test]
     fn every_request_of_a_frame_is_in_the_table() {
         let bodies = bodies();
-        assert_eq!(bodies.len(), 64);
+        assert_eq!(bodies.len(), 68);
         for (message, number) in bodies {
             // An empty message in the field of that number.
             let tag = (u32::from(number) << 3) | 2;

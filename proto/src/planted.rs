@@ -183,6 +183,8 @@ pub const CRASH_POINTS: &[&str] = &[
     // A circuit's outputs, and the entry that records its offset.
     "outputs-written",
     "cursor-written",
+    // Between the commit of a result and the ack that came with it.
+    "result-unsettled",
     // A log that is created or deleted.
     "log-created",
     "log-deleted",

@@ -10,6 +10,7 @@ use prost::{
 
 use crate::{
     DecodeError,
+    embedded_control::has_stamps,
     wire::{self, Cause, JobStamp, Stamp, StampSource, Stamps, TopicDescription},
 };
 
@@ -177,7 +178,7 @@ impl<'a> Field<'a> {
 /// # Errors
 /// Malformed protobuf, a number of stamps other than `record_count`, or an unknown source.
 pub fn decode_stamps(bytes: &Bytes, record_count: u32) -> Result<Option<Stamps>, DecodeError> {
-    if bytes.is_empty() {
+    if !has_stamps(bytes) {
         return Ok(None);
     }
     let mut stamps = Stamps { sources: Vec::new(), stamps: Vec::with_capacity(count_within(bytes, record_count)) };
@@ -213,7 +214,7 @@ impl StampIndex {
     /// # Errors
     /// Malformed protobuf, or a number of stamps other than `record_count`.
     pub fn new(bytes: &Bytes, record_count: u32) -> Result<Option<Self>, DecodeError> {
-        if bytes.is_empty() {
+        if !has_stamps(bytes) {
             return Ok(None);
         }
         let (mut fields, mut shared_bytes) = (Vec::with_capacity(count_within(bytes, record_count)), Vec::new());

@@ -42,14 +42,12 @@ pub use self::{
     signer::{TokenKeyPair, TokenSigner},
     verifier::Verifier,
 };
-pub use crate::limits::TOKEN_SIZE_MAX;
+pub use crate::{limits::TOKEN_SIZE_MAX, operator::OPERATOR_TOPIC};
 
 /// The default token audience.
 pub const AUDIENCE_DEFAULT: &str = "arqonbus";
 /// The tenant of the bus itself; no token may claim it.
 pub const SYSTEM_TENANT: &str = "system";
-/// Where operators register and send heartbeats.
-pub const OPERATOR_TOPIC: &str = "system.control.operators";
 /// The topic whose partitions coordinate consumer groups.
 pub const CONSUMER_TOPIC: &str = "system.groups";
 /// The topic that records who changed what.

@@ -12,7 +12,11 @@ pub(crate) mod shared;
 mod streams;
 mod topics;
 
-use std::{fmt, sync::Arc};
+use std::{
+    fmt,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use arqon_proto::wire;
 use bytes::{Bytes, BytesMut};
@@ -27,6 +31,7 @@ use crate::{
     },
     credentials::Credentials,
     error::{Error, invalid_name},
+    heartbeat::Heartbeat,
     job_scope::JobScope,
     jobs::handle::JobHandle,
     large_payload,
@@ -55,6 +60,7 @@ use crate::{
 #[derive(Clone)]
 pub struct Client {
     session: Session,
+    heartbeat: Arc<OnceLock<Arc<Heartbeat>>>,
 }
 
 impl fmt::Debug for Client {
@@ -102,7 +108,10 @@ impl Client {
     }
 
     fn with_router(router: Arc<Router>) -> Self {
-        Self { session: Session::new(router, |router, event| Box::pin(large_payload::resolve(router, event))) }
+        Self {
+            session: Session::new(router, |router, event| Box::pin(large_payload::resolve(router, event))),
+            heartbeat: Arc::default(),
+        }
     }
 
     /// A client on the same connections whose events, jobs and results use `compression` instead of their topic's
@@ -300,6 +309,12 @@ impl Client {
         self.session.submit(produce, batch).await
     }
 
+    /// For a gateway: waits until `work` would get a job. Returns false if the watch ends for another reason.
+    #[doc(hidden)]
+    pub async fn watch_work(&self, work: wire::Work, partition_count: u32) -> bool {
+        self.router().watch_work(work, partition_count, std::future::pending::<()>()).await
+    }
+
     /// Like [`Client::submit`], for a gateway: a quota's refusal is returned at once, for the gateway's client to handle.
     #[doc(hidden)]
     pub async fn relay(&self, produce: wire::Produce, batch: Bytes) -> Result<Submitted, Error> {
@@ -317,6 +332,14 @@ impl Client {
     #[doc(hidden)]
     pub fn set_relayed_address(&self, address: std::net::IpAddr) {
         self.router().relayed_address.get_or_init(|| address.to_string());
+    }
+
+    /// The heartbeat that the operators of this client and its clones share. For the operator kit and language bindings.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn heartbeat(&self) -> Arc<Heartbeat> {
+        let interval = Duration::from_millis(arqon_proto::limits::OPERATOR_HEARTBEAT_MS);
+        self.heartbeat.get_or_init(|| Heartbeat::new(self.session.clone(), interval)).clone()
     }
 
     fn router(&self) -> &Arc<Router> {

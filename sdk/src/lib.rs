@@ -3,6 +3,7 @@
 //! ```text
 //!   client                        the public entry point; no other module imports it
 //!   worker  streams               leases and runs jobs; chunked streams
+//!   heartbeat                     keeps operators registered
 //!   large_payload                 payloads that travel as artifacts
 //!   artifacts                     large blobs
 //!   session                       the state that one client shares with the modules above
@@ -46,6 +47,8 @@ mod consumer;
 mod credentials;
 mod error;
 mod event;
+#[doc(hidden)]
+pub mod heartbeat;
 mod interlock;
 mod job_scope;
 mod jobs;

@@ -21,6 +21,7 @@ pub(crate) mod router;
 pub(crate) mod socket;
 mod staggered;
 mod tls;
+mod watches;
 #[cfg(feature = "websocket")]
 mod websocket;
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod approval;
 mod cancellations;
+mod delivery;
 mod denial;
 mod exclusive;
 mod expiry;
@@ -11,6 +12,7 @@ pub(crate) mod job;
 mod large_payloads;
 mod leases;
 mod log;
+mod next_jobs;
 pub(crate) mod not_ready;
 pub(crate) mod options;
 mod pace;
@@ -44,6 +46,7 @@ use self::{
     isolation::Isolation,
     job::Job,
     leases::{Leases, QueueName, renew},
+    next_jobs::NextJobs,
     options::{Replays, WorkerOptions},
     pace::Pace,
     poller::Poller,
@@ -127,6 +130,8 @@ impl Worker {
         });
         // A late renewal interrupts a pulse, so leave more time for a change of leader.
         let renewal_pause = options.lease / if description.exclusive { 6 } else { 3 };
+        // At most one entry per held job, and one per partition that failed.
+        let (sender, jobs) = mpsc::unbounded_channel();
         let shared = Arc::new(Shared {
             gateway,
             options: options.clone(),
@@ -147,17 +152,22 @@ impl Worker {
             stores_reports: false.into(),
             labels: Default::default(),
             schemas,
+            replays,
+            topic: queue.topic.as_str().into(),
+            group: queue.group.as_str().into(),
+            jobs: sender.downgrade(),
+            can_complete: false.into(),
+            next_jobs: NextJobs::new(slots.clone()),
+            watches_cancelled: watch::Sender::new(()),
         });
         let (name, leases) = (options.worker.clone(), Arc::downgrade(&shared.leases));
         tokio::spawn(cancellations::watch(router.clone(), queue.clone(), name, leases, watch_queue));
-        tokio::spawn(result_writer::write(session, result_queue));
+        tokio::spawn(result_writer::write(session, Arc::downgrade(&shared), result_queue));
         tokio::spawn(settle(router.clone(), queue.clone(), Arc::downgrade(slots.free()), settle_queue));
         tokio::spawn(renew(router, queue, Arc::downgrade(&shared.leases), options.lease, renewal_pause));
-        // At most one entry per held job, and one per partition that failed.
-        let (sender, jobs) = mpsc::unbounded_channel();
         let (stop, stopped) = watch::channel(false);
         let (isolation_timeout, is_group_named) = (Some(options.lease), options.group != DEFAULT_GROUP);
-        let poller = Poller::new(shared.clone(), description, replays, slots.clone(), sender);
+        let poller = Poller::new(shared.clone(), description, slots.clone(), sender);
         tokio::spawn(poller.run(stopped));
         let (ready, may_retry) = (VecDeque::new(), description.attempts_max != 1);
         Ok(Self {
@@ -196,6 +206,7 @@ impl Worker {
             return Err(Error::server(wire::ErrorCode::UpgradeUnfinished, message));
         }
         *self.shared.labels.lock().unwrap_or_else(PoisonError::into_inner) = labels;
+        self.shared.watches_cancelled.send_replace(());
         Ok(())
     }
 
@@ -538,6 +549,8 @@ impl Worker {
             }
             // The poller and each job release their slots when they finish.
             let _ = slots.acquire_many(slot_count as u32).await;
+            // Its watches hold no slots.
+            self.stop.closed().await;
         };
         match timeout(grace, all).await {
             Ok(()) => 0,

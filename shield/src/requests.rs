@@ -5,12 +5,14 @@
 //! credit and for space in the send queue. Long polls for events or jobs have separate permits and queue for them in
 //! the background, so they do not block other requests.
 
+mod workers;
+
 use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use arqon_proto::{Header, Session, wire};
+use arqon_proto::{Header, Session, Watches, wire};
 use arqon_sdk::{Client, Credentials, Error};
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -56,6 +58,9 @@ pub(crate) struct Requests {
     polls: JoinSet<()>,
     poll_permits: Arc<Semaphore>,
     polls_size: Arc<Semaphore>,
+    watches: Arc<Watches>,
+    /// Watches last indefinitely, so they do not count as long polls.
+    watches_size: Arc<Semaphore>,
 }
 
 /// State shared by the tasks that send responses.
@@ -119,6 +124,8 @@ impl Requests {
         Ok(Self {
             poll_permits: Arc::new(Semaphore::new(responder.shared.config.limits.requests)),
             polls_size: Arc::new(Semaphore::new(responder.shared.config.limits.receive_size)),
+            watches: Arc::default(),
+            watches_size: Arc::new(Semaphore::new(responder.shared.config.limits.receive_size)),
             responder,
             session,
             previous: None,
@@ -171,6 +178,9 @@ impl Requests {
             crate::audit::report_refusal(&self.responder.client, body, &rejection).await;
             return self.responder.reject(request_id, rejection).await;
         }
+        if let Body::WatchWork(request) = body {
+            return self.handle_watch(request_id, request).await;
+        }
         if matches!(
             body,
             Body::Fetch(_)
@@ -199,7 +209,12 @@ impl Requests {
         };
         let pending = PendingRequest { request_id, permit, started: Instant::now(), is_timed: true };
         if let Body::Produce(produce) = body {
-            return self.handle_produce(pending, produce, payload, memory).await;
+            return self.handle_produce(pending, produce, None, payload, memory).await;
+        }
+        if let Body::Complete(mut request) = body {
+            let produce = request.produce.take().unwrap_or_default();
+            self.remove_denied(&mut request);
+            return self.handle_produce(pending, produce, Some(request), payload, memory).await;
         }
         let responder = self.responder.clone();
         self.tasks.spawn(async move {
@@ -272,7 +287,7 @@ impl Requests {
 
     /// Checks the rate limit, the permission and the request's format.
     fn check(&self, body: &Body, payload: &Bytes) -> Result<(), wire::Error> {
-        let is_produce = matches!(body, Body::Produce(_));
+        let is_produce = matches!(body, Body::Produce(_) | Body::Complete(_));
         let record_count = if is_produce { Header::decode(payload).map_or(0, |header| header.record_count) } else { 0 };
         self.charge_rate(record_count.saturating_add(1))?;
         let is_settlement =
@@ -288,10 +303,12 @@ impl Requests {
         Ok(())
     }
 
+    /// `rest` has the other parts of a `Complete` request.
     async fn handle_produce(
         &mut self,
         pending: PendingRequest,
         mut produce: wire::Produce,
+        rest: Option<Box<wire::Complete>>,
         batch: Bytes,
         memory: Option<OwnedSemaphorePermit>,
     ) -> bool {
@@ -308,6 +325,15 @@ impl Requests {
             Ok(batch) => batch,
             Err(blocked) => return self.responder.respond(pending, Err(blocked)).await,
         };
+        if let Some(mut request) = rest {
+            request.produce = Some(produce);
+            self.tasks.spawn(async move {
+                let response = responder.client.request(Body::Complete(request), vec![batch]).await;
+                drop((received, memory));
+                responder.respond(pending, response.map_err(|error| to_wire(&error))).await;
+            });
+            return true;
+        }
         match responder.client.relay(produce, batch).await {
             Ok(submitted) => {
                 self.tasks.spawn(async move {

@@ -215,6 +215,7 @@ impl Reader {
             version,
             cluster: String::new(),
             node: 0,
+            completes_and_watches: true,
             tenant: session.tenant.clone(),
             frame_size_max: self.shared.config.limits.message_size as u64,
             payload_size_max: limits::PAYLOAD_SIZE_MAX as u64,

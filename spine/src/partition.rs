@@ -15,12 +15,15 @@
 //!   metrics.rs  counters and histograms                  backlog.rs        unfinished work (depths.rs: of queues)
 //!   spans.rs    trace spans of stored events             canary.rs         splits and counts the jobs of a canary
 //!   deletions.rs  orders deletions with changes of the settings
+//!   leader_tasks.rs  lists the loops that a leader runs
+//!   idle.rs     suspends periodic checks while nothing is due (alarms.rs: deadlines on the wall clock)
 //! ```
 //!
 //! [`Partition`] only creates the parts and forwards calls to them. Each part documents its own errors.
 //!
 //! All waiting and clock reads happen in this module. The state machine in `state/` defines what each command does.
 
+mod alarms;
 mod backlog;
 mod canary;
 mod circuits;
@@ -28,6 +31,9 @@ mod consumers;
 mod deletions;
 mod depths;
 mod error;
+mod idle;
+mod job_offer;
+mod leader_tasks;
 mod log;
 mod metadata_sync;
 mod metrics;
@@ -45,7 +51,7 @@ mod tests;
 use self::log::{BackupSteps, Compactor, Uploader};
 use self::{
     log::{Submitter, result_search},
-    queue::{Joins, ScheduleRunner, release_joins},
+    queue::Joins,
 };
 use arqon_proto::Session;
 use roaring::RoaringTreemap;
@@ -53,14 +59,20 @@ use std::sync::{Arc, Mutex};
 
 use arqon_proto::{Batch, GroupId, LARGE_PAYLOAD_LABEL, Offset, PartitionId, TopicClass, labels_in, wire};
 use arqon_raft::{Group, GroupSpec, Host, OpenError};
-use futures_util::{
-    FutureExt,
-    future::{OptionFuture, join4, join5},
-};
 use tokio::{sync::watch, task::JoinHandle};
 
 #[cfg(test)]
 pub(crate) use self::canary::add_run_time;
+pub use self::{
+    alarms::Alarms,
+    circuits::Derived,
+    log::{NodeCompaction, ReadAhead, Submitted, TrimBefore},
+    metrics::PartitionMetrics,
+    queue::{Operator, Receipt},
+    replay::Replays,
+    services::{ClockServices, MetadataServices, PolicyServices, RoutingServices, Services},
+    settings::{EdgeSettings, Edges, PartitionSpec},
+};
 pub(crate) use self::{
     backlog::{Backlog, ConsumerOffsets, EdgeCondition},
     canary::{RUN_TIME_COUNT_MIN, hang_limit_ms, latency_ratio, quantile_ms, run_time_count, run_time_ms},
@@ -69,23 +81,14 @@ pub(crate) use self::{
     depths::QueueDepth,
     log::has_only_tombstones,
     metrics::{RUN_TIME_BOUNDS_MS, VersionCounters, VersionLabels},
-    queue::{Clearance, HeldLeases, JobQuery, WorkReply, job_of},
-};
-pub use self::{
-    circuits::Derived,
-    log::{NodeCompaction, ReadAhead, Submitted, TrimBefore},
-    metrics::PartitionMetrics,
-    queue::{Operator, Receipt},
-    replay::Replays,
-    services::Services,
-    settings::{EdgeSettings, Edges, PartitionSpec},
+    queue::{Clearance, HeldLeases, JobQuery, PollKind, WorkReply, job_of},
 };
 use self::{
     circuits::{Circuits, EdgeSink},
     consumers::ConsumerGroups,
+    leader_tasks::LeaderTasks,
     log::{ArtifactRetention, Holds, PolicyGate, Proposer, Reader, Retention, SizeLimits, SubmitQueue, Writer},
-    metadata_sync::MetadataSync,
-    queue::{DeadLetterAdmin, QueueHandle, Scheduler, replay_progress},
+    queue::{DeadLetterAdmin, QueueHandle, replay_progress},
     replica::Replica,
 };
 use crate::{
@@ -126,7 +129,7 @@ impl Parts {
     /// Creates the parts and starts their tasks.
     fn start(replica: Arc<Replica>) -> Self {
         let artifacts = Arc::new(ArtifactRetention::new(replica.clone()));
-        let holds = Arc::new(Holds::new(replica.clone(), artifacts.clone()));
+        let holds = Arc::new(Holds::new(replica.clone(), artifacts));
         let size_limits = Arc::new(SizeLimits::new(replica.clone(), holds.clone()));
         let retention = Arc::new(Retention::new(replica.clone(), holds.clone()));
         let uploader = Arc::new(Uploader::new(replica.clone(), holds.clone()));
@@ -140,53 +143,26 @@ impl Parts {
         let (closing, closed) = watch::channel(false);
 
         let proposer = Proposer::new(replica.clone(), &submissions, size_limits.clone(), policies.clone());
-        let leader_tasks = term::in_each_term(replica.clone(), submissions.downgrade(), closed.clone(), {
-            let (replica, size_limits, policies) = (replica.clone(), size_limits.clone(), policies.clone());
-            let (circuits, consumer_groups, uploader) = (circuits.clone(), consumer_groups.clone(), uploader.clone());
-            let (queue, retention, compactor) = (queue.clone(), retention.clone(), compactor.clone());
-            move |leading| {
-                let circuits = circuits.clone().run(leading.clone());
-                let consumers = consumer_groups.clone().run(leading.clone());
-                let jobs = (replica.class == TopicClass::Jobs).then(|| {
-                    let scheduler = || Scheduler::new(replica.clone(), leading.clone(), size_limits.clone());
-                    let writer = Writer::new(replica.clone(), leading.submissions().clone(), policies.clone());
-                    let schedules = ScheduleRunner {
-                        replica: replica.clone(),
-                        leading: leading.clone(),
-                        writer,
-                        queue: queue.clone(),
-                    };
-                    let joins = release_joins(replica.clone(), joins.clone(), scheduler());
-                    Box::pin(join4(
-                        scheduler().run(),
-                        joins,
-                        schedules.run(),
-                        queue::expire_jobs(replica.clone(), queue.clone()),
-                    ))
-                });
-                let replays = replay_progress::report(replica.clone());
-                let artifacts = artifacts.clone().run();
-                let uploads = uploader.clone().run(leading.clone());
-                let expiry = retention.clone().expire_batches(leading.clone());
-                let compaction = replica.is_compacted().then(|| compactor.clone().run(leading.clone()).boxed());
-                let metadata = MetadataSync::new(replica.clone(), leading).run();
-                Box::pin(
-                    join5(
-                        join5(metadata, artifacts, uploads, expiry, OptionFuture::from(compaction)),
-                        circuits,
-                        consumers,
-                        OptionFuture::from(jobs),
-                        replays,
-                    )
-                    .map(drop),
-                )
-            }
-        });
+        let leader_tasks = LeaderTasks {
+            replica: replica.clone(),
+            holds: holds.clone(),
+            size_limits: size_limits.clone(),
+            retention: retention.clone(),
+            uploader: uploader.clone(),
+            compactor: compactor.clone(),
+            policies: policies.clone(),
+            consumer_groups: consumer_groups.clone(),
+            circuits: circuits.clone(),
+            queue: queue.clone(),
+            joins,
+        };
+        let lead = move |leading| leader_tasks.run(&leading);
+        let terms = term::in_each_term(replica.clone(), submissions.downgrade(), closed.clone(), lead);
         let mut tasks = vec![
             replica.spawn("proposing entries", proposer.run(submitted, closed.clone())),
             replica.spawn("running retention", retention.clone().run(submissions.downgrade(), closed.clone())),
             replica.spawn("erasing expired events", retention.clone().erase(closed.clone())),
-            replica.spawn("running circuits, consumer groups, schedules or replays", leader_tasks),
+            replica.spawn("starting the leader's tasks", terms),
         ];
         if replica.is_compacted() {
             tasks.push(replica.spawn("tracking the space for compaction", replica.clone().track_space(closed.clone())));
@@ -478,9 +454,27 @@ impl Partition {
 
 // Job queues.
 impl Partition {
-    /// Leases jobs to a worker, with long polling.
-    pub fn lease_jobs(&self, request: wire::Work, operator: Option<Operator>) -> impl Future<Output = WorkReply> {
-        self.parts.queue.lease(request, operator)
+    /// Leases jobs to a worker or watches for them, with long polling.
+    pub(crate) fn poll_jobs(
+        &self,
+        request: wire::Work,
+        operator: Option<Operator>,
+        kind: PollKind,
+    ) -> impl Future<Output = WorkReply> {
+        self.parts.queue.lease(request, operator, kind)
+    }
+
+    /// Resolves at the next change of the settings, or at once if the topic has more than `partition_count` partitions.
+    pub(crate) async fn settings_changed(&self, partition_count: u32) {
+        let mut settings = self.replica().settings.subscribe();
+        if settings.borrow_and_update().partition_count <= partition_count {
+            settings.changed().await.expect("the replica holds the sender");
+        }
+    }
+
+    /// Settles jobs whose results have committed.
+    pub(crate) async fn ack_completed(&self, request: wire::Ack, may_linger: bool) -> Result<wire::Settled, Error> {
+        self.parts.queue.ack_completed(request, may_linger).await
     }
 
     /// Settles jobs.
@@ -567,7 +561,7 @@ impl Partition {
 
     /// Validates a request for a page of jobs.
     pub(crate) fn query_jobs<'a>(&'a self, request: &'a wire::ListJobs) -> Result<JobQuery<'a>, Error> {
-        self.parts.queue.query(request)
+        Ok(self.parts.queue.query(request)?.with_index(&self.parts.reader.sweeps))
     }
 
     /// Searches this partition of a results topic.
@@ -600,6 +594,15 @@ impl Partition {
             .collect()
     }
 
+    /// Resolves within a second of a change of [`Self::other_payload_topics`].
+    pub(crate) async fn payload_topics_changed(&self) {
+        let mut readable = self.group().readable();
+        let known = self.other_payload_topics();
+        while self.other_payload_topics() == known && readable.changed().await.is_ok() {
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        }
+    }
+
     /// Deletes a queue group, and returns whether it existed.
     pub async fn delete_group(&self, group: &str, force: bool, only_check: bool) -> Result<bool, Error> {
         self.parts.queue.delete_group(group, force, only_check).await
@@ -608,6 +611,20 @@ impl Partition {
     /// Pauses or resumes job delivery to a group.
     pub(crate) async fn pause(&self, pause: &wire::QueuePause) -> Result<(), Error> {
         self.parts.queue.pause(pause).await
+    }
+
+    /// The ids of the operators that hold leases, if this replica leads a queue.
+    pub(crate) fn operators_with_leases(&self) -> Vec<String> {
+        let replica = self.replica();
+        if replica.leading_term().is_none() {
+            return Vec::new();
+        }
+        let shared = replica.machine.lock();
+        let mut ids = std::collections::BTreeSet::new();
+        for (_, queue) in shared.state.queues() {
+            ids.extend(queue.leases().iter().map(|(.., lease)| &lease.owner.operator_id));
+        }
+        ids.into_iter().cloned().collect()
     }
 
     /// Revokes all leases of an expired operator instance.

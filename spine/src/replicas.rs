@@ -189,7 +189,7 @@ impl Replicas {
     pub(crate) fn open(&self) -> Vec<Partition> {
         let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
         let mut open: Vec<_> = local.values().filter_map(LocalReplicaState::running).cloned().collect();
-        open.sort_by_key(|partition| partition.group_id().0);
+        open.sort_by_cached_key(|partition| partition.group_id().0);
         open
     }
 

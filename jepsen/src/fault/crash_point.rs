@@ -94,6 +94,7 @@ const POINTS: &[Point] = &[
     point("node-file-named", 0, Trigger::Topic),
     point("outputs-written", 3, Trigger::Circuit),
     point("cursor-written", 3, Trigger::Circuit),
+    point("result-unsettled", 20, Trigger::Results),
     point("log-created", 2, Trigger::Topic),
     point("log-deleted", 2, Trigger::Topic),
     point(RECOVERY_MARKED, 0, Trigger::Start),

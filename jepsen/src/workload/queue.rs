@@ -230,12 +230,14 @@ impl Worker {
             }
             Behavior::Complete | Behavior::Stall | Behavior::DieAfterResult => {}
         }
-        let has_result = self.result(job, value).await;
+        // Half of the jobs are finished as by a worker of 0.4.0.
+        let sends_ack = behavior != Behavior::DieAfterResult && job.offset.is_multiple_of(2);
+        let stored = self.result(job, value, sends_ack).await;
         if behavior == Behavior::DieAfterResult {
             return false;
         }
-        if has_result {
-            self.ack(job, value).await;
+        if let Some(stored) = stored {
+            self.ack(job, value, stored.settled).await;
         }
         true
     }
@@ -299,8 +301,8 @@ impl Worker {
         }
     }
 
-    /// Writes the result. Returns whether the job now has one.
-    async fn result(&mut self, job: &Job, value: u64) -> bool {
+    /// Writes the result. `None` unless the job now has one.
+    async fn result(&mut self, job: &Job, value: u64, sends_ack: bool) -> Option<wire::Completed> {
         let line = Line {
             value: Some(Value::One(value)),
             attempt: Some(u64::from(job.attempt)),
@@ -328,7 +330,17 @@ impl Worker {
             lease_tokens: vec![job.token.clone()],
             ..Default::default()
         };
-        match self.client.request(Body::Produce(produce), vec![batch.freeze()]).await {
+        let batch = vec![batch.freeze()];
+        let complete = wire::Complete { produce: Some(produce.clone()), ack: Some(self.ack_of(job)), next: None };
+        if sends_ack
+            && let Ok((Body::Completed(completed), _)) =
+                self.client.request(Body::Complete(complete.into()), batch.clone()).await
+        {
+            self.record(Line { kind: Kind::Ok, offset: completed.produced.as_ref().map(|it| it.base_offset), ..line });
+            self.state.settle(self.partition, value);
+            return Some(*completed);
+        }
+        match self.client.request(Body::Produce(produce), batch).await {
             Ok((Body::Produced(produced), _)) => {
                 self.record(Line { kind: Kind::Ok, offset: Some(produced.base_offset), ..line });
             }
@@ -337,19 +349,20 @@ impl Worker {
             }
             Ok(_) => {
                 self.unknown(line, "BAD_DATA: unexpected response to a result".to_owned());
-                return false;
+                return None;
             }
             // Even a lost lease does not prove that an earlier attempt was not written.
             Err(error) => {
                 self.unknown(line, error_text(&error));
-                return false;
+                return None;
             }
         }
         self.state.settle(self.partition, value);
-        true
+        Some(wire::Completed::default())
     }
 
-    async fn ack(&mut self, job: &Job, value: u64) {
+    /// Sends the ack, unless it was `settled` with the result.
+    async fn ack(&mut self, job: &Job, value: u64, settled: Option<wire::Settled>) {
         let line = Line {
             value: Some(Value::One(value)),
             offset: Some(job.offset),
@@ -357,14 +370,11 @@ impl Worker {
             ..self.line(Kind::Invoke, "ack", JOBS_TOPIC)
         };
         self.record(line.clone());
-        let ack = wire::Ack {
-            topic: JOBS_TOPIC.to_owned(),
-            partition: self.partition,
-            group: GROUP.to_owned(),
-            leases: vec![wire::LeaseRef { offset: job.offset, attempt: job.attempt }],
-            ..Default::default()
+        let response = match settled {
+            Some(settled) => Ok((Body::Settled(settled), Bytes::new())),
+            None => self.client.request(Body::Ack(self.ack_of(job)), Vec::new()).await,
         };
-        match self.client.request(Body::Ack(ack), Vec::new()).await {
+        match response {
             Ok((Body::Settled(settled), _)) if settled.lost.is_empty() => {
                 self.record(Line { kind: Kind::Ok, ..line });
             }
@@ -374,6 +384,16 @@ impl Worker {
             }
             Ok(_) => self.unknown(line, "BAD_DATA: unexpected response to an ack".to_owned()),
             Err(error) => self.unknown(line, error_text(&error)),
+        }
+    }
+
+    fn ack_of(&self, job: &Job) -> wire::Ack {
+        wire::Ack {
+            topic: JOBS_TOPIC.to_owned(),
+            partition: self.partition,
+            group: GROUP.to_owned(),
+            leases: vec![wire::LeaseRef { offset: job.offset, attempt: job.attempt }],
+            ..Default::default()
         }
     }
 }

@@ -1,17 +1,14 @@
 //! The bus traits that the run loop depends on, and their SDK implementations. Tests use a scripted bus.
 
-use std::{convert::Infallible, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
-use arqon_proto::{OPERATOR_TOPIC, limits, wire};
+use arqon_proto::{limits, wire};
 use arqon_sdk::{
-    Client, Error, Event, HookGuard, Job, NewEvent, Producer, ProducerOptions, Replay, Replays, SilenceHook, Worker,
-    WorkerOptions,
+    Client, Error, Event, HookGuard, Job, NewEvent, Replay, Replays, SilenceHook, Worker, WorkerOptions,
+    heartbeat::Heartbeat,
 };
 use futures_util::future::BoxFuture;
-use tokio::{
-    runtime::Handle,
-    sync::{OnceCell, watch},
-};
+use tokio::{runtime::Handle, sync::watch};
 
 use super::{Batching, instance_of, metrics::Metrics, options::RunOptions, reporter::JobReporter};
 use crate::ConfigError;
@@ -82,8 +79,8 @@ pub(crate) trait Lease: Send + Sync + 'static {
 
 /// Bus operations other than leasing.
 pub(crate) trait Bus: Send + Sync + 'static {
-    /// Publishes an event to the operator control topic.
-    fn announce(&self, event: NewEvent) -> impl Future<Output = Result<(), Error>> + Send;
+    /// The heartbeat that keeps the operator registered.
+    fn heartbeat(&self) -> Arc<Heartbeat>;
 
     /// See [`Client::wait_for_pulses`].
     fn wait_for_pulses(&self) -> impl Future<Output = ()> + Send {
@@ -102,12 +99,11 @@ pub(crate) trait Bus: Send + Sync + 'static {
 /// `Bus` implemented with the SDK.
 pub(crate) struct SdkBus {
     client: Client,
-    announcements: OnceCell<Producer>,
 }
 
 impl SdkBus {
     pub(crate) fn new(client: &Client) -> Self {
-        Self { client: client.clone(), announcements: OnceCell::new() }
+        Self { client: client.clone() }
     }
 }
 
@@ -116,10 +112,8 @@ impl Bus for SdkBus {
         self.client.wait_for_pulses().await;
     }
 
-    async fn announce(&self, event: NewEvent) -> Result<(), Error> {
-        let open = || self.client.producer(OPERATOR_TOPIC, ProducerOptions::default());
-        let producer = self.announcements.get_or_try_init(open).await?;
-        producer.publish(event).await.map(|_| ())
+    fn heartbeat(&self) -> Arc<Heartbeat> {
+        self.client.heartbeat()
     }
 
     async fn check_topic(&self, topic: &str) -> Result<(), Error> {

@@ -1,19 +1,14 @@
 //! Registration for a worker that leases and settles its jobs itself.
 
-use std::sync::Arc;
-
 use arqon_proto::wire;
-use arqon_sdk::{Client, Error};
-use tokio::task::JoinSet;
+use arqon_sdk::{Client, Error, heartbeat::Registered};
 
-use super::{HEARTBEAT_INTERVAL, Metrics, bus::SdkBus, instance_of, registration::Registrar};
+use super::{Metrics, instance_of, registration::register};
 
 /// Keeps an operator registered until it is dropped. [`crate::run`] and [`crate::run_rig`] do that themselves.
 pub struct Presence {
-    instance: String,
-    registrar: Arc<Registrar<SdkBus>>,
+    registered: Registered,
     metrics: Metrics,
-    heartbeats: JoinSet<()>,
 }
 
 impl Presence {
@@ -23,19 +18,16 @@ impl Presence {
     /// The bus is unreachable or rejects the registration.
     pub async fn start(client: &Client, registration: wire::OperatorRegistration) -> Result<Self, Error> {
         let instance = instance_of(&registration.operator_id);
-        let registration = wire::OperatorRegistration { instance: instance.clone(), ..registration };
+        let registration = wire::OperatorRegistration { instance, ..registration };
         let metrics = Metrics::new();
-        let registrar = Arc::new(Registrar::new(Arc::new(SdkBus::new(client)), registration, metrics.clone()));
-        registrar.register().await?;
-        let (mut heartbeats, sender) = (JoinSet::new(), registrar.clone());
-        heartbeats.spawn(async move { sender.send_heartbeats(HEARTBEAT_INTERVAL).await });
-        Ok(Self { instance, registrar, metrics, heartbeats })
+        let registered = register(client.heartbeat(), registration, metrics.clone()).await?;
+        Ok(Self { registered, metrics })
     }
 
     /// The name that this process must use as [`arqon_sdk::WorkerOptions::worker`].
     #[must_use]
     pub fn instance(&self) -> &str {
-        &self.instance
+        self.registered.instance()
     }
 
     /// Sets the number of running jobs that the following heartbeats report.
@@ -47,8 +39,7 @@ impl Presence {
     ///
     /// # Errors
     /// The bus is unreachable.
-    pub async fn leave(mut self) -> Result<(), Error> {
-        self.heartbeats.shutdown().await;
-        self.registrar.deregister().await
+    pub async fn leave(self) -> Result<(), Error> {
+        self.registered.leave().await
     }
 }

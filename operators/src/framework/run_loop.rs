@@ -3,13 +3,14 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use arqon_proto::wire::{self, ErrorCode};
+use arqon_sdk::heartbeat::Registered;
 use futures_util::{
     FutureExt, StreamExt,
     stream::{self, BoxStream},
 };
 use tokio::{
     sync::watch,
-    task::{JoinError, JoinSet},
+    task::JoinError,
     time::{Instant, sleep, timeout},
 };
 
@@ -18,7 +19,7 @@ use super::{
     handler::Handler,
     job::{is_fatal, run_jobs},
     options::{RunOptions, check_registration},
-    registration::Registrar,
+    registration::register,
     tasks::{Stop, Task, TaskSource, run_tasks},
 };
 use crate::Error;
@@ -37,7 +38,6 @@ pub(crate) async fn run_on<B: Bus, Q: Queue, O: Handler<Q::Lease>>(
     mut registration: wire::OperatorRegistration,
     options: RunOptions,
     operator: O,
-    heartbeat: Duration,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Error> {
     check_registration(&registration)?;
@@ -46,28 +46,23 @@ pub(crate) async fn run_on<B: Bus, Q: Queue, O: Handler<Q::Lease>>(
     let mut shutdown = pin!(shutdown.fuse());
 
     let (bus, operator, options) = (Arc::new(bus), Arc::new(operator), Arc::new(options));
-    let registrar = Arc::new(Registrar::new(bus.clone(), registration, options.metrics.clone()));
     let start = async {
         bus.check_topic(&options.jobs_topic).await?;
         bus.check_worker(&options.jobs_topic, &options.group).await?;
         bus.check_topic(&options.results_topic).await?;
-        registrar.register().await
+        register(bus.heartbeat(), registration, options.metrics.clone()).await
     };
-    tokio::select! {
+    let registered = tokio::select! {
         () = &mut shutdown => return Ok(()),
-        started = start => started?,
-    }
-    // Dropping the set stops the heartbeats.
-    let mut heartbeats = JoinSet::new();
-    let heartbeat_sender = registrar.clone();
-    heartbeats.spawn(async move { heartbeat_sender.send_heartbeats(heartbeat).await });
+        started = start => Arc::new(started?),
+    };
 
     let released = queue.released();
     let leasing = Leasing {
         queue,
         bus: bus.clone(),
         operator: operator.clone(),
-        registrar: registrar.clone(),
+        registered: registered.clone(),
         options: options.clone(),
         pause: PAUSE_MIN,
         registered_at: Instant::now(),
@@ -79,8 +74,7 @@ pub(crate) async fn run_on<B: Bus, Q: Queue, O: Handler<Q::Lease>>(
     // Deregistering counts open leases as failed attempts, so unstarted jobs must be returned first.
     let _is_released = timeout(DEREGISTER_TIMEOUT, released).await;
     bus.wait_for_pulses().await;
-    drop(heartbeats);
-    match timeout(DEREGISTER_TIMEOUT, registrar.deregister()).await {
+    match timeout(DEREGISTER_TIMEOUT, registered.leave()).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::warn!(%error, "cannot deregister the operator"),
         Err(_) => tracing::warn!("timed out deregistering the operator"),
@@ -123,7 +117,7 @@ struct Leasing<B, Q, O> {
     bus: Arc<B>,
     queue: Q,
     operator: Arc<O>,
-    registrar: Arc<Registrar<B>>,
+    registered: Arc<Registered>,
     options: Arc<RunOptions>,
     pause: Duration,
     registered_at: Instant,
@@ -193,7 +187,7 @@ impl<B: Bus, Q: Queue, O: Handler<Q::Lease>> Leasing<B, Q, O> {
         }
         tracing::info!(%error, "registering again");
         self.registered_at = Instant::now();
-        match self.registrar.register().await {
+        match self.registered.register().await {
             Err(error) if is_fatal(&error) => Err(error),
             // Retried on the next rejection, or by the heartbeat.
             _ => Ok(()),

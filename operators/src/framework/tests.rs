@@ -9,8 +9,15 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::wire::{self, ErrorCode};
-use arqon_sdk::{Error, Event, JobScope, NewEvent, Replay};
+use arqon_proto::{
+    Record,
+    wire::{self, ErrorCode},
+};
+use arqon_sdk::{
+    Error, Event, JobScope, NewEvent, Replay,
+    heartbeat::{Heartbeat, OperatorTopic, Written},
+};
+use futures_util::{FutureExt, future::BoxFuture};
 use prost::Message;
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -129,18 +136,27 @@ impl Queue for FakeQueue {
 
 #[derive(Clone)]
 struct FakeBus {
-    announced: mpsc::UnboundedSender<NewEvent>,
+    announced: mpsc::UnboundedSender<Record>,
+    interval: Duration,
     down: Arc<AtomicBool>,
     unknown: Arc<Mutex<Option<&'static str>>>,
 }
 
+impl OperatorTopic for FakeBus {
+    fn append(&self, records: Vec<Record>) -> BoxFuture<'_, Result<Written, Error>> {
+        Box::pin(async move {
+            if self.down.load(Ordering::SeqCst) {
+                return Err(server_error(ErrorCode::Overloaded));
+            }
+            records.into_iter().for_each(|record| self.announced.send(record).unwrap());
+            Ok(std::future::ready(Ok(())).boxed())
+        })
+    }
+}
+
 impl Bus for FakeBus {
-    async fn announce(&self, event: NewEvent) -> Result<(), Error> {
-        if self.down.load(Ordering::SeqCst) {
-            return Err(server_error(ErrorCode::Overloaded));
-        }
-        self.announced.send(event).unwrap();
-        Ok(())
+    fn heartbeat(&self) -> Arc<Heartbeat> {
+        Heartbeat::new(self.clone(), self.interval)
     }
 
     async fn check_topic(&self, topic: &str) -> Result<(), Error> {
@@ -189,7 +205,7 @@ impl Operator for Scripted {
 /// An operator that runs on a scripted bus.
 struct Harness {
     bus: FakeBus,
-    announced: mpsc::UnboundedReceiver<NewEvent>,
+    announced: mpsc::UnboundedReceiver<Record>,
     script: mpsc::UnboundedSender<Result<FakeLease, Error>>,
     paused: Arc<AtomicBool>,
     ends_sender: mpsc::UnboundedSender<(u64, End)>,
@@ -210,7 +226,12 @@ impl Harness {
 
     fn open_with(unknown: Option<&'static str>, drain: Duration, heartbeat: Duration) -> Self {
         let (announce, announced) = mpsc::unbounded_channel();
-        let bus = FakeBus { announced: announce, down: Arc::default(), unknown: Arc::new(Mutex::new(unknown)) };
+        let bus = FakeBus {
+            announced: announce,
+            interval: heartbeat,
+            down: Arc::default(),
+            unknown: Arc::new(Mutex::new(unknown)),
+        };
         let (script, receiver) = mpsc::unbounded_channel();
         let paused = Arc::<AtomicBool>::default();
         let queue = FakeQueue { script: receiver, paused: paused.clone() };
@@ -234,7 +255,7 @@ impl Harness {
         let on = bus.clone();
         let running = tokio::spawn(async move {
             let shutdown = async move { stopped.await.unwrap_or_default() };
-            run_on(on, queue, registration, options, operator, heartbeat, shutdown).await
+            run_on(on, queue, registration, options, operator, shutdown).await
         });
         Self {
             bus,

@@ -74,6 +74,8 @@ fn code(messages: FileDescriptorSet) -> Result<String, Box<dyn Error>> {
         "list_jobs",
         "report_job",
         "change_schedule",
+        "complete",
+        "completed",
     ];
     let large = large.map(|name| format!(".arqonbus.v1.Frame.body.{name}"));
     let builder = tonic_prost_build::configure().out_dir(out.path()).bytes(".");

@@ -954,7 +954,7 @@ pub struct Frame {
     pub request_id: u64,
     #[prost(
         oneof = "frame::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 34, 35, 36, 37, 41, 42, 38, 39, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70, 71, 72, 80, 81"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 34, 35, 36, 37, 41, 42, 38, 39, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70, 71, 72, 73, 74, 75, 76, 80, 81"
     )]
     pub body: ::core::option::Option<frame::Body>,
 }
@@ -1086,6 +1086,14 @@ pub mod frame {
         SilenceRig(::prost::alloc::boxed::Box<super::SilenceRig>),
         #[prost(message, tag = "72")]
         AcknowledgePulses(super::AcknowledgePulses),
+        #[prost(message, tag = "73")]
+        Complete(::prost::alloc::boxed::Box<super::Complete>),
+        #[prost(message, tag = "74")]
+        Completed(::prost::alloc::boxed::Box<super::Completed>),
+        #[prost(message, tag = "75")]
+        WatchWork(super::WatchWork),
+        #[prost(message, tag = "76")]
+        WorkReady(super::WorkReady),
         #[prost(message, tag = "80")]
         CheckNode(super::CheckNode),
         #[prost(message, tag = "81")]
@@ -1153,6 +1161,8 @@ pub struct Welcome {
     pub peer_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "10")]
     pub isolated: bool,
+    #[prost(bool, tag = "11")]
+    pub completes_and_watches: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BatchLimit {
@@ -1506,6 +1516,55 @@ pub struct Leased {
     pub not_approved: ::prost::alloc::string::String,
     #[prost(string, tag = "8")]
     pub default_schema: ::prost::alloc::string::String,
+    #[prost(bool, tag = "9")]
+    pub can_complete: bool,
+    #[prost(bool, tag = "10")]
+    pub can_watch: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Complete {
+    #[prost(message, optional, tag = "1")]
+    pub produce: ::core::option::Option<Produce>,
+    #[prost(message, optional, tag = "2")]
+    pub ack: ::core::option::Option<Ack>,
+    #[prost(message, optional, tag = "3")]
+    pub next: ::core::option::Option<Work>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Completed {
+    #[prost(message, optional, tag = "1")]
+    pub produced: ::core::option::Option<Produced>,
+    #[prost(message, optional, tag = "2")]
+    pub settled: ::core::option::Option<Settled>,
+    #[prost(message, optional, tag = "3")]
+    pub leased: ::core::option::Option<Leased>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WatchWork {
+    #[prost(message, repeated, tag = "1")]
+    pub add: ::prost::alloc::vec::Vec<WorkWatch>,
+    #[prost(uint64, repeated, tag = "2")]
+    pub remove: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint32, tag = "3")]
+    pub wait_ms: u32,
+    #[prost(uint64, tag = "4")]
+    pub remove_below: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WorkWatch {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub work: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "3")]
+    pub partition_count: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WorkReady {
+    #[prost(uint64, repeated, tag = "1")]
+    pub ready: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "2")]
+    pub interrupted: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplayLease {

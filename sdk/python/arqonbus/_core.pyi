@@ -13,6 +13,8 @@ from .rigs import BudgetFields, StopFields
 _T = TypeVar("_T")
 _T_co = TypeVar("_T_co", covariant=True)
 
+PROFILE: str
+
 @final
 class AdminCall:
     def __new__(cls, client: Client, target: dict[str, object], request: str) -> AdminCall: ...
@@ -708,6 +710,9 @@ class Shutdown:
     def exit_on(self, signals: Sequence[int]) -> None:
         """Names the signals that may force the process to exit: those without a handler of the application."""
     def begin(self) -> None: ...
+    def any_begun(self, others: Sequence[Shutdown]) -> Pending[None]:
+        """Resolves once this shutdown or one of the `others` has begun."""
+
     def end_drain(self) -> None:
         """Requeues the running jobs now."""
     @property

@@ -20,7 +20,7 @@ from .errors import BusError, Invalid, JobFailed, NoResult, UnknownOutcome
 from .event import JobOptions, new_event
 from .handles import result_of
 from .job import current, run_blocking
-from .listing import JobFilter, Pager, warn_of_fired
+from .listing import JobFilter, ListedJob, Pager, warn_of_fired
 from .parents import parent_of
 from .process import guard_exit
 from .progress import Progress, ProgressLine
@@ -53,6 +53,7 @@ REPEAT_NOTE = (
     "A sweep with a `name` runs each job once."
 )
 NOT_STARTED = {"scheduled", "waiting", "retrying"}
+FAILED = ["failed", "cancelled", "expired", "dead"]
 FINISHED = {"done", "gone"}
 
 
@@ -136,6 +137,8 @@ class SweepBase(ABC):
         """The latest runs of the jobs of this name, and of unlinked retries, by id, as far as they are listed."""
         self._listed_ms: dict[tuple[int, int], int] = {}
         """For those runs: a time before their results."""
+        self._listed_outdated: dict[tuple[int, int], bool] = {}
+        """Whether a listed run had failed, or had a result of the wrong version. Absent if the listing did not say."""
         self._in_flight_max = under_way
         self._mailbox = _core.Mailbox()
         self._submitter = _core.Submitter(core, producer, self._mailbox)
@@ -294,10 +297,19 @@ class SweepBase(ABC):
                     continue
                 raise
             for listed in self._listing.advance(page).jobs:
-                if listed.retry_of is None and listed.job_id.startswith((f"{self._name}/", "retry-")):
+                if not listed.job_id.startswith((f"{self._name}/", "retry-")):
+                    continue
+                if listed.state not in FINISHED:
+                    self._listed_outdated[listed.partition, listed.offset] = self._is_outdated(listed)
+                if listed.retry_of is None:
                     run = self._listed.setdefault(listed.job_id, (listed.partition, listed.latest_run or listed.offset))
                     self._listed_ms.setdefault(run, listed.time_ms)
         return True
+
+    def _is_outdated(self, run: ListedJob) -> bool:
+        if run.state == "succeeded":
+            return self._operator_version not in (None, run.operator_version)
+        return run.state in FAILED
 
     def _count_version(self, version: str) -> None:
         """Warns once for each operator version that differs from the expected one, or from those of earlier results."""
@@ -459,16 +471,14 @@ class SweepBase(ABC):
 
     async def _retry_candidates(self) -> set[str]:
         """The ids of the jobs whose latest run has failed, or has a result of another version than the one wanted."""
-        wanted: JobFilter = {
-            "state": ["failed", "cancelled", "expired", "dead"] + ["succeeded"] * bool(self._operator_version)
-        }
+        wanted: JobFilter = {"state": FAILED + ["succeeded"] * bool(self._operator_version)}
         if not self._awaits_listed:
             wanted["since"] = timedelta(days=1)
         pager, outdated, latest_runs = Pager(self.topic, None, wanted), set(), dict(self._listed)
         while not pager.is_finished:
             (page,) = await self._all([pager.request(self._client)])
             for listed in pager.advance(page).jobs:
-                if listed.state != "succeeded" or listed.operator_version != self._operator_version:
+                if self._is_outdated(listed):
                     outdated.add((listed.partition, listed.offset))
                 if listed.job_id.startswith(f"{self._name}/"):
                     latest_runs[listed.job_id] = listed.partition, listed.latest_run or listed.offset

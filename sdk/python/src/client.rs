@@ -5,6 +5,7 @@ use std::time::Duration;
 use arqon_sdk::{
     Compression, ConsumerOptions, Credentials, GroupOptions, Options, Position, ProducerOptions, QueueOptions, Replays,
     Start, TopicOptions, WorkerOptions,
+    wire::{OperatorRegistration, ResourceLimits},
 };
 use pyo3::prelude::*;
 use tokio::time::{Instant, sleep};
@@ -17,7 +18,7 @@ use crate::{
     handle::JobHandle,
     log,
     pending::{Pending, seconds_of},
-    presence::{Presence, Registration, ResourceLimits},
+    presence::Presence,
     process::ProcessLocal,
     producer::Producer,
     silence::Silence,
@@ -351,7 +352,7 @@ impl Client {
         host: String,
     ) -> PyResult<Pending> {
         let client = self.0.get()?.clone();
-        let registration = Registration {
+        let registration = OperatorRegistration {
             operator_id,
             operator_type,
             version,

@@ -98,4 +98,7 @@ mod _core {
     #[cfg(unix)]
     #[pymodule_export]
     use crate::{signals::flush_on_sigterm, sockets::sockets};
+
+    #[pymodule_export]
+    const PROFILE: &str = if cfg!(debug_assertions) { "development" } else { "release" };
 }

@@ -1,6 +1,6 @@
 //! Adaptive prefetch: a worker leases as many extra jobs as its handlers can finish in a short time.
 //!
-//! A single job costs three requests: lease, result and ack. Prefetched jobs share them. If no handler takes the
+//! A single job costs a request and two log entries. Prefetched jobs share them. If no handler takes the
 //! prefetched jobs, they are returned as unstarted.
 
 use std::{

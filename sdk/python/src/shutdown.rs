@@ -9,7 +9,7 @@ use std::{
 };
 
 use arqon_sdk::Error;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, select_all};
 use pyo3::prelude::*;
 use tokio::{io::AsyncReadExt, sync::watch, time::sleep};
 
@@ -195,6 +195,19 @@ impl Shutdown {
     fn begin(&self) -> PyResult<()> {
         self.shared.get()?.begun.send_replace(true);
         Ok(())
+    }
+
+    /// Resolves once this shutdown or one of the `others` has begun.
+    fn any_begun(&self, others: Vec<Bound<'_, Shutdown>>) -> PyResult<Pending> {
+        let mut waits = Vec::new();
+        for shutdown in others.iter().map(|other| other.get()).chain([self]) {
+            let shared = shutdown.shared.get()?.clone();
+            waits.push(Box::pin(async move { shared.begun().await }));
+        }
+        Ok(Pending::new(async move {
+            let _first = select_all(waits).await;
+            Ok(())
+        }))
     }
 
     fn end_drain(&self) -> PyResult<()> {

@@ -21,6 +21,7 @@ use super::{
     inbox::Inbox,
     link::{Link, Tasks},
     tls::TlsConnector,
+    watches::Watches,
 };
 use crate::{
     error::Error,
@@ -38,6 +39,7 @@ pub(crate) struct Connection {
     link: Arc<Link>,
     /// The server does not allow other clients to share it.
     is_dedicated: AtomicBool,
+    pub(super) watches: Watches,
     hold: Hold,
 }
 
@@ -61,7 +63,15 @@ impl Drop for Attached {
 
 impl Connection {
     fn new(welcome: wire::Welcome, token: Arc<str>, inbox: Arc<Inbox>, link: Arc<Link>, hold: Hold) -> Self {
-        Self { welcome, token: Mutex::new(token), inbox, link, is_dedicated: AtomicBool::new(false), hold }
+        Self {
+            welcome,
+            token: Mutex::new(token),
+            inbox,
+            link,
+            is_dedicated: AtomicBool::new(false),
+            watches: Watches::default(),
+            hold,
+        }
     }
 
     /// Dials `address`, shakes hands and starts the connection's tasks.

@@ -5,13 +5,17 @@ use std::sync::Arc;
 use arqon_proto::wire;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use wire::frame::Body;
+use tokio::time::{Instant, timeout_at};
+use wire::{ErrorCode, frame::Body};
 
 use super::{
     lease_request::PendingLeaseRequest,
     router::{Router, Target},
 };
-use crate::{error::Error, limits::STOP_WAIT_MS};
+use crate::{
+    error::{Error, timed_out},
+    limits::STOP_WAIT_MS,
+};
 
 /// How long a node scans for one page of jobs or logs.
 const SCAN_WAIT_MS: u32 = 1_000;
@@ -36,6 +40,7 @@ impl Router {
             Body::ListOffsets(ref l) => (leader(&l.topic, l.partition), 0, "list offsets of"),
             Body::Work(ref w) if w.is_permission_check() => return self.send_permission_check(w).await,
             Body::Work(ref w) => (leader(&w.topic, w.partition), w.wait_ms, "lease jobs of"),
+            Body::Complete(request) => return Box::pin(self.complete(request, payload)).await,
             Body::Ack(ref a) => (leader(&a.topic, a.partition), 0, "acknowledge jobs of"),
             Body::Nack(ref n) => (leader(&n.topic, n.partition), 0, "nack jobs of"),
             Body::Renew(ref r) => (leader(&r.topic, r.partition), r.wait_ms, "renew leases of"),
@@ -92,11 +97,38 @@ impl Router {
         answer
     }
 
+    /// Makes a single attempt. After a transient error, the caller sends the results and the ack separately.
+    pub(crate) async fn complete(
+        self: &Arc<Self>,
+        request: Box<wire::Complete>,
+        payload: &[Bytes],
+    ) -> Result<(Body, Bytes), Error> {
+        let produce = request.produce.as_ref().ok_or_else(|| Error::invalid("produce", "is missing"))?;
+        payload.iter().find(|part| !part.is_empty()).ok_or_else(|| Error::invalid("batch", "is missing"))?;
+        let target = Target::Leader { topic: produce.topic.clone(), partition: produce.partition };
+        let deadline = Instant::now() + self.options.attempt_timeout.min(self.options.request_timeout);
+        let connected = timeout_at(deadline, self.connect(&target)).await;
+        let connected = connected.unwrap_or_else(|_| Err(timed_out("complete jobs", "no connection")));
+        let connection = connected.inspect_err(|error| self.learn(&target, error))?;
+        if !connection.welcome().completes_and_watches {
+            return Err(Error::server(ErrorCode::Overloaded, "the server is older than 0.5.0; send Produce and Ack"));
+        }
+        let mut body = Body::Complete(request);
+        let pending = PendingLeaseRequest::new(self, &mut body);
+        let answer = match connection.exchange(body, payload, deadline).await {
+            Ok((Body::Error(error), _)) => Err(error.into()),
+            Err(error) if error.is_transient() => Err(Error::server(ErrorCode::UnknownOutcome, "no response")),
+            answer => answer,
+        };
+        pending.into_iter().for_each(|pending| pending.ended(&answer));
+        answer.inspect_err(|error| self.learn(&target, error))
+    }
+
     /// Sends a stop to all servers at once, so that a frozen one does not delay it. `None` if none accepts it.
     async fn broadcast_stop(&self, request: &Body) -> Option<Box<wire::StopStatus>> {
         // A Shield may wait that long for a frozen node before it responds.
         let wait_ms = u64::from(STOP_WAIT_MS) * if self.is_websocket() { 2 } else { 1 };
-        let deadline = tokio::time::Instant::now() + std::time::Duration::from_millis(wait_ms);
+        let deadline = Instant::now() + std::time::Duration::from_millis(wait_ms);
         let send = |server| async move {
             let connection = match self.connection(&server).await {
                 Err(error) if error.is_quota_exceeded() => self.brief_connection(&server).await?.into(),
@@ -122,7 +154,7 @@ impl Router {
 
     /// Makes a single attempt on any server, because an older server may return `NOT_LEADER` forever.
     pub(crate) async fn send_permission_check(&self, check: &wire::Work) -> Result<(Body, Bytes), Error> {
-        let deadline = tokio::time::Instant::now() + self.options.attempt_timeout;
+        let deadline = Instant::now() + self.options.attempt_timeout;
         match self.any().await?.exchange(Body::Work(check.clone()), &[], deadline).await? {
             (Body::Error(error), _) => Err(error.into()),
             answer => Ok(answer),

@@ -32,7 +32,11 @@ pub(crate) struct PendingLeaseRequest {
 impl PendingLeaseRequest {
     /// Returns a guard if `body` is a lease request, and names the request if it has no name.
     pub(crate) fn new(router: &Arc<Router>, body: &mut Body) -> Option<Self> {
-        let Body::Work(work) = body else { return None };
+        let work = match body {
+            Body::Work(work) => work,
+            Body::Complete(request) => request.next.as_mut()?,
+            _ => return None,
+        };
         let is_named = work.request > 0;
         if !is_named {
             work.request = WorkRequestId::new(rand::random()).0;

@@ -17,6 +17,7 @@ use wire::ErrorCode;
 
 use super::{
     leases::Grant,
+    next_jobs::SlotTransfer,
     pulse::{Cost, Pulse, Refusal},
     reporter::{Reporter, truncated},
     result_writer::{BatchKey, PendingResult},
@@ -61,6 +62,8 @@ pub struct Job {
     delivered_at: Option<tokio::time::Instant>,
     /// Created by the first report, so that other jobs do not pay for it.
     reporter: OnceLock<Reporter>,
+    /// Set if the request that completed this job has leased more.
+    transfer: OnceLock<Arc<SlotTransfer>>,
 }
 
 /// The replay that a reprocessed historical job belongs to.
@@ -114,7 +117,18 @@ impl Job {
     ) -> Self {
         let attempt = if lease.begun > 0 { lease.begun } else { lease.attempt };
         let (token, reporter) = (lease.token, OnceLock::new());
-        Self { event, attempt, token, grant, index, shared, expires_at, delivered_at: None, reporter }
+        Self {
+            event,
+            attempt,
+            token,
+            grant,
+            index,
+            shared,
+            expires_at,
+            delivered_at: None,
+            reporter,
+            transfer: OnceLock::new(),
+        }
     }
 
     pub(super) fn shared(&self) -> &Shared {
@@ -314,11 +328,18 @@ impl Job {
             Box::pin(reporter.flush()).await;
         }
         let (reply, written) = oneshot::channel();
-        self.shared.queue_result(PendingResult { batch_key, token, result, outcome, run_time, size, reply });
+        let lease = self.grant.reference(self.index);
+        self.shared.queue_result(PendingResult { batch_key, token, lease, result, outcome, run_time, size, reply });
         // One response wakes hundreds of these futures, often in one task. Tokio's budget would let only 128 of them
         // proceed, and the task would poll all the others in vain each time.
         let completed = match unconstrained(written).await.unwrap_or(Err(Error::Closed)) {
-            Ok(offset) => Completed { offset: Some(offset), duplicate: false },
+            Ok(stored) => {
+                stored.transfer.into_iter().for_each(|transfer| _ = self.transfer.set(transfer));
+                if stored.is_settled {
+                    self.grant.end(self.index);
+                }
+                Completed { offset: Some(stored.offset), duplicate: false }
+            }
             Err(Error::Server { code: ErrorCode::Duplicate, details, .. }) => {
                 Box::pin(self.identify_duplicate(&id, details.duplicates.first().and_then(|known| known.offset))).await
             }
@@ -326,13 +347,12 @@ impl Job {
             Err(error) if error.is_denied() => return Err(self.shared.denial.set(error)),
             Err(error) => return Err(error),
         };
-        match self.settle(Settlement::Ack).await {
-            Ok(()) => {}
+        if !self.grant.has_ended(self.index)
+            && let Err(error) = Box::pin(self.settle(Settlement::Ack)).await
+        {
             // The result is stored, so a worker that gets the job again will find it done.
-            Err(error) => {
-                self.grant.end(self.index);
-                tracing::debug!(job = ?self, %error, "the result is stored, but the ack failed");
-            }
+            self.grant.end(self.index);
+            tracing::debug!(job = ?self, %error, "the result is stored, but the ack failed");
         }
         Ok(completed)
     }
@@ -585,7 +605,7 @@ impl Drop for Job {
                 reporter.flush().await;
                 shared.settle(request);
             });
-        } else {
+        } else if !self.transfer.get().is_some_and(|transfer| transfer.take_slot()) {
             self.shared.slots.add_permits(1);
         }
     }

@@ -1,4 +1,7 @@
-//! Requests leases from all partitions round-robin, and turns the responses into jobs.
+//! Requests leases from all partitions round-robin.
+//!
+//! A poll holds at least one slot, and gets a job soonest. So an empty partition is long-polled while it has had jobs
+//! recently and the others have slots left. Otherwise it is watched, which holds none (ADR 57).
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -6,36 +9,31 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{Feature, RetryLayer, WorkRequestId, limits as wire_limits, wire};
+use arqon_proto::{
+    Feature, RetryLayer, WorkRequestId, limits as wire_limits,
+    wire::{self, ErrorCode, frame::Body},
+};
 use bytes::Bytes;
 use futures_util::{
     StreamExt,
-    future::{BoxFuture, FutureExt},
+    future::{BoxFuture, FutureExt, join, ready},
     stream::FuturesUnordered,
 };
 use tokio::{
     sync::{OwnedSemaphorePermit, mpsc, watch},
     time::{Instant, sleep, sleep_until},
 };
-use wire::{ErrorCode, WorkReplays, frame::Body};
 
-use super::{
-    expiry::Expiries,
-    job::{Job, Replay},
-    leases::{Grant, QueueName, QueuePartition},
-    options::Replays,
-    shared::Shared,
-    slots::Slots,
-};
-use crate::{
-    error::Error,
-    event::{Events, Origin},
-    limits,
-    transport::{fetch::split_batches, lease_request},
-};
+use super::{job::Job, leases::QueueName, options::Replays, shared::Shared, slots::Slots};
+use crate::{error::Error, limits, transport::lease_request};
 
 /// Long-poll timeout for an empty partition while other partitions have jobs.
 const SHORT_WAIT: Duration = Duration::from_millis(50);
+
+/// A partition that has had no job for this long is watched.
+const IDLE_TIME: Duration = Duration::from_secs(3);
+/// After a watch that is refused or interrupted this soon, the next poll waits for the rest of this time.
+const WATCH_TIME_MIN: Duration = Duration::from_millis(250);
 
 /// Backoff after a failed request to a partition.
 const ERROR_BACKOFF: Duration = Duration::from_millis(500);
@@ -51,18 +49,34 @@ struct PollState {
     failing_since: Option<Instant>,
     /// The name of the next request, reused if the previous one got no response.
     request: WorkRequestId,
+    /// False if the last empty response ruled out a watch.
+    can_watch: bool,
+    /// When the partition last had a job.
+    active_at: Instant,
 }
 
 impl PollState {
     fn new(partition: u32) -> Self {
         let (not_before, request) = (Instant::now(), WorkRequestId::new(rand::random()));
-        Self { partition, is_extra: false, hot: false, not_before, failing_since: None, request }
+        Self {
+            partition,
+            is_extra: false,
+            hot: false,
+            not_before,
+            failing_since: None,
+            request,
+            can_watch: true,
+            active_at: not_before,
+        }
     }
 }
 
 struct Polled {
     state: PollState,
     requested: usize,
+    sent_at: Instant,
+    /// Whether it did not wait, because other partitions may need its slots.
+    is_probe: bool,
     permits: OwnedSemaphorePermit,
     response: Result<(wire::Leased, Bytes), Error>,
 }
@@ -71,9 +85,6 @@ struct Polled {
 pub(super) struct Poller {
     shared: Arc<Shared>,
     queue: Arc<QueueName>,
-    topic: Arc<str>,
-    group: Arc<str>,
-    replays: Replays,
     idle: VecDeque<PollState>,
     partition_count: usize,
     /// The number of hot partitions; see [`PollState::hot`].
@@ -86,6 +97,7 @@ pub(super) struct Poller {
     extra: HashMap<u32, usize>,
     slots: Slots,
     polls: FuturesUnordered<BoxFuture<'static, Polled>>,
+    watches: FuturesUnordered<BoxFuture<'static, PollState>>,
     sender: mpsc::UnboundedSender<Result<Vec<Job>, Error>>,
 }
 
@@ -93,17 +105,13 @@ impl Poller {
     pub(super) fn new(
         shared: Arc<Shared>,
         description: &wire::TopicDescription,
-        replays: Replays,
         slots: Slots,
         sender: mpsc::UnboundedSender<Result<Vec<Job>, Error>>,
     ) -> Self {
         let queue = shared.queue.clone();
         let poller = Self {
             shared,
-            topic: queue.topic.as_str().into(),
-            group: queue.group.as_str().into(),
             queue,
-            replays,
             idle: description.partitions.iter().map(|known| PollState::new(known.partition)).collect(),
             partition_count: description.partitions.len(),
             hot_count: 0,
@@ -112,6 +120,7 @@ impl Poller {
             extra: HashMap::new(),
             slots,
             polls: FuturesUnordered::new(),
+            watches: FuturesUnordered::new(),
             sender,
         };
         poller.apply_settings(description);
@@ -130,11 +139,14 @@ impl Poller {
 
     pub(super) async fn run(mut self, mut stopped: watch::Receiver<bool>) {
         let (mut refresh, isolation) = (self.refresh_description(), self.shared.isolation.clone());
+        // While all partitions are watched, a change of the topic ends the watches.
+        let mut is_description_current = false;
         loop {
             let is_isolating = isolation.is_active();
             let due = self.idle.iter().map(|state| state.not_before).min();
             let now = Instant::now();
             let slots_needed = self.slots_needed(now);
+            self.shared.next_jobs.set_waiting(self.partition_count, self.idle.iter().map(|state| state.partition));
             tokio::select! {
                 biased;
                 _ = stopped.wait_for(|stop| *stop) => break,
@@ -142,6 +154,10 @@ impl Poller {
                     if !self.polled(polled) {
                         break;
                     }
+                }
+                Some(state) = self.watches.next() => {
+                    is_description_current = false;
+                    self.idle.push_back(state);
                 }
                 permits = self.slots.free().clone().acquire_many_owned(slots_needed),
                     if !is_isolating && due.is_some_and(|due| due <= now) => match permits
@@ -151,17 +167,24 @@ impl Poller {
                 },
                 () = sleep_until(due.unwrap_or(now)), if due.is_some_and(|due| due > now) => {}
                 () = isolation.wait_until(|| false), if is_isolating => {}
-                description = &mut refresh => {
+                description = &mut refresh, if !is_description_current => {
                     if let Some(description) = description {
                         self.apply_settings(&description);
                         let added = self.partition_count..description.partitions.len();
                         self.partition_count += added.len();
                         self.idle.extend(added.map(|partition| PollState::new(partition as u32)));
+                        is_description_current = self.watches.len() == self.partition_count;
                     }
                     refresh = self.refresh_description();
                 }
             }
         }
+        self.stop().await;
+    }
+
+    async fn stop(self) {
+        self.shared.next_jobs.close();
+        self.shared.watches_cancelled.send_replace(());
         for state in self.idle.iter().filter(|state| state.request.is_retry()) {
             lease_request::return_leases(&self.shared.session.router, self.request(state, 0, Duration::ZERO));
         }
@@ -170,14 +193,17 @@ impl Poller {
             lease_request::abandon(&self.shared.session.router, self.request(&state, 0, Duration::ZERO));
         }
         // Return any jobs that are still granted. Otherwise they would be stuck until their leases expire.
-        while let Some(polled) = self.polls.next().await {
-            self.deliver(polled.state.partition, polled.permits, polled.response.unwrap_or_default());
-        }
+        let polls = self.polls.for_each(|Polled { state, requested, permits, response, .. }| {
+            permits.forget();
+            self.shared.deliver(state.partition, requested, response.unwrap_or_default());
+            ready(())
+        });
+        join(polls, self.watches.count()).await;
     }
 
     /// Looks up the topic's partitions and settings after a delay; `None` if the lookup fails.
     fn refresh_description(&self) -> BoxFuture<'static, Option<Arc<wire::TopicDescription>>> {
-        let (router, topic) = (self.shared.session.router.clone(), self.topic.clone());
+        let (router, topic) = (self.shared.session.router.clone(), self.shared.topic.clone());
         async move {
             sleep(limits::METADATA_REFRESH_INTERVAL).await;
             router.refresh_topic(&topic).await.ok()
@@ -216,7 +242,10 @@ impl Poller {
         let requested = permits.num_permits();
         *self.in_flight.entry(state.partition).or_default() += 1;
         self.polling.insert(state.request.0, state.partition);
-        let wait = if self.hot_count > 0 && (self.partition_count > 1 || self.slots.wanted() > 1) {
+        let is_probe = state.can_watch && self.slots.free().available_permits() + 1 < self.partition_count;
+        let wait = if is_probe {
+            Duration::ZERO
+        } else if self.hot_count > 0 && (self.partition_count > 1 || self.slots.wanted() > 1) {
             SHORT_WAIT
         } else if self.shared.options.parallelism >= self.partition_count {
             self.shared.options.wait
@@ -233,32 +262,36 @@ impl Poller {
                 Ok(_) => Err(Error::unexpected("the leader")),
                 Err(error) => Err(error),
             };
-            Polled { state, requested, permits, response }
+            Polled { state, requested, sent_at: now, is_probe, permits, response }
         };
         self.polls.push(poll.boxed());
     }
 
     fn request(&self, state: &PollState, jobs_max: usize, wait: Duration) -> wire::Work {
-        wire::Work {
-            partition: state.partition,
-            jobs_max: jobs_max as u32,
-            wait_ms: wait.as_millis() as u32,
-            replays: match self.replays {
-                Replays::No => WorkReplays::None,
-                Replays::Also => WorkReplays::Also,
-                Replays::Only => WorkReplays::Only,
+        wire::Work { request: state.request.0, ..self.shared.poll(state.partition, jobs_max, wait) }
+    }
+
+    /// Sets a partition aside until it has a job for this worker.
+    fn watch(&mut self, mut state: PollState) {
+        // Before the labels are read, so that no change is missed.
+        let mut cancelled = self.shared.watches_cancelled.subscribe();
+        let work = self.request(&state, 1, Duration::ZERO);
+        let router = self.shared.session.router.clone();
+        let partition_count = self.partition_count as u32;
+        let watch = async move {
+            let started = Instant::now();
+            match router.watch_work(work, partition_count, cancelled.changed()).await {
+                true => state.active_at = Instant::now(),
+                false => state.not_before = started + WATCH_TIME_MIN,
             }
-            .into(),
-            request: state.request.0,
-            isolates: !self.shared.isolation.is_suspended(),
-            reports_isolated_starts: true,
-            ..self.shared.request()
-        }
+            state
+        };
+        self.watches.push(watch.boxed());
     }
 
     /// Handles a response. Returns `false` after a fatal error.
     fn polled(&mut self, polled: Polled) -> bool {
-        let Polled { mut state, requested, permits, response } = polled;
+        let Polled { mut state, requested, sent_at, is_probe, permits, response } = polled;
         self.polling.remove(&state.request.0);
         if let Some(count) = self.in_flight.get_mut(&state.partition) {
             *count -= 1;
@@ -273,16 +306,27 @@ impl Poller {
             Err(error) => return self.on_error(state, error),
         };
         state.failing_since = None;
-        if self.replays != Replays::Only {
+        if self.shared.replays != Replays::Only {
             self.shared.approval.update(&self.queue.topic, state.partition, &response.0.not_approved);
         }
         state.request = WorkRequestId::new(rand::random());
         // The server prefers to stop at a batch boundary, so it may grant fewer jobs than requested.
         let granted_count = response.0.leases.len();
         state.hot = granted_count > 0 && granted_count >= requested.div_ceil(2);
-        self.deliver(state.partition, permits, response);
+        if granted_count > 0 {
+            state.active_at = Instant::now();
+            self.shared.next_jobs.record_wait(Some(sent_at.elapsed()));
+        } else {
+            state.can_watch = response.0.can_watch;
+        }
+        permits.forget();
+        self.shared.deliver(state.partition, requested, response);
         if state.is_extra && !state.hot {
             self.drop_extra(state.partition);
+            return true;
+        }
+        if granted_count == 0 && state.can_watch && (is_probe || state.active_at.elapsed() >= IDLE_TIME) {
+            self.watch(state);
             return true;
         }
         let extra = self.extra.entry(state.partition).or_default();
@@ -321,93 +365,5 @@ impl Poller {
         state.not_before = Instant::now() + ERROR_BACKOFF;
         self.idle.push_back(state);
         can_continue
-    }
-
-    /// Turns leases into jobs, each taking one permit from `permits`.
-    fn deliver(&self, partition: u32, mut permits: OwnedSemaphorePermit, response: (wire::Leased, Bytes)) {
-        let (wire::Leased { leases: mut granted, queue_id, replay, other_groups, default_schema, .. }, payload) =
-            response;
-        // The groups of an exclusive queue share its jobs.
-        if self.shared.gateway.is_none() {
-            self.shared.second_group.report(&other_groups);
-        }
-        if granted.is_empty() {
-            return;
-        }
-        granted.truncate(permits.num_permits());
-        granted.sort_unstable_by_key(|lease| lease.offset);
-        let group = replay.as_ref().map_or_else(|| self.group.clone(), |replay| replay.group.as_str().into());
-        let queue_partition = QueuePartition { partition, queue_id, group };
-        let jobs = self.jobs(queue_partition, replay.map(Replay::new), granted, payload);
-        if let Some(taken) = jobs.as_ref().ok().and_then(|jobs| permits.split(jobs.len())) {
-            // Each job releases its own permit.
-            taken.forget();
-        }
-        let jobs = jobs.map(|mut jobs| {
-            for job in jobs.iter_mut().filter(|job| job.event.schema.is_empty() && !default_schema.is_empty()) {
-                job.event.schema = default_schema.as_str().into();
-            }
-            super::large_payloads::divert(&mut jobs, &self.sender);
-            jobs
-        });
-        // After a stop the receiver is closed, so the jobs are dropped here and thereby returned.
-        let _ = self.sender.send(jobs);
-        if !self.shared.leases.is_awaited.load(Ordering::SeqCst) {
-            // The application is busy. Report these jobs as unstarted, so that a crash costs them no attempt.
-            let shared = self.shared.clone();
-            tokio::spawn(async move { shared.report_starts(&VecDeque::new(), 0).await });
-        }
-    }
-
-    /// The jobs of `granted`, which is sorted by offset, with their events from `payload`.
-    fn jobs(
-        &self,
-        queue_partition: QueuePartition,
-        replay: Option<Replay>,
-        granted: Vec<wire::Lease>,
-        payload: Bytes,
-    ) -> Result<Vec<Job>, Error> {
-        let partition = queue_partition.partition;
-        let what = format!("a lease request for {}/{partition}", self.queue.topic);
-        let bad_data = |source| Error::BadData { server: format!("the response to {what}"), source };
-        let is_live = replay.is_none();
-        let grant = Arc::new(Grant::new(
-            queue_partition,
-            replay,
-            &granted,
-            self.shared.isolation.clone(),
-            self.shared.gateway.clone(),
-        ));
-        let origin = Origin { topic: self.topic.clone(), tenant: self.shared.session.router.tenant(), partition };
-        let mut events = Vec::with_capacity(granted.len());
-        let is_granted = |offset| granted.binary_search_by_key(&offset, |lease| lease.offset).is_ok();
-        for batch in split_batches(payload, &what)? {
-            let mut of_batch = Events::new(origin.clone(), &batch).map_err(bad_data)?;
-            let mut expiries = Expiries::new(&batch);
-            while let Some(event) = of_batch.next(is_granted).map_err(bad_data)? {
-                let expires_at = expiries.of(&event).map_err(bad_data)?.filter(|_| is_live);
-                events.push((event, expires_at));
-            }
-        }
-        let mut jobs = Vec::with_capacity(events.len());
-        let mut leases = granted.into_iter().enumerate();
-        for (event, expires_at) in events {
-            let Some((index, lease)) = leases.find(|(_, lease)| lease.offset == event.offset) else { break };
-            jobs.push(Job::new(event, lease, grant.clone(), index as u32, self.shared.clone(), expires_at));
-        }
-        if jobs.len() < grant.count() {
-            // Nothing can be done without their events, so let the leases expire.
-            let missing = grant.count() - jobs.len();
-            tracing::warn!(
-                topic = self.queue.topic,
-                partition,
-                missing,
-                "the response lacks the events of some leased jobs"
-            );
-        }
-        self.shared.leases.add(&grant);
-        // The receiver is gone only while the runtime shuts down.
-        let _ = self.shared.watched.send(grant.queue_partition.clone());
-        Ok(jobs)
     }
 }

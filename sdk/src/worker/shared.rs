@@ -6,8 +6,8 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::wire;
-use tokio::sync::{Semaphore, mpsc};
+use arqon_proto::wire::{self, WorkReplays};
+use tokio::sync::{Semaphore, mpsc, watch};
 
 use super::{
     denial::Denial,
@@ -16,7 +16,8 @@ use super::{
     isolation::Isolation,
     job::Job,
     leases::{Leases, QueueName, QueuePartition},
-    options::WorkerOptions,
+    next_jobs::NextJobs,
+    options::{Replays, WorkerOptions},
     reporter::Destination,
     result_writer::PendingResult,
     second_group::SecondGroup,
@@ -57,6 +58,17 @@ pub(crate) struct Shared {
     pub(super) labels: Mutex<Vec<String>>,
     /// The schemas that it declares; empty for those of its operator.
     pub(super) schemas: Vec<String>,
+    pub(super) replays: Replays,
+    /// The names of `queue`, to share with jobs.
+    pub(super) topic: Arc<str>,
+    pub(super) group: Arc<str>,
+    /// To the application. Open for as long as the poller runs.
+    pub(super) jobs: mpsc::WeakUnboundedSender<Result<Vec<Job>, Error>>,
+    /// Whether the server of the latest jobs takes their results and acks in one request.
+    pub(super) can_complete: AtomicBool,
+    pub(super) next_jobs: NextJobs,
+    /// Ends the poller's current watches.
+    pub(super) watches_cancelled: watch::Sender<()>,
 }
 
 impl Shared {
@@ -64,6 +76,24 @@ impl Shared {
     pub(super) fn request(&self) -> wire::Work {
         let labels = self.labels.lock().unwrap_or_else(PoisonError::into_inner).clone();
         wire::Work { schemas: self.schemas.clone(), ..self.options.request(&self.queue.topic, labels) }
+    }
+
+    /// A request for jobs, without a name.
+    pub(super) fn poll(&self, partition: u32, jobs_max: usize, wait: Duration) -> wire::Work {
+        let replays = match self.replays {
+            Replays::No => WorkReplays::None,
+            Replays::Also => WorkReplays::Also,
+            Replays::Only => WorkReplays::Only,
+        };
+        wire::Work {
+            partition,
+            jobs_max: jobs_max as u32,
+            wait_ms: wait.as_millis() as u32,
+            replays: replays.into(),
+            isolates: !self.isolation.is_suspended(),
+            reports_isolated_starts: true,
+            ..self.request()
+        }
     }
 
     pub(super) fn silencer(&self) -> Arc<Silencer> {

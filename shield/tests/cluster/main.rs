@@ -4,3 +4,4 @@
 mod credential;
 mod permissions;
 mod tls;
+mod workers;

@@ -26,14 +26,10 @@ const NODES_ONLY: [&str; 8] = [
     "AcknowledgePulses",
 ];
 
-#[tokio::test(flavor = "multi_thread")]
-async fn every_frame_is_allowed_to_exactly_the_expected_tokens() {
-    let cluster = Cluster::start_tuned(1, |config| config.auth.strict_permissions = true).await;
-    prepare(&cluster).await;
-    let folder = tempfile::tempdir().unwrap();
-    let token_file = folder.path().join("shield.token");
+pub async fn start_shield(cluster: &Cluster, folder: &std::path::Path) -> Shield {
+    let token_file = folder.join("shield.token");
     std::fs::write(&token_file, cluster.token("ops", &["shield:cluster"])).unwrap();
-    let shield = Shield::start(Config {
+    Shield::start(Config {
         listen: "127.0.0.1:0".into(),
         admin: "127.0.0.1:0".into(),
         admin_token_file: None,
@@ -46,7 +42,15 @@ async fn every_frame_is_allowed_to_exactly_the_expected_tokens() {
         limits: Limits { handshake_ms: TIMEOUT.as_millis() as u64, ..Limits::default() },
     })
     .await
-    .unwrap();
+    .unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_frame_is_allowed_to_exactly_the_expected_tokens() {
+    let cluster = Cluster::start_tuned(1, |config| config.auth.strict_permissions = true).await;
+    prepare(&cluster).await;
+    let folder = tempfile::tempdir().unwrap();
+    let shield = start_shield(&cluster, folder.path()).await;
     let connect = async |token: &str| {
         let url = format!("ws://{}/v1/ws?access_token={}", shield.address(), mint(&cluster, token));
         let mut request = url.into_client_request().unwrap();

@@ -14,7 +14,7 @@ use super::access::LoggedSubjects;
 use crate::{
     error::{Error, ErrorKind, error, starting},
     metadata::{MetadataGroup, MetadataState},
-    partition::{Operator, Partition, WorkReply},
+    partition::{Operator, Partition, PollKind, WorkReply},
 };
 
 /// The longest poll of an unapproved worker, so that it soon learns why it waits.
@@ -92,6 +92,7 @@ impl Approvals {
         partition: &Partition,
         request: wire::Work,
         operator: Option<Operator>,
+        kind: PollKind,
     ) -> WorkReply {
         let started = Instant::now();
         if self.metadata.is_starting() {
@@ -126,7 +127,7 @@ impl Approvals {
             tokio::select! {
                 biased;
                 true = changed => {}
-                reply = partition.lease_jobs(poll, operator) => {
+                reply = partition.poll_jobs(poll, operator, kind) => {
                     let (leased, batches, receipt) = reply?;
                     return Ok((wire::Leased { not_approved: refusal.unwrap_or_default(), ..leased }, batches, receipt));
                 }

@@ -17,9 +17,12 @@ use crate::{
     error::{Error, not_leader},
     metadata::ExpectedTopic,
     operators::Operators,
-    partition::{Operator, Partition, WorkReply},
+    partition::{Operator, Partition, PollKind, WorkReply},
     routing::Router,
 };
+
+/// How often a watching worker is admitted again, since its operator may have expired or changed its labels.
+const WATCH_RENEWAL_MS: u32 = 10_000;
 
 /// Number of clients that have connected to this process.
 static CONNECTION_COUNT: AtomicU64 = AtomicU64::new(0);
@@ -124,13 +127,54 @@ impl JobApi {
         partition: &Partition,
         request: wire::Work,
         operator: Option<Operator>,
+        kind: PollKind,
     ) -> WorkReply {
         // A node that is catching up cannot check approval, but it can still redirect the worker.
         if self.router.metadata.is_starting() && !partition.group().is_ready() {
             let leader = partition.group().leader().filter(|leader| *leader != self.router.node);
             return Err(not_leader(leader.and_then(|leader| self.router.client_address(leader))));
         }
-        Box::pin(self.approvals.lease(session, partition, request, operator)).await
+        Box::pin(self.approvals.lease(session, partition, request, operator, kind)).await
+    }
+
+    /// Waits until `request` would get a job. Returns false if the worker should ask again for another reason.
+    pub(crate) async fn watch(
+        &self,
+        session: &Session,
+        request: wire::Work,
+        partition_count: u32,
+    ) -> Result<bool, Error> {
+        let request = wire::Work { jobs_max: 1, wait_ms: WATCH_RENEWAL_MS, request: 0, ..request };
+        self.access.authorize_worker(session, &request)?;
+        let partition = self.router.partition(session, &request.topic, request.partition)?;
+        let ready = async {
+            loop {
+                let mut request = request.clone();
+                let (partition, operator) = self.admit_worker(session, &mut request)?;
+                let (leased, ..) = self.lease(session, &partition, request, operator, PollKind::Watch).await?;
+                if !leased.can_watch {
+                    return Ok(true);
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            () = partition.settings_changed(partition_count) => Ok(false),
+            // The labels that the worker was admitted with depend on these.
+            () = partition.payload_topics_changed() => Ok(false),
+            ready = ready => ready,
+        }
+    }
+
+    /// Settles the jobs of results that have committed.
+    pub(crate) async fn ack_completed(
+        &self,
+        credentials: &Credentials,
+        request: wire::Ack,
+        may_linger: bool,
+    ) -> Result<wire::Settled, Error> {
+        let session = self.access.authorize_settlement(credentials, &request)?;
+        self.router.partition(&session, &request.topic, request.partition)?.ack_completed(request, may_linger).await
     }
 
     pub(crate) async fn ack(&self, credentials: &Credentials, request: wire::Ack) -> Result<wire::Settled, Error> {

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use arqon_proto::{
-    Batch, DecodeError, JOB_ID_HEADER, Need, OPERATOR_TOPIC, QuotaKind, Session, TopicClass, Verb, records, wire,
+    Batch, DecodeError, Feature, JOB_ID_HEADER, Need, OPERATOR_TOPIC, QuotaKind, Session, TopicClass, Verb, records,
+    wire,
 };
 use bytes::Bytes;
 
@@ -134,7 +135,8 @@ impl RecordApi {
         }
         if request.topic == OPERATOR_TOPIC {
             authorize(session, &Need::Topic(Verb::Publish, OPERATOR_TOPIC))?;
-            batch = self.operators.rewrite(session, &batch)?;
+            let has_rosters = self.router.metadata.published().state.require_feature(Feature::Rosters).is_ok();
+            batch = self.operators.rewrite(session, &batch, has_rosters)?;
         }
         let only_deletes = || partition.topic().compaction.is_some() && has_only_tombstones(&batch);
         // No quota may keep a worker from finishing its job, or an operator from sending heartbeats.

@@ -214,6 +214,7 @@ mod tests {
     const UNRECORDED_FRAMES: &[&str] = &[
         "Ack",
         "Attach",
+        "Complete",
         "ConsumerSync",
         "DescribeJob",
         "ListJobs",
@@ -236,6 +237,7 @@ mod tests {
         "WatchIdentity",
         "WatchPolicies",
         "WatchStop",
+        "WatchWork",
         "Work",
     ];
 

@@ -39,6 +39,7 @@ pub(super) struct PeerHealth {
     pub disk_headroom: i64,
     pub is_skewed: bool,
     pub is_slow: bool,
+    pub has_quarantined: Option<bool>,
 }
 
 impl PeerHealth {
@@ -154,6 +155,11 @@ impl Health {
     /// Whether `node` is eligible for leadership, according to its last report.
     pub(crate) fn may_lead(&self, node: NodeId) -> bool {
         !self.lock_others().get(&node).is_some_and(|peer| peer.is_skewed || peer.is_disk_low || peer.is_slow)
+    }
+
+    /// False only if `node` has recently reported that none of its replicas is quarantined.
+    pub(super) fn may_have_quarantined(&self, node: NodeId) -> bool {
+        self.lock_others().get(&node).and_then(|peer| peer.has_quarantined).unwrap_or(true)
     }
 
     /// Builds this node's health report.
@@ -284,7 +290,15 @@ mod tests {
     /// A report from a node whose clock is `skew_ms` ahead of the system clock.
     fn peer(is_disk_low: bool, skew_ms: i64) -> PeerHealth {
         let wall_ms = Clock::default().now_ms().saturating_add_signed(skew_ms);
-        PeerHealth { at: Instant::now(), wall_ms, is_disk_low, disk_headroom: 0, is_skewed: false, is_slow: false }
+        PeerHealth {
+            at: Instant::now(),
+            wall_ms,
+            is_disk_low,
+            disk_headroom: 0,
+            is_skewed: false,
+            is_slow: false,
+            has_quarantined: None,
+        }
     }
 
     /// Reports from two nodes with correct clocks.

@@ -216,8 +216,10 @@ pub(crate) async fn run_upkeep(reports: Arc<Reports>, balancer: Arc<Balancer>, m
                 tracing::debug!(error = error.message, "cannot add a replica to an under-replicated partition");
             }
         }
-        let reports = reports.collect().await;
-        let lost = to_replace(&published.state, &reports);
+        // A report visits every replica of its node several times.
+        let is_suspected = !router.replicas.quarantined().is_empty()
+            || router.others().into_iter().any(|node| reports.health.may_have_quarantined(node));
+        let lost = if is_suspected { to_replace(&published.state, &reports.collect().await) } else { None };
         if let Some(lost) = lost {
             tracing::warn!(group = lost.group, replica = lost.replica, "replacing a quarantined replica");
             let command = wire::ReplaceReplicaCommand { group: lost.group, replica: lost.replica };

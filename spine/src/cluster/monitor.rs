@@ -89,6 +89,7 @@ impl HealthMonitor {
             replica_count_max: Some(limit.count),
             replica_limit: limit.cause,
             metadata_committed: Some(self.router.metadata.reported_index().0),
+            has_quarantined: Some(!self.router.replicas.quarantined().is_empty()),
             ..self.health.report()
         }
     }
@@ -108,6 +109,7 @@ impl HealthMonitor {
                 disk_headroom: report.disk_headroom.unwrap_or(if report.is_disk_low { 0 } else { i64::MAX }),
                 is_skewed: report.is_skewed,
                 is_slow: report.is_slow,
+                has_quarantined: report.has_quarantined,
             };
             self.compare_metadata(node, &report).await;
             Some(((node, peer), (node, report.token_keys)))

@@ -83,6 +83,11 @@ struct LastCheck {
 }
 
 impl LastCheck {
+    /// Whether a check has succeeded in full since `time`, so that another cannot make the node ready.
+    fn has_passed_since(&self, time: Instant) -> bool {
+        self.has_caught_up && self.quorum_at >= time
+    }
+
     fn has_quorum(&self) -> bool {
         self.has_had_quorum && self.quorum_at.elapsed() < REPORT_TTL
     }
@@ -197,9 +202,11 @@ impl Readiness {
         let mut stopping = self.stopping.clone();
         let check = async {
             loop {
+                let started = Instant::now();
                 self.check(&reports).await;
-                let is_ready = self.not_ready().is_none();
-                sleep(if is_ready { READY_INTERVAL } else { UNREADY_INTERVAL }).await;
+                // `not_ready` visits every replica.
+                let may_pause = self.lock().has_passed_since(started) || self.not_ready().is_none();
+                sleep(if may_pause { READY_INTERVAL } else { UNREADY_INTERVAL }).await;
             }
         };
         tokio::select! {

@@ -22,7 +22,7 @@ use crate::{
     identity::{Identity, KeyFetcher},
     metadata::MetadataGroup,
     operators::Operators,
-    partition::{PartitionMetrics, ReadAhead},
+    partition::{Alarms, PartitionMetrics, ReadAhead},
     policies::Policies,
     ports::{
         admin::MetricSources,
@@ -209,6 +209,7 @@ impl Components {
             health: health.clone(),
             quotas: self.quotas.clone(),
             archive: resources.archive.clone(),
+            alarms: Alarms::default(),
             read_ahead,
             compaction: Default::default(),
         });
@@ -230,6 +231,7 @@ impl Components {
                 "metadata duties",
                 metadata.clone().run_duties(configured.clone(), config.storage.metadata_entries_max),
             ),
+            supervisor.spawn("alarms", Alarms::run(services.clone())),
             supervisor.spawn("replicas", router.replicas.clone().run(metadata.clone(), services, stopping.clone())),
             supervisor.spawn("metadata freshness", metadata.clone().track_freshness()),
             supervisor.spawn("first votes", router.replicas.clone().end_abstention(metadata.clone())),

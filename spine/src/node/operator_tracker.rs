@@ -1,6 +1,6 @@
 //! Feeds the operator registry from the operator topic, and ends the leases of operators that expire or leave.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use arqon_proto::{
     OPERATOR_TOPIC, SYSTEM_TENANT,
@@ -13,7 +13,7 @@ use crate::{
     cluster::Health,
     error::{Error, ErrorKind},
     operators::{DeadInstance, EXPIRY, Observation, Operators},
-    panics::catch_panic,
+    panics::{catch_panic, catch_panic_sync},
     partition::Partition,
     routing::Router,
 };
@@ -23,6 +23,9 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_secs(3);
 const FOLLOW_WAIT_MS: u32 = 5_000;
 const FOLLOW_RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// The partitions in which an operator has leases, by tenant and operator id.
+type LeaseIndex = BTreeMap<(String, String), Vec<Partition>>;
 
 /// The background task that keeps the operator registry up to date.
 #[derive(Clone)]
@@ -63,10 +66,11 @@ impl OperatorTracker {
                 }
             };
             let past_end = *past_end.get_or_insert(fetched.committed);
+            let mut index = None;
             for batch in &batches {
                 let is_past = batch.header.base_offset.0 < past_end;
                 let left = self.operators.follow(batch, seen(batch.header.time_ms, self.health.now_ms(), is_past));
-                self.revoke_leases(left).await;
+                self.revoke_leases(left, &mut index).await;
                 next = next.max(batch.header.next_offset().0);
             }
         }
@@ -101,7 +105,7 @@ impl OperatorTracker {
                     "operator expired"
                 );
             }
-            self.revoke_leases(expired).await;
+            self.revoke_leases(expired, &mut None).await;
         }
     }
 
@@ -111,14 +115,26 @@ impl OperatorTracker {
         self.router.replicas.get(topic.partitions.first()?.group.into())
     }
 
-    async fn revoke_leases(&self, operators: Vec<DeadInstance>) {
+    /// `index` is built on first use, so that departures that arrive together share one pass over the partitions.
+    async fn revoke_leases(&self, operators: Vec<DeadInstance>, index: &mut Option<LeaseIndex>) {
         for dead in operators {
-            for partition in self.router.replicas.open() {
-                if partition.topic().tenant == dead.key.tenant {
-                    partition.expire_operator(&dead).await;
-                }
+            let operator = (dead.key.tenant.clone(), dead.key.operator_id.clone());
+            let Some(partitions) = index.get_or_insert_with(|| self.index_leases()).get(&operator) else { continue };
+            for partition in partitions {
+                partition.expire_operator(&dead).await;
             }
         }
+    }
+
+    fn index_leases(&self) -> LeaseIndex {
+        let mut index = LeaseIndex::new();
+        for partition in self.router.replicas.open() {
+            let ids = catch_panic_sync(|| Ok(partition.operators_with_leases()));
+            for operator_id in ids.unwrap_or_default() {
+                index.entry((partition.topic().tenant.clone(), operator_id)).or_default().push(partition.clone());
+            }
+        }
+        index
     }
 }
 

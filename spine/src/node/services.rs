@@ -25,7 +25,10 @@ use crate::{
     metadata::{BoundPolicies, ExpectedTopic, Topic, replay_spec},
     operators::Operators,
     panics::catch_panic,
-    partition::{Derived, NodeCompaction, ReadAhead, Services},
+    partition::{
+        Alarms, ClockServices, Derived, MetadataServices, NodeCompaction, PolicyServices, ReadAhead, RoutingServices,
+        Services,
+    },
     policies::Policies,
     quotas::{Quotas, Tenant},
     routing::{
@@ -47,6 +50,7 @@ pub(super) struct NodeServices {
     pub health: Arc<Health>,
     pub quotas: Arc<Quotas>,
     pub archive: Option<Arc<NodeArchive>>,
+    pub alarms: Alarms,
     pub read_ahead: ReadAhead,
     pub compaction: NodeCompaction,
     pub tracer: Arc<Tracer>,
@@ -64,18 +68,31 @@ impl NodeServices {
     }
 }
 
-impl Services for NodeServices {
-    fn lease_keys(&self) -> Arc<[LeaseKey]> {
-        self.router.upgrade().map(|router| router.metadata.published().lease_keys.clone()).unwrap_or_default()
+impl ClockServices for NodeServices {
+    fn now_ms(&self) -> u64 {
+        self.health.now_ms()
     }
 
+    fn times_ms(&self) -> (u64, u64) {
+        self.health.times_ms()
+    }
+
+    fn retention_time_ms(&self) -> u64 {
+        self.health.retention_time_ms()
+    }
+
+    fn is_clock_trusted(&self) -> bool {
+        !self.health.is_clock_skewed()
+    }
+
+    fn alarms(&self) -> &Alarms {
+        &self.alarms
+    }
+}
+
+impl RoutingServices for NodeServices {
     fn node_client_address(&self, node: NodeId) -> Option<String> {
         self.router.upgrade()?.client_address(node)
-    }
-
-    fn partition_count(&self, tenant: &str, topic: &str) -> Option<u32> {
-        let published = self.router.upgrade()?.metadata.published();
-        published.state.topic(tenant, topic).map(|topic| topic.partitions.len() as u32)
     }
 
     fn leader_statuses(&self, tenant: &str, topic: &str) -> BoxFuture<'static, Vec<wire::PartitionStatus>> {
@@ -101,10 +118,6 @@ impl Services for NodeServices {
         })
     }
 
-    fn check_claims(&self, claims: &wire::LeaseClaims) -> Result<(), Error> {
-        running(&self.router)?.metadata.published().state.check_claims(claims)
-    }
-
     fn produce_routed(
         &self,
         tenant: String,
@@ -113,10 +126,6 @@ impl Services for NodeServices {
     ) -> BoxFuture<'static, Result<wire::Produced, Error>> {
         let router = self.router.clone();
         Box::pin(async move { produce_anywhere(&*running(&router)?, tenant, request, batch).await })
-    }
-
-    fn is_edge_open(&self, edge: u64) -> Result<bool, Error> {
-        running(&self.router)?.metadata.published().state.is_edge_open(edge)
     }
 
     fn derive(
@@ -191,29 +200,80 @@ impl Services for NodeServices {
         }
     }
 
-    fn quotas(&self, tenant: &str) -> Arc<Tenant> {
-        self.quotas.tenant(tenant)
+    fn artifacts_needed_ms(&self, artifacts: Arc<wire::TopicConfig>) -> BoxFuture<'static, Result<Option<u64>, Error>> {
+        let (router, operators) = (self.router.clone(), self.operators.clone());
+        Box::pin(async move {
+            let statuses = PartitionStatuses { router: running(&router)?, operators };
+            // Without the jobs topic it is unknown where its results are.
+            statuses.router.current_topic(&artifacts.tenant, &artifacts.artifacts_of)?;
+            Ok(catch_panic(statuses.artifact_users(&artifacts)).await?.into_iter().map(|(_, time_ms)| time_ms).min())
+        })
+    }
+
+    fn oldest_join(&self, topic: Arc<wire::TopicConfig>) -> BoxFuture<'static, Result<Option<(u64, String)>, Error>> {
+        let (router, operators) = (self.router.clone(), self.operators.clone());
+        Box::pin(async move {
+            let statuses = PartitionStatuses { router: running(&router)?, operators };
+            catch_panic(statuses.oldest_join(&topic)).await
+        })
+    }
+}
+
+impl PolicyServices for NodeServices {
+    fn policies(&self, tenant: &str, topic: &str) -> Option<BoundPolicies> {
+        self.router.upgrade()?.metadata.published().state.policies_for(tenant, topic)
+    }
+
+    fn evaluate(
+        &self,
+        policy: Arc<wire::PolicyState>,
+        topic: Arc<wire::TopicConfig>,
+        batch: Batch,
+    ) -> BoxFuture<'static, BatchVerdict> {
+        let policies = self.policies.clone();
+        Box::pin(async move { policies.evaluate(policy, topic, batch).await })
+    }
+
+    fn evaluate_shadow(
+        &self,
+        policy: Arc<wire::PolicyState>,
+        topic: Arc<wire::TopicConfig>,
+        partition: PartitionId,
+        batch: Batch,
+    ) {
+        self.policies.clone().evaluate_shadow(policy, topic, partition, batch);
+    }
+
+    fn record_verdicts(&self, tenant: &str, verdicts: Vec<wire::Verdicts>) {
+        self.policies.verdicts.record_all(tenant, verdicts);
+    }
+
+    fn schemas(&self, topic: &wire::TopicConfig) -> Option<Arc<crate::schemas::TopicSchemas>> {
+        self.router.upgrade()?.metadata.published().state.topic(&topic.tenant, &topic.name)?.schemas.clone()
+    }
+}
+
+impl MetadataServices for NodeServices {
+    fn lease_keys(&self) -> Arc<[LeaseKey]> {
+        self.router.upgrade().map(|router| router.metadata.published().lease_keys.clone()).unwrap_or_default()
+    }
+
+    fn partition_count(&self, tenant: &str, topic: &str) -> Option<u32> {
+        let published = self.router.upgrade()?.metadata.published();
+        published.state.topic(tenant, topic).map(|topic| topic.partitions.len() as u32)
+    }
+
+    fn check_claims(&self, claims: &wire::LeaseClaims) -> Result<(), Error> {
+        running(&self.router)?.metadata.published().state.check_claims(claims)
+    }
+
+    fn is_edge_open(&self, edge: u64) -> Result<bool, Error> {
+        running(&self.router)?.metadata.published().state.is_edge_open(edge)
     }
 
     fn has_storage_quota(&self, tenant: &str) -> bool {
         let Some(router) = self.router.upgrade() else { return false };
         router.metadata.published().state.quota(tenant).is_some_and(|quota| quota.stored_bytes.is_some())
-    }
-
-    fn now_ms(&self) -> u64 {
-        self.health.now_ms()
-    }
-
-    fn times_ms(&self) -> (u64, u64) {
-        self.health.times_ms()
-    }
-
-    fn compaction(&self) -> &NodeCompaction {
-        &self.compaction
-    }
-
-    fn disk_headroom(&self, nodes: &[NodeId]) -> i64 {
-        self.health.disk_headroom(nodes)
     }
 
     fn require_usable_metadata(&self) -> Result<(), Error> {
@@ -223,23 +283,6 @@ impl Services for NodeServices {
     fn are_settings_confirmed(&self) -> bool {
         let Some(router) = self.router.upgrade() else { return false };
         router.metadata.is_confirmed() && router.replicas.configured.is_current(&router.metadata)
-    }
-
-    fn read_ahead(&self) -> &ReadAhead {
-        &self.read_ahead
-    }
-
-    fn archive(&self) -> Result<Option<&NodeArchive>, arqon_archive::Error> {
-        if let (Some(archive), Some(router)) = (&self.archive, self.router.upgrade())
-            && let Some(state) = router.metadata.published().state.archive()
-        {
-            archive.set_sources(&state.sources)?;
-        }
-        Ok(self.archive.as_deref())
-    }
-
-    fn storage_rejection(&self, nodes: &[NodeId]) -> Option<String> {
-        self.health.storage_rejection(nodes)
     }
 
     fn is_topic_deleted(&self, tenant: &str, topic: &str, topic_id: &[u8]) -> bool {
@@ -273,79 +316,52 @@ impl Services for NodeServices {
         (!jobs.is_empty()).then(|| state.topics_of_queue(&topic.tenant, jobs).contains(&topic.name))
     }
 
-    fn artifacts_needed_ms(&self, artifacts: Arc<wire::TopicConfig>) -> BoxFuture<'static, Result<Option<u64>, Error>> {
-        let (router, operators) = (self.router.clone(), self.operators.clone());
-        Box::pin(async move {
-            let statuses = PartitionStatuses { router: running(&router)?, operators };
-            // Without the jobs topic it is unknown where its results are.
-            statuses.router.current_topic(&artifacts.tenant, &artifacts.artifacts_of)?;
-            Ok(catch_panic(statuses.artifact_users(&artifacts)).await?.into_iter().map(|(_, time_ms)| time_ms).min())
-        })
+    fn latency_target(&self, tenant: &str, operator_type: &str, version: &str) -> Option<Duration> {
+        let published = self.router.upgrade()?.metadata.published();
+        let latency_ms = published.state.operator_version(tenant, operator_type, version)?.slo?.latency_ms;
+        (latency_ms > 0).then(|| Duration::from_millis(latency_ms))
+    }
+}
+
+impl Services for NodeServices {
+    fn quotas(&self, tenant: &str) -> Arc<Tenant> {
+        self.quotas.tenant(tenant)
     }
 
-    fn oldest_join(&self, topic: Arc<wire::TopicConfig>) -> BoxFuture<'static, Result<Option<(u64, String)>, Error>> {
-        let (router, operators) = (self.router.clone(), self.operators.clone());
-        Box::pin(async move {
-            let statuses = PartitionStatuses { router: running(&router)?, operators };
-            catch_panic(statuses.oldest_join(&topic)).await
-        })
+    fn compaction(&self) -> &NodeCompaction {
+        &self.compaction
     }
 
-    fn policies(&self, tenant: &str, topic: &str) -> Option<BoundPolicies> {
-        self.router.upgrade()?.metadata.published().state.policies_for(tenant, topic)
+    fn disk_headroom(&self, nodes: &[NodeId]) -> i64 {
+        self.health.disk_headroom(nodes)
     }
 
-    fn evaluate(
-        &self,
-        policy: Arc<wire::PolicyState>,
-        topic: Arc<wire::TopicConfig>,
-        batch: Batch,
-    ) -> BoxFuture<'static, BatchVerdict> {
-        let policies = self.policies.clone();
-        Box::pin(async move { policies.evaluate(policy, topic, batch).await })
+    fn read_ahead(&self) -> &ReadAhead {
+        &self.read_ahead
     }
 
-    fn evaluate_shadow(
-        &self,
-        policy: Arc<wire::PolicyState>,
-        topic: Arc<wire::TopicConfig>,
-        partition: PartitionId,
-        batch: Batch,
-    ) {
-        self.policies.clone().evaluate_shadow(policy, topic, partition, batch);
+    fn archive(&self) -> Result<Option<&NodeArchive>, arqon_archive::Error> {
+        if let (Some(archive), Some(router)) = (&self.archive, self.router.upgrade())
+            && let Some(state) = router.metadata.published().state.archive()
+        {
+            archive.set_sources(&state.sources)?;
+        }
+        Ok(self.archive.as_deref())
     }
 
-    fn record_verdicts(&self, tenant: &str, verdicts: Vec<wire::Verdicts>) {
-        self.policies.verdicts.record_all(tenant, verdicts);
+    fn storage_rejection(&self, nodes: &[NodeId]) -> Option<String> {
+        self.health.storage_rejection(nodes)
     }
 
     fn busy_operators(&self, queue: &wire::TopicConfig) -> Vec<crate::operators::BusyOperator> {
         self.operators.busy(queue)
     }
 
-    fn schemas(&self, topic: &wire::TopicConfig) -> Option<Arc<crate::schemas::TopicSchemas>> {
-        self.router.upgrade()?.metadata.published().state.topic(&topic.tenant, &topic.name)?.schemas.clone()
-    }
-
     fn worker_labels(&self, replay: &wire::ReplaySpec) -> Vec<wire::WorkerLabels> {
         self.operators.worker_labels(replay)
     }
 
-    fn latency_target(&self, tenant: &str, operator_type: &str, version: &str) -> Option<Duration> {
-        let published = self.router.upgrade()?.metadata.published();
-        let latency_ms = published.state.operator_version(tenant, operator_type, version)?.slo?.latency_ms;
-        (latency_ms > 0).then(|| Duration::from_millis(latency_ms))
-    }
-
     fn tracer(&self) -> Option<&Tracer> {
         self.tracer.is_enabled().then_some(&*self.tracer)
-    }
-
-    fn retention_time_ms(&self) -> u64 {
-        self.health.retention_time_ms()
-    }
-
-    fn is_clock_trusted(&self) -> bool {
-        !self.health.is_clock_skewed()
     }
 }

@@ -16,6 +16,8 @@
 //!   merged_results.rs  one entry for the results of several workers
 //!   result_index.rs    finds the results of given jobs
 //!   result_search.rs   finds results for listings of jobs
+//!   result_waiters.rs  wakes the long polls that await a result
+//!   sweep_index.rs     finds the jobs of a named sweep or map
 //!   compaction.rs    keeps the last record of each key
 //!   scan.rs            reads backwards in steps
 //! ```
@@ -40,6 +42,7 @@ pub(super) mod read_ahead;
 pub(super) mod records;
 mod result_index;
 pub(super) mod result_search;
+mod result_waiters;
 mod retention;
 pub(super) mod scan;
 mod schemas;
@@ -47,6 +50,7 @@ mod size_limits;
 pub(super) mod stamps;
 mod submit;
 mod submitted;
+pub(super) mod sweep_index;
 mod uploader;
 
 pub use self::compaction::NodeCompaction;

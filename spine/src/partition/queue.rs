@@ -21,7 +21,8 @@
 //! 3. Those acks are missing from the state that the second entry is built from. That state still shows their jobs as
 //!    leased, so they are no candidates, and their keys count as busy. The same holds if the acks are never written.
 //! 4. Within an entry, a selector offers each job once, and the jobs that the entry withdraws are skipped.
-//! 5. A job may be granted before it is committed. Its grant follows it in the same log, and commits only if it does.
+//! 5. A job may be granted before it is committed. Its grant is in the same entry, or follows it in this term's log, and
+//!    so commits only if it does. An entry that the two share is proposed only while no other is in flight.
 //! 6. After an unknown outcome, the task discards its memory and commits a barrier before it reads the state again.
 //! 7. The state machine checks each grant again, and a worker gets only the leases that were applied.
 
@@ -59,7 +60,7 @@ pub(super) use self::{
 pub(crate) use self::{
     composition::schedules::job_of,
     inspection::{held::HeldLeases, listing::JobQuery},
-    requests::WorkReply,
+    requests::{PollKind, WorkReply},
     rig::Clearance,
 };
 pub use self::{handle::Operator, leases::receipts::Receipt};

@@ -60,6 +60,7 @@ pub(crate) struct Replica {
     pub metrics: Arc<PartitionMetrics>,
     /// Wakes the queue leader for jobs that it can grant before they are committed.
     pub jobs_appended: Notify,
+    pub job_offers: super::job_offer::JobOffers,
     /// The most that the next compaction pass writes, in bytes.
     pub pass_size: AtomicU64,
     pub deletions: Deletions,
@@ -103,6 +104,7 @@ impl Replica {
             services,
             metrics,
             jobs_appended: Notify::new(),
+            job_offers: Default::default(),
             pass_size: AtomicU64::new(0),
             deletions: Deletions::default(),
             depths: Depths::default(),

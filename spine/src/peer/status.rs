@@ -36,6 +36,9 @@ pub(crate) struct HealthReport {
     /// See `Store::headroom`; absent up to 0.4.0.
     #[prost(sint64, optional, tag = "10")]
     pub disk_headroom: Option<i64>,
+    /// Whether one of its replicas is quarantined; absent up to 0.4.0.
+    #[prost(bool, optional, tag = "11")]
+    pub has_quarantined: Option<bool>,
 }
 
 /// A node's status report.

@@ -190,6 +190,7 @@ fn welcome(port: &ClientPort, session: &Session, version: u32) -> wire::Welcome 
         node: port.router.node.0,
         peer_addresses: failover::peer_addresses(&port.router),
         isolated: port.router.may_be_stale(),
+        completes_and_watches: true,
         tenant: session.tenant.clone(),
         frame_size_max: limits::FRAME_SIZE_MAX as u64,
         payload_size_max: limits::PAYLOAD_SIZE_MAX as u64,

@@ -174,6 +174,11 @@ impl QueueSlots {
         Self { tenant, id, running: 0, reserved: None, is_waiting: false, served_ms: 0, offered: Arc::default() }
     }
 
+    /// Whether the tenant has a quota of running jobs.
+    pub(crate) fn is_limited(&self) -> bool {
+        self.tenant.jobs.is_limited.load(Relaxed)
+    }
+
     /// Returns how many jobs may be leased now. [`Self::settle`] must follow without waiting in between.
     pub(crate) fn reserve(&mut self) -> usize {
         let slots = &self.tenant.jobs;

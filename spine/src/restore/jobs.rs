@@ -208,8 +208,8 @@ impl Results<'_> {
     /// first job then, whose finished jobs would count as open.
     fn recent_groups(&self) -> Result<BTreeSet<String>, RestoreError> {
         let (tail, mut groups) = (self.tail, BTreeSet::new());
-        for entry in tail.entries().filter(|entry| entry.header.kind == BatchKind::Control) {
-            let commands = wire::ControlRecord::decode(&entry.records[..]).map_err(failed)?.queue.into_iter();
+        for record in tail.entries().filter_map(arqon_proto::Batch::control) {
+            let commands = wire::ControlRecord::decode(record).map_err(failed)?.queue.into_iter();
             groups.extend(commands.filter(|it| matches!(it.command, Some(Command::Grant(_)))).map(|it| it.group));
         }
         for stamps in self.recent_stamps() {

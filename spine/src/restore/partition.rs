@@ -204,7 +204,11 @@ fn apply_events(tail: &Tail, revisions: &BTreeMap<u64, u64>) -> Result<Partition
     let mut state = PartitionState::restore(&tail.checkpoint.state).map_err(failed)?;
     for entry in tail.entries() {
         match entry.header.kind {
-            BatchKind::Data => drop(state.apply(entry).map_err(failed)?),
+            BatchKind::Data => {
+                let mut events = entry.clone();
+                events.clear_control();
+                state.apply(&events).map_err(failed)?;
+            }
             BatchKind::Control => {
                 let wire::ControlRecord { mut edges, partition_count, .. } =
                     wire::ControlRecord::decode(entry.records.clone()).map_err(failed)?;

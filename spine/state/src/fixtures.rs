@@ -672,3 +672,20 @@ fn format_17_checkpoint_matches_its_fixture() {
     let view = state.compacted().unwrap();
     assert_eq!((view.start, view.end(), view.trimmed_for, view.parts_from(30)[0].index), (30, 50, 12, 11));
 }
+
+#[test]
+fn format_18_entry_with_embedded_commands_has_the_effect_of_two_entries() {
+    let before = || [data(0, 0, 0, 1, 0), commands("g", vec![grant([(0, 1)])])];
+    let next = commands("g", vec![grant([(1, 1)]), Command::Ack(QueueAck { ranges: ranges_of([(0, 1)]) })]);
+    let plain = data(0, 0, 0, 1, 1);
+    let mut entry = plain.clone();
+    entry.embed_control(&next.records);
+    assert_eq!(state_fixture("embedded-control-v18.bin", &entry.stamps), entry.stamps);
+    assert!(decode_stamps(&entry.stamps, 1).unwrap().is_none());
+
+    let embedded = after(before().into_iter().chain([entry.clone(), control(ControlRecord::default())]));
+    assert!(embedded.is_settled(0) && embedded.queue("g").unwrap().is_leased(1, 1));
+    assert_eq!(embedded.checkpoint(), after(before().into_iter().chain([plain.clone(), next])).checkpoint());
+    entry.clear_control();
+    assert_eq!(entry, plain);
+}

@@ -150,10 +150,10 @@ pub struct CommandOutcome {
 /// Number of the field `producers` of `wire::PartitionState`.
 const PRODUCERS_TAG: u32 = 1;
 
-/// Decodes the commands of a control entry; fails if this binary does not know one of them.
-fn control_record(batch: &Batch) -> Result<wire::ControlRecord, DecodeError> {
-    let record = wire::ControlRecord::decode(&batch.records[..])
-        .expect("a leader encoded the control record and the log checked its bytes");
+/// Decodes the commands of an entry; fails if this binary does not know one of them.
+fn control_record(bytes: &[u8]) -> Result<wire::ControlRecord, DecodeError> {
+    let record =
+        wire::ControlRecord::decode(bytes).expect("a leader encoded the control record and the log checked its bytes");
     for command in &record.queue {
         match &command.command {
             None => return Err(DecodeError::Unknown { what: "queue command" }),
@@ -201,25 +201,19 @@ impl PartitionState {
     /// On a duplicate record, or on an entry that no leader could have written. The log has verified the bytes, so
     /// either is a bug.
     pub fn apply(&mut self, batch: &Batch) -> Result<Bytes, DecodeError> {
-        let record = match batch.header.kind {
-            BatchKind::Control => Some(control_record(batch)?),
-            BatchKind::Data | BatchKind::Raft => None,
-        };
+        let record = batch.control().map(control_record).transpose()?;
         self.last_time_ms = self.last_time_ms.max(batch.header.time_ms);
         if let Some(archived) = self.archived.as_mut().filter(|_| record.as_ref().is_none_or(|it| it.archive.is_none()))
         {
             archived.record_change(&batch.header);
         }
-        Ok(match (batch.header.kind, record) {
-            (BatchKind::Data, _) => self.apply_data(batch),
-            (_, Some(mut record)) => {
-                if self.format >= Feature::StrictRetention.format() {
-                    self.keep_open_jobs_retained(&mut record);
-                }
-                self.apply_control(record, &batch.header)
-            }
-            (_, None) => Bytes::new(),
-        })
+        let outcome = if batch.header.kind == BatchKind::Data { self.apply_data(batch) } else { Bytes::new() };
+        // Records with embedded commands have no stamps, and so no outcome of their own.
+        let Some(mut record) = record else { return Ok(outcome) };
+        if self.format >= Feature::StrictRetention.format() {
+            self.keep_open_jobs_retained(&mut record);
+        }
+        Ok(self.apply_control(record, &batch.header))
     }
 
     /// A group's first grant and a new log start can be in flight together. The one that is applied second gives way.
@@ -357,7 +351,7 @@ impl PartitionState {
         }
         self.producers.expire(header.time_ms);
         self.compacted.iter_mut().for_each(|compacted| compacted.record_data(header));
-        if batch.stamps.is_empty() {
+        if batch.stamps.is_empty() || batch.control().is_some() {
             return Bytes::new();
         }
         let jobs = self.record_causes(batch).expect("a leader encoded the stamps and the log checked their bytes");

@@ -6,6 +6,7 @@ mod artifacts;
 mod audit;
 mod certificates;
 mod clocks;
+mod completions;
 mod consumers;
 mod damage;
 mod disks;

@@ -98,6 +98,11 @@ fn address(number: u8, port: u16) -> String {
     format!("127.0.0.{number}:{port}")
 }
 
+/// Where a node serves its metrics.
+pub fn admin_address(number: u8) -> String {
+    address(number, ADMIN_PORT)
+}
+
 /// A node that joins later knows the `count` founding nodes.
 fn peers(number: u8, count: u8) -> Vec<Peer> {
     let peer = |number: u8| Peer {
@@ -133,7 +138,7 @@ fn config(number: u8, count: u8, public_key_file: &Path) -> Config {
             client: address(number, CLIENT_PORT),
             peer: address(number, PEER_PORT),
             control: address(number, CONTROL_PORT),
-            admin: address(number, ADMIN_PORT),
+            admin: admin_address(number),
         },
         auth: Auth {
             audience: AUDIENCE.to_owned(),

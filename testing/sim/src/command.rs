@@ -41,6 +41,12 @@ enum Command {
     Found(FoundArgs),
     /// Measure how long clients wait after one fault, and print that as JSON.
     Failover(FailoverArgs),
+    /// Count the requests and log entries of a job and of idle workers, and print them as JSON.
+    Costs {
+        /// Determines the delays of packets and disks.
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+    },
     /// List the fault kinds.
     List,
     /// Attempt an operation that cannot be simulated, to test that it is caught.
@@ -196,6 +202,10 @@ pub fn main() -> ExitCode {
         Command::Escape(Escape { way, seed }) => {
             println!("{}", escape::attempt(way, seed));
             // Exit without running destructors, as in `run_one`.
+            std::process::exit(0)
+        }
+        Command::Costs { seed } => {
+            println!("{}", serde_json::json!(crate::costs::run(seed)));
             std::process::exit(0)
         }
         Command::Failover(FailoverArgs { scenario: Scenario::Cut, nodes: nodes @ ..5, .. }) => {

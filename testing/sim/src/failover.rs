@@ -5,8 +5,7 @@
 
 use std::{
     collections::BTreeMap,
-    future::pending,
-    sync::{Arc, Mutex, mpsc},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -17,9 +16,9 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    cluster::{Access, Cluster},
-    network::Network,
+    cluster::Access,
     random::Random,
+    scripted::{MS, Run, STEP_TIMEOUT_NS},
     system::{self, now_ns},
     trace,
     workload::{
@@ -29,14 +28,11 @@ use crate::{
         create_topic,
         queue::{JOBS, RESULTS},
     },
-    world::World,
 };
 
-const MS: u64 = 1_000_000;
 const TOPICS: [&str; 4] = [LOG_TOPIC, DERIVED, JOBS, RESULTS];
 /// Pause between two operations of a probe.
 const PAUSE: Duration = Duration::from_millis(20);
-const STEP_TIMEOUT_NS: u64 = 60_000 * MS;
 
 /// What happens to the cluster.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -102,17 +98,12 @@ impl Probe {
 
 /// Runs `scenario` on the node that the seed selects. The process must exit afterwards.
 pub fn run(scenario: Scenario, node_count: u8, seed: u64) -> FailoverReport {
-    let folder = tempfile::tempdir().expect("cannot create a temporary directory");
     let mut random = Random::new(seed);
-    system::activate(random.next(), Network::new(random.fork()));
-    let cluster = Cluster::new(node_count, folder.path(), &mut random).expect("cannot set up the cluster");
-    // Never dropped: machines that are still up need a running world to shut down.
-    let run = Box::leak(Box::new(Run { world: World::default(), cluster }));
+    let folder = tempfile::tempdir().expect("cannot create a temporary directory");
+    let run = Run::start(node_count, folder.path(), &mut random);
     let victim = (seed % u64::from(node_count)) as usize;
     // A partition's replicas are on consecutive nodes, starting with its preferred leader.
     let survivor = (victim + if matches!(scenario, Scenario::Cut) { 3 } else { 1 }) % usize::from(node_count);
-    run.cluster.boot_all(&mut run.world);
-    run.world.boot(run.cluster.clients(), pending());
     let (access, probes) = (run.cluster.access.clone(), Probes::default());
     run.complete(set_up(access.clone(), node_count.into()));
     run.advance(1_000);
@@ -128,28 +119,7 @@ pub fn run(scenario: Scenario, node_count: u8, seed: u64) -> FailoverReport {
     FailoverReport { longest_ms, election_count: run.complete(term_sum(access, survivor)) - terms_before }
 }
 
-struct Run {
-    world: World,
-    cluster: Cluster,
-}
-
 impl Run {
-    fn advance(&mut self, ms: u64) {
-        self.world.run_until(now_ns() + ms * MS, &mut |_, _| false);
-    }
-
-    /// Runs `work` on the clients' machine.
-    fn complete<T: Send + 'static>(&mut self, work: impl Future<Output = T> + Send + 'static) -> T {
-        let (sender, receiver) = mpsc::channel();
-        self.world.spawn(self.cluster.clients(), async move { drop(sender.send(work.await)) });
-        let mut output = None;
-        self.world.run_until(now_ns() + STEP_TIMEOUT_NS, &mut |_, _| {
-            output = receiver.try_recv().ok();
-            output.is_some()
-        });
-        output.expect("the cluster does not respond")
-    }
-
     /// Injects the fault, and runs until clients should have recovered.
     fn inject(&mut self, scenario: Scenario, victim: usize) {
         let machine = &mut self.cluster.machines[victim];

@@ -12,12 +12,14 @@
 //!       system/     replacements for libc's clock, random and socket functions
 //!
 //!   logs.rs   reads the disks after the run  ──►  invariants/  checked after every run
+//!   costs.rs     no faults, to count the requests and entries of a job
 //!   failover.rs  one fault instead of many, to measure how long clients wait
 //!   trace.rs  the event trace and its hash
 //! ```
 
 mod cluster;
 mod command;
+mod costs;
 mod escape;
 mod failover;
 mod faults;
@@ -33,11 +35,13 @@ mod progress;
 mod random;
 mod run;
 mod runner;
+mod scripted;
 mod system;
 mod trace;
 mod workload;
 mod world;
 
 pub use command::main;
+pub use costs::Cost;
 pub use failover::FailoverReport;
 pub use run::Report;

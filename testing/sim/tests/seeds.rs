@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use arqon_sim::{FailoverReport, Report};
+use arqon_sim::{Cost, FailoverReport, Report};
 
 /// `ARQON_SIM_PROGRAM` names a release build for the slow tests.
 fn simulator() -> Command {
@@ -191,4 +191,24 @@ fn seeds_that_found_bugs_now_pass() {
         assert!(report.acked_count > 0 && report.violation.is_empty(), "seed {}: {:?}", report.seed, report.violation);
     }
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[test]
+fn a_job_costs_three_requests_and_two_entries_and_an_idle_worker_nothing() {
+    let output = simulator().arg("costs").output().unwrap();
+    let costs: std::collections::BTreeMap<String, Cost> = serde_json::from_slice(&output.stdout)
+        .unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&output.stderr)));
+    for (case, requests) in [
+        ("round-trip", 3.0),
+        ("round-trip-with-spare-slots", 3.0),
+        ("backlog", 1.0),
+        ("backlog-in-one-of-8-partitions", 1.0),
+    ] {
+        // The margin is for starting and stopping.
+        assert!((costs[case].requests - requests).abs() < 0.25, "{case}: {costs:#?}");
+        assert!((costs[case].entries - 2.0).abs() < 0.15, "{case}: {costs:#?}");
+    }
+    assert!(costs["backlog-in-one-of-8-partitions"].ms < 1.2 * costs["backlog"].ms, "{costs:#?}");
+    // Each node gets a liveness check every second, and a long poll every five.
+    assert!(costs["idle"].requests < 5.0 && costs["idle"].entries == 0.0, "{costs:#?}");
 }

@@ -134,6 +134,10 @@ pub fn frames(is_strict: bool) -> Vec<Frame> {
         Ack(Ack, topic: "a.jobs", group: "g") => work,
         Nack(Nack, topic: "a.jobs", group: "g") => work,
         Renew(Renew, topic: "a.jobs", group: "g") => work,
+        Complete(Complete, produce: request!(Produce, topic: "a.results", lease_tokens: ["lease".into()]))
+            => const { &[&[""], TOKENS.split_at(3).1] },
+        // Each watch needs the permission for its `Work` request.
+        WatchWork(WatchWork) => ANYONE,
         ConsumerSync(ConsumerSync, topic: "a.events", group: "g") => &[SUBSCRIBERS, &[ROLE]],
         DescribeJob(DescribeJob, topic: "a.jobs") => DESCRIBE,
         CancelJob(CancelJob, topic: "a.jobs", offset: 99u64) => PUBLISH,

@@ -162,6 +162,9 @@ fn event_fields(batch: &Batch, number: u32, record: &RecordRef<'_>) -> Vec<Field
         field("type", type_name(record.event_type)),
         field("id", uuid::Uuid::from_bytes(record.id).to_string()),
     ];
+    if let (0, Some(Ok(commands))) = (number, batch.control().map(wire::ControlRecord::decode)) {
+        fields.push(field("commands", format!("{commands:?}")));
+    }
     if header.has_producer() {
         fields.push(field("producer_id", uuid::Uuid::from_bytes(header.producer_id).to_string()));
         fields.push(field("sequence", header.base_sequence.wrapping_add(u64::from(number))));

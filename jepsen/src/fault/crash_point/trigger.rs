@@ -13,7 +13,7 @@ use super::super::{
 use crate::{
     cluster::Error,
     host::PacketDrop,
-    workload::{COMPACTED_TOPIC, SOURCE_TOPIC},
+    workload::{COMPACTED_TOPIC, RESULTS_TOPIC, SOURCE_TOPIC},
 };
 
 /// Partitions of a scratch topic that exists only to create logs.
@@ -66,6 +66,8 @@ pub(super) enum Trigger {
     Circuit,
     /// Making the node the leader of a compacted partition.
     Compaction,
+    /// Making the node the leader of a queue's results.
+    Results,
 }
 
 impl Trigger {
@@ -80,7 +82,8 @@ impl Trigger {
             | Self::Topic
             | Self::Stop
             | Self::Circuit
-            | Self::Compaction => None,
+            | Self::Compaction
+            | Self::Results => None,
         }
     }
 
@@ -89,6 +92,7 @@ impl Trigger {
         match self {
             Self::Circuit => Some(SOURCE_TOPIC),
             Self::Compaction => Some(COMPACTED_TOPIC),
+            Self::Results => Some(RESULTS_TOPIC),
             _ => None,
         }
     }
@@ -160,7 +164,7 @@ impl Nemesis<'_> {
             }
             Trigger::LaggingFollower => self.leave_follower_behind(node, scratch).await,
             Trigger::Truncation => self.write_while_isolated(node, scratch).await,
-            Trigger::Circuit | Trigger::Compaction => match trigger.topic() {
+            Trigger::Circuit | Trigger::Compaction | Trigger::Results => match trigger.topic() {
                 Some(topic) if !self.leads(node, topic, 0).await => self.cluster.transfer_leader(topic, 0, node).await,
                 _ => Ok(()),
             },

@@ -26,6 +26,8 @@ R_co = TypeVar("R_co", covariant=True)
 
 POINT_HEADER = "arqonbus-sweep-point"
 """`INDEX/COUNT`: a job's position among the inputs of its map."""
+GAP_COUNT_MAX = 5_000
+"""`attach` reads over this many other jobs between two of a map, and seeks past more."""
 
 
 class EagerSweep(Sweep):
@@ -37,10 +39,18 @@ class EagerSweep(Sweep):
     def _event(self, job: SweepJob, options: JobOptions) -> _core.NewEvent:
         call = self.calls[job.number]
         own, point = call.task._job_options, f"{job.number}/{len(self.calls)}"
-        headers = {**own.get("headers", {}), **options.get("headers", {}), SWEEP_HEADER: self.name, POINT_HEADER: point}
+        headers = {SWEEP_HEADER: self.name, POINT_HEADER: point}
         if not own and not options:
             return _core.NewEvent(call.payload, headers=headers)
+        headers = {**own.get("headers", {}), **options.get("headers", {}), **headers}
         return new_event(call.payload, **own | options | {"headers": headers})
+
+    async def _retry_candidates(self) -> set[str]:
+        """Uses the listing by name if it has every earlier run, because a listing by outcome scans all results."""
+        outdated = {job_id: self._listed_outdated.get(run) for job_id, run in self._listed.items()}
+        if None in outdated.values() or not self._submitter.has_stored_only_new_jobs:
+            return await super()._retry_candidates()
+        return {job_id for job_id, is_outdated in outdated.items() if is_outdated}
 
     async def _cancel_and_report(self) -> None:
         self._line.clear()
@@ -91,6 +101,7 @@ class TaskMap(Generic[R_co]):
 
 
 def _named(name: str) -> JobFilter:
+    """Brokers have an index for a filter of exactly this form."""
     header = f'"{SWEEP_HEADER}"'
     return {"filter": f"{header} in event.headers && event.headers[{header}] == {json.dumps(name, ensure_ascii=False)}"}
 
@@ -159,15 +170,19 @@ def attach(task: Task[..., Any, Any], name: str, progress: Progress) -> EagerSwe
 
 def _read(task: Task[..., Any, Any], positions: list[tuple[int, int]]) -> Iterator[_core.Event]:
     """The jobs at these sorted partitions and offsets."""
-    bus, wanted, lasts = task.app.bus, set(positions), dict(positions)
-    for partition, first in dict(reversed(positions)).items():
+    bus, wanted = task.app.bus, set(positions)
+    spans: list[tuple[int, int, int]] = []
+    for partition, offset in positions:
+        is_near = spans and spans[-1][0] == partition and offset - spans[-1][2] <= GAP_COUNT_MAX
+        spans.append((partition, spans.pop()[1] if is_near else offset, offset))
+    for partition, first, last in spans:
         with bus.consume(
             task.topic, start=first, partitions=[partition], stop_at_end=True, payload_references=True
         ) as events:
             for event in events:
                 if (partition, event.offset) in wanted:
                     yield event if event.payload else bus.resolve_payload(event)
-                if event.offset >= lasts[partition]:
+                if event.offset >= last:
                     break
 
 

@@ -79,13 +79,18 @@ def _notify(supervisor: socket.socket, message: bytes) -> None:
 def _watch(runs: Sequence[Run], threads: Sequence[threading.Thread], supervisor: socket.socket, drain: float) -> None:
     """Ends all runs once one ends or a stop is requested, and waits for them."""
     deadline, is_retiring = math.inf, False
-    while running := [thread for thread in threads if thread.is_alive()]:
-        running[0].join(POLL_SECONDS)
+    # Ends with the first shutdown. Until then, the loop does no work per task.
+    begun = runs[0].shutdown.any_begun([run.shutdown for run in runs[1:]])
+    serving = threading.Thread(target=begun.wait, daemon=True)
+    serving.start()
+    while running := next((thread for thread in threads if thread.is_alive()), None):
+        running.join(POLL_SECONDS)
         if stop_handlers.total or select.select([supervisor], [], [], 0)[0]:
             deadline = min(deadline, time.monotonic() + drain)
-        if deadline < math.inf or any(run.shutdown.has_begun for run in runs):
-            for run in runs:
-                run.shutdown.begin()
+        if deadline == math.inf and serving.is_alive() and running.is_alive():
+            continue
+        for run in runs:
+            run.shutdown.begin()
         if not is_retiring and (is_retiring := any(run.is_stuck for run in runs)):
             logger.error("a task still runs after its timeout; this process finishes its other jobs and is replaced")
             _notify(supervisor, RETIRING)

@@ -46,6 +46,12 @@ impl ArtifactRetention {
         }
         let mut previous_ms = None;
         loop {
+            let horizon_ms = self.replica.horizon_ms();
+            if !self.may_release_by(horizon_ms).await {
+                previous_ms = None;
+                self.replica.services.alarms().sleep_until(horizon_ms).await;
+                continue;
+            }
             let mut pause = FIRST_INTERVAL;
             if let Some(needed_ms) = self.needed_from_ms().await {
                 // One poll can miss a record that moves between two topics, but two polls cannot.
@@ -56,6 +62,12 @@ impl ArtifactRetention {
             }
             sleep(pause).await;
         }
+    }
+
+    /// Whether a held artifact is old enough to be released at `time_ms`. If none is, a poll cannot raise the floor.
+    async fn may_release_by(&self, time_ms: u64) -> bool {
+        let recent = self.replica.offset_at_time(time_ms.saturating_sub(limits::ARTIFACT_RETENTION_MS_MIN)).await;
+        !recent.is_ok_and(|recent| Some(recent) <= self.floor())
     }
 
     /// Artifacts uploaded before this time are no longer needed. `None` while that is unknown.

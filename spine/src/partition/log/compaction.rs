@@ -34,7 +34,12 @@ pub use self::space::NodeCompaction;
 use super::{Retention, WeakSubmitQueue, records::read_batch_containing};
 use crate::{
     error::{Error, ErrorKind, invalid},
-    partition::{Replica, metrics::add, term::Leading},
+    partition::{
+        Replica,
+        idle::{Idle, NOW},
+        metrics::add,
+        term::Leading,
+    },
     state::CompactedView,
 };
 
@@ -141,7 +146,9 @@ impl Compactor {
 
     async fn run_passes(&self, leading: &Leading) {
         let (mut requested, mut pause) = (self.requested.subscribe(), CHECK_INTERVAL);
+        let mut idle = Idle::new(&self.replica);
         loop {
+            idle.begin_round();
             let ticket = *requested.borrow_and_update();
             let is_requested = ticket > self.served.borrow().0;
             let result = match is_requested {
@@ -163,11 +170,30 @@ impl Compactor {
                 Err(_) => RETRY_DELAY_MAX.min(pause * 2),
             };
             self.problem.send_replace(result.as_ref().err().map(|cause| cause.message.clone()).unwrap_or_default());
+            let due_ms = if result.is_ok() { self.due_ms() } else { NOW };
             if is_requested {
                 self.served.send_modify(|served| *served = (ticket, result));
             }
-            timeout(pause, requested.changed()).await.ok();
+            tokio::select! {
+                _ = requested.changed() => {}
+                _ = join(sleep(pause), idle.wait(due_ms)) => {}
+            }
         }
+    }
+
+    /// Until this time, a pass over the current log would change nothing.
+    fn due_ms(&self) -> u64 {
+        let replica = &self.replica;
+        let view = replica.compacted().unwrap_or_default();
+        let log_end = replica.group.readable().borrow().next_offset.0;
+        let horizon_ms = replica.horizon_ms();
+        let expiry_ms = horizon_ms.saturating_sub(replica.settings().compaction.unwrap_or_default().tombstone_ms);
+        let has_work = log_end > view.end()
+            || view.start > view.base.start
+            || tombstones::first_kept(&view.base, expiry_ms) > view.base.tombstones_start
+            || replica.has_remote_entries()
+            || !replica.machine.lock().state.pending_parts().is_empty();
+        if has_work { NOW } else { horizon_ms }
     }
 
     /// Compacts the committed records, and returns what held some of them back.

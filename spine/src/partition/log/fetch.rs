@@ -10,21 +10,35 @@ use tokio::time::Instant;
 use super::{
     read_ahead::{self, ChunkKey},
     result_index::ResultIndex,
+    result_waiters::ResultWaiters,
+    sweep_index::SweepIndex,
 };
 use crate::{
     error::{Error, ErrorKind, error, invalid},
     partition::Replica,
 };
 
+/// Bytes of new results that are read at a time for the polls that wait.
+const SCAN_SIZE: u32 = 1 << 20;
+/// A poll that lists more jobs reads every new batch itself, which bounds the map of waiters.
+const WAITER_JOB_COUNT_MAX: usize = 1_000;
+
 /// Serves the reads of consumers.
 pub(crate) struct Reader {
     replica: Arc<Replica>,
     pub results: ResultIndex,
+    pub sweeps: SweepIndex,
+    waiters: ResultWaiters,
 }
 
 impl Reader {
     pub(crate) fn new(replica: Arc<Replica>) -> Self {
-        Self { replica, results: ResultIndex::default() }
+        Self {
+            replica,
+            results: ResultIndex::default(),
+            sweeps: SweepIndex::default(),
+            waiters: ResultWaiters::default(),
+        }
     }
 
     /// Reads data batches from an offset on, waiting at the tail for up to `wait_ms`.
@@ -34,14 +48,7 @@ impl Reader {
     /// the offset is trimmed or beyond the end; DAMAGED naming the offsets.
     pub(crate) async fn fetch(&self, mut request: wire::Fetch) -> Result<(wire::Fetched, Vec<Batch>), Error> {
         let replica = &self.replica;
-        if replica.is_compacted() && !request.accepts_gaps {
-            let problem = format!(
-                "topic {:?} is compacted, and this client cannot read over gaps in offsets; upgrade the client and any \
-                 Shield to 0.4.0 or later",
-                replica.topic.name
-            );
-            return Err(invalid("accepts_gaps", problem));
-        }
+        self.check_gaps(&request)?;
         let term = if request.any_replica { None } else { Some(replica.require_leader()?) };
         if request.any_replica {
             replica.group.note_follower_read();
@@ -86,15 +93,64 @@ impl Reader {
             if term.is_some() && replica.leading_term() != term {
                 return Err(replica.not_leader());
             }
+            let awaits_result =
+                (1..=WAITER_JOB_COUNT_MAX).contains(&request.jobs.len()) && request.offset == now.next_offset.0;
+            // Even a timer that is already due waits for the next tick.
+            if awaits_result && wait_ms == 0 {
+                break;
+            }
             tokio::select! {
-                changed = readable.changed() => if changed.is_err() { return Err(replica.not_leader()) },
-                changed = status.changed() => if changed.is_err() { return Err(replica.not_leader()) },
+                () = async { Box::pin(self.await_result(&mut request)).await }, if awaits_result => {
+                    if readable.has_changed().is_err() {
+                        return Err(replica.not_leader());
+                    }
+                }
+                changed = readable.changed(), if !awaits_result => changed.map_err(|_| replica.not_leader())?,
+                changed = status.changed() => changed.map_err(|_| replica.not_leader())?,
                 () = replica.quorum_lost(), if term.is_some() => return Err(replica.not_leader()),
                 () = tokio::time::sleep_until(deadline) => {
-                    let next = if request.jobs.is_empty() { 0 } else { request.offset };
-                    return Ok((wire::Fetched { next, ..self.fetched(now) }, Vec::new()));
+                    if request.jobs.is_empty() {
+                        return Ok((self.fetched(now), Vec::new()));
+                    }
+                    break;
                 }
             }
+        }
+        let now = *readable.borrow();
+        Ok((wire::Fetched { next: request.offset, ..self.fetched(now) }, Vec::new()))
+    }
+
+    fn check_gaps(&self, request: &wire::Fetch) -> Result<(), Error> {
+        if !self.replica.is_compacted() || request.accepts_gaps {
+            return Ok(());
+        }
+        let problem = format!(
+            "topic {:?} is compacted, and this client cannot read over gaps in offsets; upgrade the client and any \
+             Shield to 0.4.0 or later",
+            self.replica.topic.name
+        );
+        Err(invalid("accepts_gaps", problem))
+    }
+
+    /// Waits at the end of the log until a read may find a result of the request's jobs, or an error. Advances the
+    /// request's offset past other results, even if it is cancelled.
+    async fn await_result(&self, request: &mut wire::Fetch) {
+        let Some(permit) = self.waiters.wait(&request.jobs, &mut request.offset).await else { return };
+        let mut readable = self.replica.group.readable();
+        loop {
+            let offset = permit.offset();
+            let Ok(now) = readable.wait_for(|now| now.next_offset.0 > offset).await.map(|now| *now) else { return };
+            let scan = wire::Fetch { offset, bytes_max: SCAN_SIZE, ..Default::default() };
+            let batches = match self.read(&scan, now).await {
+                Ok(Some((_, batches))) if !batches.is_empty() => batches,
+                _ => return permit.wake_all(now.next_offset.0),
+            };
+            permit.wake(&batches);
+            if let Some(own) = self.results.filter(batches, &request.jobs).first() {
+                request.offset = request.offset.max(own.header.base_offset.0);
+                return;
+            }
+            request.offset = request.offset.max(permit.offset());
         }
     }
 
@@ -156,7 +212,9 @@ impl Reader {
         } else {
             self.read_from_disk(offset, size_max, through, readable.next_offset).await?
         };
-        Ok(Some((self.fetched(readable), batches.map_err(|cause| self.replica.read_error(cause))?)))
+        let mut batches = batches.map_err(|cause| self.replica.read_error(cause))?;
+        batches.iter_mut().for_each(Batch::clear_control);
+        Ok(Some((self.fetched(readable), batches)))
     }
 
     /// The outer error: the node is stopping.

@@ -13,7 +13,10 @@ use arqon_proto::{AFTER_HEADER, AFTER_TIMEOUT_HEADER, Batch, DecodeError, TopicC
 use tokio::{task::yield_now, time::sleep};
 
 use super::records::read_batch_containing;
-use crate::partition::Replica;
+use crate::partition::{
+    Replica,
+    idle::{Idle, NEVER, NOW},
+};
 
 const LIST_INTERVAL: Duration = Duration::from_secs(2);
 /// The shortest time between two polls. Each queries every jobs partition of the tenant.
@@ -53,9 +56,12 @@ impl JoinHolds {
         if self.replica.class != TopicClass::Jobs {
             return;
         }
+        let mut idle = Idle::new(&self.replica);
         loop {
+            idle.begin_round();
             Box::pin(self.list()).await;
             sleep(LIST_INTERVAL).await;
+            idle.wait(if self.next_unlisted().is_some() { NOW } else { NEVER }).await;
         }
     }
 

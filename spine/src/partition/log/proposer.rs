@@ -4,8 +4,9 @@
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use arqon_proto::{Batch, BatchKind, Feature, Offset, Term, TopicClass, wire, wire::Stamps};
-use arqon_raft::{Proposal, ProposeError};
-use futures_util::FutureExt;
+use arqon_raft::{Applied, Proposal, ProposeError};
+use bytes::Bytes;
+use futures_util::{FutureExt, TryFutureExt};
 use prost::Message;
 use tokio::sync::{mpsc, watch};
 
@@ -17,7 +18,7 @@ use super::{
 };
 use crate::{
     error::{Error, ErrorKind, error},
-    partition::Replica,
+    partition::{Replica, job_offer::Outcome},
     state::{Admission, InFlight, PartitionState, Predecessor, Rejection},
 };
 
@@ -202,14 +203,8 @@ impl Proposer {
         batch.header.base_offset = Offset(0);
         let header = batch.header.clone();
         let Admission { time_ms, base_offset, .. } = admission;
-        let has_plain_jobs = self.replica.class == TopicClass::Jobs && batch.stamps.is_empty();
-        match self.replica.group.propose(term, batch).await {
-            Ok(proposal) => {
-                if has_plain_jobs {
-                    self.replica.jobs_appended.notify_one();
-                }
-                Ok(Proposed { proposal: Some(proposal.boxed()), base_offset, time_ms })
-            }
+        match self.append(term, batch, base_offset).await {
+            Ok(outcome) => Ok(Proposed { proposal: Some(outcome), base_offset, time_ms }),
             Err(cause) => {
                 // After an unknown outcome it may still be applied: it stays in flight.
                 if !matches!(cause, ProposeError::UnknownOutcome(_)) {
@@ -218,6 +213,25 @@ impl Proposer {
                 Err(NotProposed::Failed(self.replica.propose_error(&cause, false)))
             }
         }
+    }
+
+    /// Proposes an admitted batch. Jobs without stamps can be granted in its entry, or directly after it.
+    async fn append(&self, term: Term, mut batch: Batch, base_offset: Offset) -> Result<Outcome, ProposeError> {
+        let replica = &self.replica;
+        if replica.class != TopicClass::Jobs || !batch.stamps.is_empty() {
+            return Ok(replica.group.propose(term, batch).await?.boxed());
+        }
+        let Some(commands) = replica.job_offers.offer(term, &batch, base_offset).await else {
+            let proposal = replica.group.propose(term, batch).await?;
+            replica.jobs_appended.notify_one();
+            return Ok(proposal.boxed());
+        };
+        batch.embed_control(&commands.record);
+        let proposed = replica.group.propose(term, batch).await.map(FutureExt::shared);
+        // The queue leader may have stepped down.
+        let _ = commands.proposed.send(proposed.clone().map(FutureExt::boxed));
+        // The entry's outcome is that of the commands.
+        Ok(proposed?.map_ok(|applied| Applied { outcome: Bytes::new(), ..applied }).boxed())
     }
 
     /// Checks that a producer that partitioned by `partition_count` may write now. Events before the entry that records

@@ -16,7 +16,7 @@ use arqon_proto::{Batch, cause_offsets};
 /// A zone takes no more batches once it has this many records or batches.
 const ZONE_RECORD_COUNT: u64 = 512;
 const ZONE_BATCH_COUNT: u32 = 16;
-/// Beyond this many zones, the oldest are dropped.
+/// Beyond this many zones, the oldest is merged into the next, or dropped if there is a gap between them.
 const ZONE_COUNT_MAX: usize = 4_096;
 
 /// The zones of one partition, by first offset. They do not overlap.
@@ -70,28 +70,35 @@ impl ResultIndex {
             Some((first, zone))
                 if zone.end == start && start - first < ZONE_RECORD_COUNT && zone.batch_count < ZONE_BATCH_COUNT =>
             {
-                let jobs = *zone.jobs.start().min(jobs.start())..=*zone.jobs.end().max(jobs.end());
+                let jobs = spanning(&zone.jobs, &jobs);
                 *zone = Zone { end, batch_count: zone.batch_count + 1, jobs };
             }
             _ => {
                 zones.insert(start, Zone { end, batch_count: 1, jobs });
-                if zones.len() > ZONE_COUNT_MAX {
-                    zones.pop_first();
+                if zones.len() > ZONE_COUNT_MAX
+                    && let Some((first, oldest)) = zones.pop_first()
+                    && let Some(next) = zones.remove(&oldest.end)
+                {
+                    zones.insert(first, Zone { jobs: spanning(&oldest.jobs, &next.jobs), ..next });
                 }
             }
         }
     }
 }
 
+fn spanning(one: &RangeInclusive<u64>, other: &RangeInclusive<u64>) -> RangeInclusive<u64> {
+    *one.start().min(other.start())..=*one.end().max(other.end())
+}
+
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use arqon_proto::{BatchBuilder, Compression, Offset, Record, encode_stamps, wire::StampSource};
     use rand::{RngExt, SeedableRng, rngs::StdRng};
 
     use super::*;
 
     /// One batch for each list of jobs, from offset 0.
-    fn log(batches: &[Vec<u64>]) -> Vec<Batch> {
+    pub(crate) fn log(batches: &[Vec<u64>]) -> Vec<Batch> {
         let source = StampSource { topic: "a.jobs".into(), ..Default::default() };
         let mut offset = Offset(0);
         let batch = |jobs: &Vec<u64>| {
@@ -116,6 +123,15 @@ mod tests {
         assert_eq!(index.skip(3, 1_000, &[900]), 896);
         assert_eq!(index.skip(3, 1_000, &[5_000]), 1_000);
         assert_eq!(index.skip(3, 500, &[5_000]), 496, "a reader sees only what it knows to be committed");
+    }
+
+    #[test]
+    fn a_full_index_still_skips_its_oldest_results() {
+        let index = ResultIndex::default();
+        (0..5_000).for_each(|job| index.add(job * 1_000, (job + 1) * 1_000, job..=job));
+        assert_eq!(index.zones().len(), ZONE_COUNT_MAX);
+        assert_eq!(index.skip(0, 5_000_000, &[4_999]), 4_999_000);
+        assert_eq!(index.skip(0, 5_000_000, &[3]), 0);
     }
 
     #[test]

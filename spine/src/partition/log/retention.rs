@@ -33,7 +33,11 @@ use super::{Holds, SubmitQueue, WeakSubmitQueue};
 use crate::{
     error::{Error, ErrorKind, error, invalid},
     partition::settings::Settings,
-    partition::{Replica, deletions::Revision},
+    partition::{
+        Replica,
+        deletions::Revision,
+        idle::{Idle, NEVER, NOW},
+    },
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -115,7 +119,13 @@ impl Retention {
         let mut confirmed = self.confirmed.subscribe();
         let mut ticks = interval(CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut idle = Idle::new(replica);
+        let mut due_ms = NOW;
         loop {
+            let tick = async {
+                idle.wait(due_ms).await;
+                ticks.tick().await;
+            };
             let is_tick = tokio::select! {
                 biased;
                 _ = closing.wait_for(|is_closing| *is_closing) => return,
@@ -123,11 +133,12 @@ impl Retention {
                 _ = archive_index.changed() => true,
                 _ = settings.changed() => true,
                 _ = confirmed.changed() => true,
-                _ = ticks.tick() => true,
+                () = tick => true,
             };
             if replica.group.halted().is_some() {
                 return;
             }
+            idle.begin_round();
             let start = *log_start.borrow_and_update();
             let index = archive_index.borrow_and_update().clone();
             let target = index.map_or(start, |index| self.limit_to_confirmed(index.local_start));
@@ -141,7 +152,34 @@ impl Retention {
                 _ = closing.wait_for(|is_closing| *is_closing) => return,
                 () = round => {}
             }
+            let is_purged = replica.group.log().purged().map(|at| at.index.0) >= target.map(|start| start.index);
+            due_ms = match replica.leading_term() {
+                _ if !is_purged => NOW,
+                None => NEVER,
+                // Local retention also depends on the free space of other nodes.
+                Some(_) if replica.is_archived() => NOW,
+                Some(_) => self.due_ms(),
+            };
         }
+    }
+
+    /// Until this time, no record or segment of the current log is past the topic's limits, even without any hold.
+    fn due_ms(&self) -> u64 {
+        let replica = &self.replica;
+        let settings = replica.settings();
+        let limit = |value: u64| (value > 0 && !replica.is_compacted()).then_some(value);
+        let age_ms = limit(settings.retention_ms);
+        let horizon_ms = replica.horizon_ms();
+        let log = replica.group.log();
+        if log.retention_point(horizon_ms, age_ms, limit(settings.retention_bytes), Offset(u64::MAX)).is_some() {
+            return NOW;
+        }
+        let readable = *replica.group.readable().borrow();
+        let Some((age_ms, through)) = age_ms.zip(readable.index) else { return NEVER };
+        let start = replica.log_start();
+        let is_first_kept =
+            || log.offset_at_time(horizon_ms.saturating_sub(age_ms), through).is_ok_and(|kept| kept <= start);
+        if start >= readable.next_offset || (!replica.is_remote(start) && is_first_kept()) { horizon_ms } else { NOW }
     }
 
     /// Moves the log start to the last segment boundary at or before `before`, or with strict retention to the last batch

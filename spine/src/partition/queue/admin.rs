@@ -56,7 +56,8 @@ impl<'a> AdminRequests<'a> {
                 let shared = self.replica.machine.lock();
                 shared.state.queue(&delete.group).map(|queue| queue.leases().len())
             };
-            let waiting_count = workers.by_group.get(&delete.group).map_or(0, BTreeMap::len);
+            let waiting = workers.by_group.get(&delete.group).into_iter().flat_map(BTreeMap::values);
+            let waiting_count = waiting.filter(|request| request.is_wanted()).count();
             let Some(leased_count) = known else {
                 let _ = delete.reply.send(Ok(false));
                 continue;

@@ -5,6 +5,7 @@
 //!   known_workers.rs   all workers of this term         candidates.rs  the next jobs of a group
 //!   polling_groups.rs  warns of additional groups       job_batch.rs   batches read for grants
 //!   schema_routing.rs  matches schemas to workers       parked.rs      skips undeliverable offsets
+//!   wakeups.rs         paces the wake-ups of watches
 //! ```
 
 pub(super) mod candidates;
@@ -16,3 +17,4 @@ pub(super) mod parked;
 pub(super) mod polling_groups;
 pub(super) mod schema_routing;
 pub(super) mod waiting;
+mod wakeups;

@@ -22,7 +22,9 @@ use super::{
         explain::WaitingJob,
         job_log,
     },
-    requests::{Cancel, DeleteGroup, Labels, Pause, Request, Settle, SettleKind, WorkReply, WorkRequest},
+    requests::{
+        Cancel, DeleteGroup, Labels, Pause, PollKind, Presence, Request, Settle, SettleKind, WorkReply, WorkRequest,
+    },
     rig::{Clearance, RigRequest, await_lost_pulse},
 };
 use crate::{
@@ -78,8 +80,16 @@ impl QueueHandle {
     /// # Errors
     /// NOT_LEADER; VALIDATION_ERROR if this is not a jobs topic or a name is invalid; OVERLOADED; DAMAGED if the next
     /// job cannot be read.
-    pub(crate) async fn lease(&self, request: wire::Work, operator: Option<Operator>) -> WorkReply {
+    pub(crate) async fn lease(
+        &self,
+        request: wire::Work,
+        operator: Option<Operator>,
+        poll_kind: PollKind,
+    ) -> WorkReply {
         self.require_queue()?;
+        if poll_kind != PollKind::Lease {
+            self.require_shared()?;
+        }
         if self.replica.topic.exclusive {
             self.replica.require_feature(Feature::Rigs)?;
         }
@@ -114,7 +124,10 @@ impl QueueHandle {
         let (reply, response) = oneshot::channel();
         let job_count_max = request.jobs_max.min(limits::WORK_JOB_COUNT_MAX) as usize;
         let deadline = since + Duration::from_millis(u64::from(wait_ms));
+        let (presence, _guard) = Presence::new(poll_kind, deadline);
         let waiting = WorkRequest {
+            kind: poll_kind,
+            presence,
             other_groups: Vec::new(),
             owner,
             job_count_max,
@@ -152,7 +165,22 @@ impl QueueHandle {
     /// # Errors
     /// NOT_LEADER; VALIDATION_ERROR; OVERLOADED; UNKNOWN_OUTCOME.
     pub(crate) async fn ack(&self, request: wire::Ack) -> Result<wire::Settled, Error> {
-        self.settle(SettleKind::Ack, request.group, request.leases, request.queue_id, 0).await
+        self.settle(SettleKind::Ack, request.group, request.leases, request.queue_id, 0, None).await
+    }
+
+    /// Like [`Self::ack`], for the ack of a `Complete` request. With `may_linger` it can share the next job's entry.
+    pub(crate) async fn ack_completed(&self, request: wire::Ack, may_linger: bool) -> Result<wire::Settled, Error> {
+        self.require_shared()?;
+        let since = may_linger.then(Instant::now);
+        self.settle(SettleKind::Ack, request.group, request.leases, request.queue_id, 0, since).await
+    }
+
+    /// The worker of a rig takes each step itself.
+    fn require_shared(&self) -> Result<(), Error> {
+        if self.replica.topic.exclusive {
+            return Err(invalid("topic", format_args!("{} is exclusive; use Work and Ack", self.replica.topic.name)));
+        }
+        Ok(())
     }
 
     /// Returns jobs to the queue for redelivery after `delay_ms`. Uses up an attempt unless the jobs were not started.
@@ -167,7 +195,7 @@ impl QueueHandle {
         }
         let wire::Nack { group, leases, queue_id, delay_ms, unstarted, reason, .. } = request;
         let reason = truncated(&reason, REASON_SIZE_MAX).to_owned();
-        self.settle(SettleKind::Nack { delay_ms, unstarted, reason }, group, leases, queue_id, 0).await
+        self.settle(SettleKind::Nack { delay_ms, unstarted, reason }, group, leases, queue_id, 0, None).await
     }
 
     /// Renews leases for their full length and records which jobs are unstarted. A request that only reports this, as
@@ -184,7 +212,7 @@ impl QueueHandle {
             return Err(invalid("unstarted", "unstarted leases must be a subset of the renewed leases"));
         }
         let kind = SettleKind::Renew { unstarted: request.unstarted, only_tells: request.only_tells };
-        self.settle(kind, request.group, request.leases, request.queue_id, connection).await
+        self.settle(kind, request.group, request.leases, request.queue_id, connection, None).await
     }
 
     async fn poll_cancellations(&self, request: wire::Renew) -> Result<wire::Settled, Error> {
@@ -505,13 +533,14 @@ impl QueueHandle {
         leases: Vec<wire::LeaseRef>,
         queue_id: u64,
         connection: u64,
+        lingers_since: Option<Instant>,
     ) -> Result<wire::Settled, Error> {
         self.require_queue()?;
         if leases.is_empty() || leases.len() > SETTLE_COUNT_MAX {
             return Err(invalid("leases", format_args!("send between 1 and {SETTLE_COUNT_MAX} leases")));
         }
         let (reply, response) = oneshot::channel();
-        self.send(Request::Settle(Settle { kind, group, leases, queue_id, connection, reply }))?;
+        self.send(Request::Settle(Settle { kind, group, leases, queue_id, connection, lingers_since, reply }))?;
         self.outcome(response).await
     }
 

@@ -120,7 +120,7 @@ impl<'a> QueueLeader<'a> {
                 self.await_last_entry().await;
                 return Exit::NotLeader;
             }
-            readable.borrow_and_update();
+            let seen_end = readable.borrow_and_update().next_offset;
             replays.borrow_and_update();
             let now = Instant::now();
             self.timers.expire_delays(now);
@@ -146,6 +146,7 @@ impl<'a> QueueLeader<'a> {
             let is_idle = self.in_flight.is_empty();
             let wants_jobs = (is_idle && self.granter.workers.count() > 0) || self.may_grant_behind_acks();
             let awaits_format = is_idle && self.rig.is_some() && is_lost_pulse_due(self.replica);
+            let wants_offer = self.wants_offer();
             tokio::select! {
                 Some(outcome) = self.outcomes.next() => {
                     if let Some(exit) = self.on_outcome(outcome) {
@@ -173,6 +174,7 @@ impl<'a> QueueLeader<'a> {
                     status.borrow_and_update();
                 }
                 _ = readable.changed(), if wants_jobs || awaits_format => {}
+                Some(offer) = self.replica.job_offers.next(), if wants_offer => self.accept_offer(offer, seen_end),
                 () = self.replica.jobs_appended.notified(), if wants_jobs => {}
                 _ = replays.changed(), if is_idle => {}
                 _ = settings.changed(), if is_idle => {}
@@ -239,7 +241,8 @@ impl<'a> QueueLeader<'a> {
         }
         let retry = self.retry_at.filter(|at| *at > now);
         // Ignore timers during backpressure, since no entry can be proposed.
-        let due = earlier(self.timers.first_deadline(), self.granter.wake_at).filter(|_| retry.is_none());
+        let due = earlier(self.timers.first_deadline(), self.granter.wake_at);
+        let due = earlier(due, self.settlements.linger_deadline()).filter(|_| retry.is_none());
         let replay = if self.granter.may_grant(self.rig.as_ref()) { self.granter.replays.next_wake(now) } else { None };
         let pass = self.parked.next_wake(now);
         let rig = self.rig.as_ref().and_then(|rig| rig.next_wake(now));

@@ -1,6 +1,9 @@
 //! The requests that the queue task receives.
 
-use std::sync::Arc;
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use arqon_proto::{
     Batch, labels_in,
@@ -20,6 +23,9 @@ use crate::{
     partition::{Replays, Replica},
     state::{LeaseOwner, PartitionState, Queue, ranges_of},
 };
+
+/// How long a worker may take to ask again after an empty answer.
+pub(crate) const REPOLL_TIME: Duration = Duration::from_secs(2);
 
 pub(crate) type WorkReply = Result<(wire::Leased, Vec<Batch>, Receipt), Error>;
 
@@ -44,8 +50,53 @@ impl Labels {
     }
 }
 
+/// How a worker asks for jobs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PollKind {
+    Lease,
+    /// With the ack of its previous jobs, which it cannot finish until this poll ends.
+    Next,
+    /// Gets no jobs. Its response lacks `can_watch` if it would have got one.
+    Watch,
+}
+
+/// Until when a worker counts as asking for jobs. A watch is long, so its actual end is recorded.
+#[derive(Clone)]
+pub(crate) struct Presence {
+    deadline: Instant,
+    ended_at: Option<Arc<OnceLock<Instant>>>,
+}
+
+impl Presence {
+    /// Also returns a guard, which records the end of a watch.
+    pub(crate) fn new(kind: PollKind, deadline: Instant) -> (Self, impl Send) {
+        let ended_at = (kind == PollKind::Watch).then(Arc::default);
+        (Self { deadline, ended_at: ended_at.clone() }, ended_at.map(WatchGuard))
+    }
+
+    /// Whether it is a watch that is open, or whose worker is about to ask again.
+    pub(crate) fn is_watching(&self) -> bool {
+        self.ended_at.is_some() && self.until() > Instant::now()
+    }
+
+    pub(crate) fn until(&self) -> Instant {
+        let ended_at = self.ended_at.as_ref().and_then(|ended_at| ended_at.get());
+        *ended_at.unwrap_or(&self.deadline) + REPOLL_TIME
+    }
+}
+
+struct WatchGuard(Arc<OnceLock<Instant>>);
+
+impl Drop for WatchGuard {
+    fn drop(&mut self) {
+        self.0.get_or_init(Instant::now);
+    }
+}
+
 /// A worker's long poll for jobs.
 pub(crate) struct WorkRequest {
+    pub(crate) kind: PollKind,
+    pub(crate) presence: Presence,
     pub(crate) owner: Arc<LeaseOwner>,
     pub(crate) job_count_max: usize,
     pub(crate) since: Instant,
@@ -95,8 +146,8 @@ impl WorkRequest {
     }
 
     /// Responds with no jobs.
-    pub(crate) fn respond_empty(self, replica: &Replica) {
-        let leased = wire::Leased { other_groups: self.other_groups, ..leased(replica, Vec::new(), 0) };
+    pub(crate) fn respond_empty(self, replica: &Replica, can_watch: bool) {
+        let leased = wire::Leased { other_groups: self.other_groups, can_watch, ..leased(replica, Vec::new(), 0) };
         let _ = self.reply.send(Ok((leased, Vec::new(), Receipt::empty())));
     }
 
@@ -113,6 +164,7 @@ pub(crate) fn leased(replica: &Replica, leases: Vec<wire::Lease>, queue_id: u64)
         topic: replica.topic.name.clone(),
         partition: replica.partition.0,
         queue_id,
+        can_complete: !replica.topic.exclusive,
         ..Default::default()
     }
 }
@@ -197,6 +249,8 @@ pub(crate) struct Settle {
     pub(crate) queue_id: u64,
     /// The connection that the request arrived on.
     pub(crate) connection: u64,
+    /// For an ack that may wait for the entry of the next job: when it arrived.
+    pub(crate) lingers_since: Option<Instant>,
     pub(crate) reply: oneshot::Sender<Result<wire::Settled, Error>>,
 }
 

@@ -22,7 +22,10 @@ use tokio::net::TcpListener;
 use crate::{
     error::{Error, ErrorKind, error},
     metadata::BoundPolicies,
-    partition::{Derived, Partition, PartitionMetrics, PartitionSpec, ReadAhead, Services},
+    partition::{
+        Alarms, ClockServices, Derived, MetadataServices, Partition, PartitionMetrics, PartitionSpec, PolicyServices,
+        ReadAhead, RoutingServices, Services,
+    },
     state::Predecessor,
 };
 
@@ -43,6 +46,7 @@ pub struct Shared {
     pub clock_uncertainty_ms: AtomicU64,
     /// Number of upcoming routed writes that succeed but report an unknown outcome, as if the response were lost.
     pub lost_response_count: AtomicU64,
+    pub alarms: Alarms,
     pub read_ahead: ReadAhead,
     pub compaction: crate::partition::NodeCompaction,
     pub disk_headroom: std::sync::atomic::AtomicI64,
@@ -79,7 +83,26 @@ impl Shared {
     }
 }
 
-impl Services for Shared {
+impl ClockServices for Shared {
+    fn times_ms(&self) -> (u64, u64) {
+        let now_ms = self.now_ms.load(Ordering::Relaxed);
+        (now_ms, now_ms + self.clock_uncertainty_ms.load(Ordering::Relaxed))
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.now_ms.load(Ordering::Relaxed)
+    }
+
+    fn is_clock_trusted(&self) -> bool {
+        !self.is_clock_wrong.load(Ordering::Relaxed)
+    }
+
+    fn alarms(&self) -> &Alarms {
+        &self.alarms
+    }
+}
+
+impl RoutingServices for Shared {
     fn leader_statuses(&self, _: &str, _: &str) -> BoxFuture<'static, Vec<wire::PartitionStatus>> {
         Box::pin(std::future::ready(Vec::new()))
     }
@@ -94,20 +117,8 @@ impl Services for Shared {
         Box::pin(std::future::ready(Some(wanted)))
     }
 
-    fn lease_keys(&self) -> Arc<[LeaseKey]> {
-        keys()
-    }
-
     fn node_client_address(&self, node: NodeId) -> Option<String> {
         Some(format!("node-{node}:7700"))
-    }
-
-    fn partition_count(&self, _tenant: &str, topic: &str) -> Option<u32> {
-        self.partitions.lock().unwrap().contains_key(topic).then_some(1)
-    }
-
-    fn check_claims(&self, _claims: &wire::LeaseClaims) -> Result<(), Error> {
-        Ok(())
     }
 
     fn produce_routed(
@@ -165,18 +176,6 @@ impl Services for Shared {
         })
     }
 
-    fn quotas(&self, _tenant: &str) -> Arc<crate::quotas::Tenant> {
-        Arc::default()
-    }
-
-    fn has_storage_quota(&self, _tenant: &str) -> bool {
-        false
-    }
-
-    fn is_edge_open(&self, edge: u64) -> Result<bool, Error> {
-        Ok(!self.closed_edges.lock().unwrap().contains(&edge))
-    }
-
     fn derive(
         &self,
         tenant: String,
@@ -192,57 +191,6 @@ impl Services for Shared {
             let not_leader = || error(ErrorKind::NotLeader(None), "");
             leader.ok_or_else(not_leader)?.1.derive(before, batch).await
         })
-    }
-
-    fn times_ms(&self) -> (u64, u64) {
-        let now_ms = self.now_ms.load(Ordering::Relaxed);
-        (now_ms, now_ms + self.clock_uncertainty_ms.load(Ordering::Relaxed))
-    }
-
-    fn now_ms(&self) -> u64 {
-        self.now_ms.load(Ordering::Relaxed)
-    }
-
-    fn compaction(&self) -> &crate::partition::NodeCompaction {
-        &self.compaction
-    }
-
-    fn disk_headroom(&self, _: &[NodeId]) -> i64 {
-        self.disk_headroom.load(std::sync::atomic::Ordering::Relaxed)
-    }
-
-    fn require_usable_metadata(&self) -> Result<(), Error> {
-        Ok(())
-    }
-
-    fn are_settings_confirmed(&self) -> bool {
-        !self.is_unconfirmed.load(std::sync::atomic::Ordering::Relaxed)
-    }
-
-    fn read_ahead(&self) -> &ReadAhead {
-        &self.read_ahead
-    }
-
-    fn storage_rejection(&self, nodes: &[NodeId]) -> Option<String> {
-        assert!(!nodes.is_empty(), "a leader knows its voters");
-        self.is_disk_low.load(Ordering::Relaxed).then(|| "the disk is nearly full".to_owned())
-    }
-
-    fn is_topic_deleted(&self, _tenant: &str, topic: &str, _topic_id: &[u8]) -> bool {
-        !self.partitions.lock().unwrap().contains_key(topic)
-    }
-
-    fn report_replay_progress(
-        &self,
-        _replay: Arc<wire::ReplayState>,
-        part: wire::ReplayPart,
-    ) -> BoxFuture<'static, Result<(), Error>> {
-        self.replay_parts.lock().unwrap().push(part);
-        Box::pin(async { Ok(()) })
-    }
-
-    fn owns_artifacts(&self, _topic: &wire::TopicConfig, artifacts: &str) -> Option<bool> {
-        (artifacts == ARTIFACTS).then_some(true)
     }
 
     fn artifacts_needed_ms(&self, artifacts: Arc<wire::TopicConfig>) -> BoxFuture<'static, Result<Option<u64>, Error>> {
@@ -269,7 +217,9 @@ impl Services for Shared {
             Ok(leader.joins_status(&[JOBS.to_owned()]).joins_ms.map(|time_ms| (time_ms, JOBS.to_owned())))
         })
     }
+}
 
+impl PolicyServices for Shared {
     fn policies(&self, _tenant: &str, _topic: &str) -> Option<BoundPolicies> {
         None
     }
@@ -293,13 +243,79 @@ impl Services for Shared {
     }
 
     fn record_verdicts(&self, _tenant: &str, _verdicts: Vec<wire::Verdicts>) {}
+}
+
+impl MetadataServices for Shared {
+    fn lease_keys(&self) -> Arc<[LeaseKey]> {
+        keys()
+    }
+
+    fn partition_count(&self, _tenant: &str, topic: &str) -> Option<u32> {
+        self.partitions.lock().unwrap().contains_key(topic).then_some(1)
+    }
+
+    fn check_claims(&self, _claims: &wire::LeaseClaims) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn has_storage_quota(&self, _tenant: &str) -> bool {
+        false
+    }
+
+    fn is_edge_open(&self, edge: u64) -> Result<bool, Error> {
+        Ok(!self.closed_edges.lock().unwrap().contains(&edge))
+    }
+
+    fn require_usable_metadata(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn are_settings_confirmed(&self) -> bool {
+        !self.is_unconfirmed.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    fn is_topic_deleted(&self, _tenant: &str, topic: &str, _topic_id: &[u8]) -> bool {
+        !self.partitions.lock().unwrap().contains_key(topic)
+    }
+
+    fn report_replay_progress(
+        &self,
+        _replay: Arc<wire::ReplayState>,
+        part: wire::ReplayPart,
+    ) -> BoxFuture<'static, Result<(), Error>> {
+        self.replay_parts.lock().unwrap().push(part);
+        Box::pin(async { Ok(()) })
+    }
+
+    fn owns_artifacts(&self, _topic: &wire::TopicConfig, artifacts: &str) -> Option<bool> {
+        (artifacts == ARTIFACTS).then_some(true)
+    }
 
     fn latency_target(&self, _tenant: &str, _operator_type: &str, version: &str) -> Option<Duration> {
         (version == "slow").then_some(Duration::ZERO)
     }
+}
 
-    fn is_clock_trusted(&self) -> bool {
-        !self.is_clock_wrong.load(Ordering::Relaxed)
+impl Services for Shared {
+    fn quotas(&self, _tenant: &str) -> Arc<crate::quotas::Tenant> {
+        Arc::default()
+    }
+
+    fn compaction(&self) -> &crate::partition::NodeCompaction {
+        &self.compaction
+    }
+
+    fn disk_headroom(&self, _: &[NodeId]) -> i64 {
+        self.disk_headroom.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    fn read_ahead(&self) -> &ReadAhead {
+        &self.read_ahead
+    }
+
+    fn storage_rejection(&self, nodes: &[NodeId]) -> Option<String> {
+        assert!(!nodes.is_empty(), "a leader knows its voters");
+        self.is_disk_low.load(Ordering::Relaxed).then(|| "the disk is nearly full".to_owned())
     }
 }
 
@@ -326,6 +342,7 @@ impl Cluster {
             now_ms: AtomicU64::new(1_000_000),
             clock_uncertainty_ms: AtomicU64::new(0),
             lost_response_count: AtomicU64::new(0),
+            alarms: Alarms::default(),
             read_ahead: ReadAhead::start(true).unwrap(),
             compaction: Default::default(),
             disk_headroom: i64::MAX.into(),
@@ -335,6 +352,7 @@ impl Cluster {
             closed_edges: Mutex::default(),
             replay_parts: Mutex::default(),
         });
+        tokio::spawn(Alarms::run(shared.clone()));
         let dirs = (0..node_count).map(|_| tempfile::tempdir().unwrap()).collect();
         let mut cluster = Self { shared, hosts: Vec::new(), metrics: Arc::default(), dirs, facts };
         cluster.open().await;

@@ -12,10 +12,14 @@ use super::cluster::*;
 use crate::{
     error::Error,
     operators::{DeadInstance, OperatorKey},
-    partition::{Operator, Partition},
+    partition::{Operator, Partition, PollKind, WorkReply},
 };
 
 impl Partition {
+    pub fn lease_jobs(&self, request: wire::Work, operator: Option<Operator>) -> impl Future<Output = WorkReply> {
+        self.poll_jobs(request, operator, PollKind::Lease)
+    }
+
     /// Leases jobs and confirms that the response was delivered.
     pub async fn work(
         &self,

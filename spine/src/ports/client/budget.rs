@@ -31,6 +31,8 @@ const RESPONSE_SIZE_LOW: usize = 64 << 10;
 const FREE_REQUESTS_PART: usize = 8;
 /// A connection may always hold this many long-poll permits, as long as any are free.
 const REQUEST_COUNT_LOW: usize = 64;
+/// Long polls that a connection's watches leave free.
+const WATCH_SPARE_COUNT: usize = 512;
 /// A client without progress is dropped after this time.
 const STALL_MAX: Duration = Duration::from_secs(30);
 /// The same while others wait for the memory that it holds.
@@ -127,10 +129,19 @@ impl Share {
 
     /// Tries to acquire a long-poll permit.
     pub(crate) fn try_wait(&self) -> Option<Reservation> {
+        self.try_wait_leaving(0)
+    }
+
+    /// The permit for a watch. Watches last indefinitely, so they leave room for the polls that follow them.
+    pub(super) fn try_watch(&self) -> Option<Reservation> {
+        self.try_wait_leaving(WATCH_SPARE_COUNT)
+    }
+
+    fn try_wait_leaving(&self, spare_count: usize) -> Option<Reservation> {
         let requests = &self.budget.requests;
         let count_max = (requests.available_permits() / FREE_REQUESTS_PART).max(REQUEST_COUNT_LOW);
         let count = limits::CONNECTION_REQUEST_COUNT_MAX - self.waiting.available_permits();
-        if count >= count_max {
+        if count + spare_count >= count_max {
             return None;
         }
         Some(Reservation { of_node: try_acquire(requests, 1)?, of_connection: try_acquire(&self.waiting, 1)? })

@@ -1,6 +1,6 @@
 //! Maps each request frame that needs no flow control to its operation in `api/`.
 //!
-//! `Produce`, `Fetch`, `Work` and `DescribeTopic` are handled in `requests.rs` and never get here.
+//! `Produce`, `Complete`, `Fetch`, `Work`, `WatchWork` and `DescribeTopic` are handled in `requests.rs` and never get here.
 
 use arqon_proto::{Need, wire};
 use wire::frame::Body;

@@ -1,8 +1,10 @@
 //! The requests of one session: limits, flow control and responses.
 
+mod workers;
+
 use std::sync::{Arc, OnceLock};
 
-use arqon_proto::{Batch, NodeId, Session, limits, wire};
+use arqon_proto::{Batch, NodeId, Session, Watches, limits, wire};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::{
@@ -24,7 +26,7 @@ use crate::{
     audit::Origin,
     error::{Error, ErrorKind, error, invalid},
     panics::{catch_panic, catch_panic_sync},
-    partition::{Partition, Receipt},
+    partition::{Partition, PollKind, Receipt},
     quotas::ClientQuota,
 };
 
@@ -78,6 +80,7 @@ struct Shared {
     credit: Option<Credit>,
     ended: watch::Sender<bool>,
     connection: WorkerConnection,
+    watches: Watches,
     origin: OnceLock<Origin>,
     /// Client id on a Shield's connection; 0 for a direct connection.
     client: u64,
@@ -86,6 +89,7 @@ struct Shared {
 impl Drop for Requests {
     fn drop(&mut self) {
         self.shared.ended.send_replace(true);
+        self.shared.watches.interrupt();
         self.shared.tenant_quota.disconnect();
         if !*self.shared.port.stopping.borrow() {
             self.shared.connection.close();
@@ -136,6 +140,7 @@ impl Requests {
             credit,
             ended: watch::Sender::new(false),
             connection: WorkerConnection::open(),
+            watches: Watches::default(),
             origin: OnceLock::new(),
             client,
         };
@@ -155,6 +160,7 @@ impl Requests {
     /// Switches to a new token. Requests already accepted continue.
     pub(super) fn renew(&self, session: Session) {
         self.shared.credentials.renew(session);
+        self.shared.watches.interrupt();
     }
 
     /// Sends a frame that needs no memory permit. Returns false if the client has disconnected.
@@ -209,12 +215,19 @@ impl Requests {
             Body::Produce(request) => {
                 let received = shared.share.received(size + REQUEST_OVERHEAD_SIZE).await;
                 drop(memory);
-                return shared.clone().accept_produce(ticket, request, body, received).await;
+                return shared.clone().accept_produce(ticket, request, None, body, received).await;
+            }
+            Body::Complete(request) => {
+                let decoded_size = (size - body.len()) * DECODED_FACTOR;
+                let received = shared.share.received(body.len() + decoded_size + REQUEST_OVERHEAD_SIZE).await;
+                drop(memory);
+                return shared.clone().accept_complete(ticket, request, body, received).await;
             }
             _ if !body.is_empty() => {
                 let error = invalid("body", "only a Produce request may carry a batch");
                 return shared.respond(ticket, Err(error)).await;
             }
+            Body::WatchWork(request) => return shared.clone().accept_watch(ticket, request).await,
             _ => {}
         }
         let decoded_size = if size > SMALL_SIZE_MAX { request.encoded_len() * DECODED_FACTOR } else { 0 };
@@ -273,10 +286,12 @@ impl Shared {
         }
     }
 
+    /// `rest` is what a `Complete` request asks for once its results have committed.
     async fn accept_produce(
         self: Arc<Self>,
         ticket: Ticket,
         mut request: wire::Produce,
+        rest: Option<Box<wire::Complete>>,
         body: Bytes,
         received: Option<Reservation>,
     ) -> bool {
@@ -295,6 +310,13 @@ impl Shared {
             Ok((submitted, charge)) => {
                 tokio::spawn(async move {
                     let mut outcome = catch_panic(submitted.outcome()).await;
+                    if let (Some(rest), Ok(produced)) = (rest, &outcome) {
+                        // No quota charges results.
+                        let response = Box::pin(catch_panic(self.settle_and_lease(produced.clone(), *rest))).await;
+                        drop(received);
+                        Box::pin(self.respond(ticket, response)).await;
+                        return;
+                    }
                     // A delayed acknowledgement must not hold memory that other tenants need.
                     drop(received);
                     self.tenant_quota.settle(charge, &mut outcome).await;
@@ -319,7 +341,7 @@ impl Shared {
         let if_usable = |reply| metadata.require_usable().map(|()| reply).map_err(redirect);
         match request {
             Body::Fetch(request) => self.fetch(request).await.and_then(if_usable),
-            Body::Work(request) => Box::pin(self.work(request)).await.and_then(if_usable),
+            Body::Work(request) => Box::pin(self.work(request, PollKind::Lease)).await.and_then(if_usable),
             Body::DescribeTopic(request) => Box::pin(self.describe_topic(request)).await,
             other => self.clone().dispatch(other).await.map(Reply::plain),
         }
@@ -404,19 +426,6 @@ impl Shared {
         let refetch = wire::Fetch { wait_ms: 0, bytes_max: size as u32, ..request.clone() };
         let (fetched, batches) = partition.fetch(refetch).await?;
         Ok(Reply { body: Body::Fetched(fetched), batches, quota: Some(quota), receipt: None })
-    }
-
-    async fn work(&self, mut request: wire::Work) -> Response {
-        let session = self.credentials.session();
-        if request.is_permission_check() {
-            self.port.api.jobs.check_worker(&session, &request)?;
-            return Ok(Reply::plain(Body::Leased(wire::Leased::default())));
-        }
-        let (partition, operator) = self.port.api.jobs.admit_worker(&session, &mut request)?;
-        // A client that does not read gets no more jobs.
-        drop(self.share.lock_responses().await);
-        let (leased, batches, receipt) = self.port.api.jobs.lease(&session, &partition, request, operator).await?;
-        Ok(Reply { body: Body::Leased(leased), batches, quota: None, receipt: Some(receipt) })
     }
 
     fn add_credit(&self, bytes: u64) {

@@ -15,7 +15,7 @@ use super::{client::Client, connection::Reply, lock, random_id};
 use crate::{
     api::WorkerConnection,
     error::{Error, ErrorKind},
-    partition::{HeldLeases, Partition, Receipt},
+    partition::{HeldLeases, Partition, PollKind, Receipt},
 };
 
 /// Session epochs.
@@ -318,7 +318,7 @@ impl<'a> Worker<'a> {
                 wire::Work { topic, partition: key.1, group, worker, jobs_max, wait_ms, ..Default::default() };
             let poll = async move {
                 let (partition, operator) = jobs.admit_worker(session, &mut request)?;
-                jobs.lease(session, &partition, request, operator).await
+                jobs.lease(session, &partition, request, operator, PollKind::Lease).await
             };
             polls.push(async move { (*key, poll.await) });
         }

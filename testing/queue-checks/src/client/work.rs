@@ -1,5 +1,5 @@
 //! Workers that record every step. Some abandon a job, crash after writing its result, respond after the lease has
-//! expired, nack the job, or acknowledge it without a result.
+//! expired, nack the job, or acknowledge it without a result. Half of them use `Complete` and `WatchWork`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,7 +7,7 @@ use arqon_proto::{Batch, BatchBuilder, Compression, DecodeError, EventType, Reco
 use arqon_sdk::{Client, Error, frame::Body, wire};
 use bytes::{Bytes, BytesMut};
 use rand::{RngExt, rngs::StdRng};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use wire::{ErrorCode, WorkReplays};
 
 use super::{GROUP, RETRY_DELAY, Shared, lock};
@@ -15,6 +15,7 @@ use crate::{Fact, payload};
 
 const LEASE_MS: u32 = 2_000;
 const TAKE_WAIT_MS: u32 = 300;
+const WATCH_TIME: Duration = Duration::from_secs(2);
 const TAKE_COUNT_MAX: u32 = 3;
 /// One job in this many is a poison job, which fails until it is retried as a dead letter.
 const POISON_EVERY: u64 = 13;
@@ -86,6 +87,7 @@ struct LeasedJobs {
     queue_id: u64,
     results: String,
     is_replay: bool,
+    can_complete: bool,
 }
 
 struct Worker {
@@ -95,13 +97,15 @@ struct Worker {
     partition: u32,
     role: Role,
     random: StdRng,
+    /// The jobs that its last `Complete` request has leased.
+    next: Option<LeasedJobs>,
 }
 
 /// Processes the jobs of one partition until all have finished.
 pub(super) async fn work(shared: Arc<Shared>, partition: u32, role: Role, random: StdRng) {
     let Some(connection) = shared.connect() else { return };
     let client = shared.new_client();
-    let mut worker = Worker { shared, connection, client, partition, role, random };
+    let mut worker = Worker { shared, connection, client, partition, role, random, next: None };
     if !role.labels.is_empty() {
         worker.note(Fact::Offers { labels: role.labels.iter().map(ToString::to_string).collect() });
     }
@@ -125,7 +129,28 @@ impl Worker {
         self.shared.note(self.client, self.partition, fact);
     }
 
+    /// Whether it sends only the requests of 0.4.0.
+    fn is_old(&self) -> bool {
+        self.client.is_multiple_of(2)
+    }
+
     async fn take(&mut self) -> Result<LeasedJobs, Error> {
+        if let Some(next) = self.next.take() {
+            return Ok(next);
+        }
+        let work = self.ask();
+        let (leased, bytes) = match self.connection.request(Body::Work(work.clone()), Vec::new()).await? {
+            (Body::Leased(leased), bytes) => (leased, bytes),
+            _ => (wire::Leased::default(), Bytes::new()),
+        };
+        if leased.can_watch && !self.is_old() {
+            timeout(WATCH_TIME, self.connection.watch_work(work, u32::MAX)).await.ok();
+        }
+        Ok(self.taken(leased, bytes))
+    }
+
+    /// Records a request for jobs, and returns it.
+    fn ask(&mut self) -> wire::Work {
         let Role { operator, version, replays, labels } = self.role;
         let work = wire::Work {
             topic: self.shared.jobs.clone(),
@@ -141,10 +166,10 @@ impl Worker {
             ..Default::default()
         };
         self.note(Fact::Asks { version, candidate: replays == WorkReplays::Only });
-        let (leased, bytes) = match self.connection.request(Body::Work(work), Vec::new()).await? {
-            (Body::Leased(leased), bytes) => (leased, bytes),
-            _ => (wire::Leased::default(), Bytes::new()),
-        };
+        work
+    }
+
+    fn taken(&self, leased: wire::Leased, bytes: Bytes) -> LeasedJobs {
         let records = records(bytes).unwrap_or_default();
         let replay = leased.replay.clone().unwrap_or_default();
         let mut jobs = Vec::new();
@@ -163,7 +188,7 @@ impl Worker {
         } else {
             (GROUP.to_owned(), self.shared.results.clone())
         };
-        Ok(LeasedJobs { jobs, group, queue_id: leased.queue_id, results, is_replay })
+        LeasedJobs { jobs, group, queue_id: leased.queue_id, results, is_replay, can_complete: leased.can_complete }
     }
 
     async fn finish(&mut self, taken: &LeasedJobs, job: &Job) {
@@ -181,9 +206,28 @@ impl Worker {
             Behaviour::Overrun => sleep(Duration::from_millis(u64::from(LEASE_MS) + 500)).await,
             Behaviour::Complete | Behaviour::CrashAfterResult | Behaviour::AckWithoutResult => {}
         }
-        if self.result(taken, job).await && behaviour != Behaviour::CrashAfterResult {
+        let Some((produce, batch)) = self.result(taken, job) else { return };
+        let settles = behaviour != Behaviour::CrashAfterResult;
+        if settles && taken.can_complete && !self.is_old() && self.complete(taken, job, &produce, &batch).await {
+            return;
+        }
+        let answer = self.connection.request(Body::Produce(produce), vec![batch]).await;
+        if settles && matches!(answer, Ok(_) | Err(Error::Server { code: ErrorCode::Duplicate, .. })) {
             self.settle(taken, job, false).await;
         }
+    }
+
+    /// Sends the result with its ack, and after the last job asks for more. Returns whether the job is settled.
+    async fn complete(&mut self, taken: &LeasedJobs, job: &Job, produce: &wire::Produce, batch: &Bytes) -> bool {
+        let ack = Some(self.ack(taken, job, false));
+        let next = taken.jobs.last().is_some_and(|last| last.lease == job.lease).then(|| self.ask());
+        let request = Body::Complete(wire::Complete { produce: Some(produce.clone()), ack, next }.into());
+        let Ok((Body::Completed(completed), bytes)) = self.connection.request(request, vec![batch.clone()]).await
+        else {
+            return false;
+        };
+        self.next = completed.leased.map(|leased| self.taken(leased, bytes));
+        completed.settled.is_some()
     }
 
     async fn nack(&mut self, taken: &LeasedJobs, job: &Job) {
@@ -222,6 +266,11 @@ impl Worker {
     }
 
     async fn settle(&self, taken: &LeasedJobs, job: &Job, alone: bool) {
+        let _ = self.connection.request(Body::Ack(self.ack(taken, job, alone)), Vec::new()).await;
+    }
+
+    /// Records an ack, and returns it.
+    fn ack(&self, taken: &LeasedJobs, job: &Job, alone: bool) -> wire::Ack {
         if !taken.is_replay {
             let wire::LeaseRef { offset, attempt } = job.lease;
             self.note(Fact::Settles { offset, attempt, alone });
@@ -229,19 +278,18 @@ impl Worker {
                 lock(&self.shared.acked_without_result).insert((self.partition, offset, job.value));
             }
         }
-        let ack = wire::Ack {
+        wire::Ack {
             topic: self.shared.jobs.clone(),
             partition: self.partition,
             group: taken.group.clone(),
             leases: vec![job.lease],
             queue_id: taken.queue_id,
-        };
-        let _ = self.connection.request(Body::Ack(ack), Vec::new()).await;
+        }
     }
 
-    /// Writes the job's result, and returns whether a result is now stored.
-    async fn result(&mut self, taken: &LeasedJobs, job: &Job) -> bool {
-        let Some(value) = job.value else { return false };
+    /// Records the job's result, and returns its request.
+    fn result(&mut self, taken: &LeasedJobs, job: &Job) -> Option<(wire::Produce, Bytes)> {
+        let value = job.value?;
         let mut builder = BatchBuilder::new();
         // A small record always fits in the batch.
         let _ = builder.push(&Record {
@@ -261,8 +309,7 @@ impl Worker {
         if !taken.is_replay {
             self.note(Fact::Completes { offset: job.lease.offset });
         }
-        let answer = self.connection.request(Body::Produce(produce), vec![batch.freeze()]).await;
-        matches!(answer, Ok(_) | Err(Error::Server { code: ErrorCode::Duplicate, .. }))
+        Some((produce, batch.freeze()))
     }
 }
 

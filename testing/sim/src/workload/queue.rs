@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use arqon_sdk::{Error, NewEvent, WorkerOptions};
-use tokio::time::{sleep, timeout};
+use tokio::{
+    task::JoinSet,
+    time::{sleep, timeout},
+};
 
 use super::{Stop, pause};
 use crate::{
@@ -21,6 +24,7 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Leases and completes jobs until `stop` is set or the machine is killed. Each result repeats its job's value.
 pub async fn work(access: Access, history: History, stop: Stop, client: u64, mut random: Random) {
+    let mut running = JoinSet::new();
     while !stop.is_set() {
         let options = WorkerOptions {
             worker: format!("worker-{client}"),
@@ -53,11 +57,19 @@ pub async fn work(access: Access, history: History, stop: Stop, client: u64, mut
             let lease = Lease { offset: job.event.offset, attempt: job.delivery() };
             history.record(client, &topic_partition, value, Fact::Leased(lease, 0));
             pause(&mut random, 1..40).await;
-            match job.complete(RESULTS, NewEvent::new(job.event.payload.clone())).await {
-                Ok(_) => history.record(client, &topic_partition, value, Fact::Completed(job.event.offset)),
-                Err(Error::LeaseLost) => {}
-                Err(error) => tracing::debug!("cannot complete job {}: {error}", job.event.offset),
+            let history = history.clone();
+            running.spawn(async move {
+                match job.complete(RESULTS, NewEvent::new(job.event.payload.clone())).await {
+                    Ok(_) => history.record(client, &topic_partition, value, Fact::Completed(job.event.offset)),
+                    Err(Error::LeaseLost) => {}
+                    Err(error) => tracing::debug!("cannot complete job {}: {error}", job.event.offset),
+                }
+            });
+            // A worker that already waits for its next job gets it with the completion of this one.
+            if client.is_multiple_of(2) {
+                running.join_next().await;
             }
         }
     }
+    running.join_all().await;
 }

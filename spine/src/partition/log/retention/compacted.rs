@@ -17,6 +17,7 @@ use crate::{
     partition::{
         deletions::Revision,
         error::overloaded,
+        idle::{Idle, NEVER, NOW},
         log::{
             SubmitQueue,
             compaction::{CHECK_INTERVAL, current_grace_ms, grace_ms, record_of},
@@ -43,8 +44,11 @@ impl Retention {
     pub(in crate::partition::log) async fn follow_compaction(&self, leading: &Leading) {
         let (mut awaited, mut expired_at) = (None, Instant::now());
         let elected_ms = self.replica.services.now_ms();
+        let mut idle = Idle::new(&self.replica);
         loop {
+            idle.wait(if self.may_trim_compacted() { NOW } else { NEVER }).await;
             sleep(CHECK_INTERVAL).await;
+            idle.begin_round();
             let mut result = self.trim_to_cut(leading, elected_ms, &mut awaited).await;
             if expired_at.elapsed() >= EXPIRY_INTERVAL.min(Duration::from_millis(self.replica.settings().retention_ms))
             {
@@ -59,6 +63,16 @@ impl Retention {
                 );
             }
         }
+    }
+
+    /// Whether a trim can become due without a new entry or new settings.
+    fn may_trim_compacted(&self) -> bool {
+        let settings = self.replica.settings();
+        let view = self.replica.compacted().unwrap_or_default();
+        view.trimmed_for < view.base.index
+            || settings.retention_ms > 0
+            || settings.retention_bytes > 0
+            || self.replica.is_archived()
     }
 
     /// `awaited` is the oldest base whose trim is outstanding. Frequent passes would postpone that of the newest forever.

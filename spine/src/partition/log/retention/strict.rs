@@ -17,7 +17,11 @@ use tokio::{
 use super::{CHECK_INTERVAL, Retention, start_record};
 use crate::{
     error::{Error, ErrorKind},
-    partition::{log::records::read_batch_containing, term::Leading},
+    partition::{
+        idle::{Idle, NOW},
+        log::records::read_batch_containing,
+        term::Leading,
+    },
 };
 
 /// The pause after the log start has moved, since each move is an entry.
@@ -50,7 +54,9 @@ impl Retention {
 
     async fn expire_in_rounds(&self, leading: Leading) {
         let (mut expiry, mut settings) = (Expiry::default(), self.replica.settings.subscribe());
+        let mut idle = Idle::new(&self.replica);
         while settings.wait_for(|settings| settings.strict_retention && settings.retention_ms > 0).await.is_ok() {
+            idle.begin_round();
             Box::pin(self.holds.joins.poll()).await;
             let expired = Box::pin(self.expire(&leading, &mut expiry)).await;
             if let Err(cause) = &expired {
@@ -63,7 +69,15 @@ impl Retention {
             let is_deferred = expired.as_ref().is_err_and(|cause| cause.kind == ErrorKind::Overloaded);
             let pause = if is_deferred || matches!(expired, Ok(false)) { CHECK_INTERVAL } else { EXPIRY_INTERVAL };
             tokio::time::timeout(pause, settings.changed()).await.ok();
+            let has_work = self.has_job_leftovers(&expiry) || self.holds.joins.name().is_some();
+            idle.wait(if has_work { NOW } else { self.due_ms() }).await;
         }
+    }
+
+    /// Whether all jobs are dropped, but not yet the entries after the last one.
+    fn has_job_leftovers(&self, expiry: &Expiry) -> bool {
+        let end = self.replica.group.readable().borrow().next_offset;
+        self.replica.class == TopicClass::Jobs && expiry.cleared_end < end && self.replica.log_start() >= end
     }
 
     /// Returns whether it moved the log start.

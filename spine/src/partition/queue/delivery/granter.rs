@@ -16,7 +16,8 @@ use super::{
     known_workers::KnownWorkers,
     polling_groups::PollingGroups,
     schema_routing::SchemaRouting,
-    waiting::WaitingWorkers,
+    waiting::{WATCH_TICKET_MIN, WaitingWorkers},
+    wakeups::Wakeups,
 };
 use crate::{
     error::Error,
@@ -24,7 +25,7 @@ use crate::{
         Replica,
         error::overloaded,
         queue::{
-            dispatch::Dispatcher,
+            dispatch::{Dispatcher, earlier},
             entry::{Assignment, Entry, Waiter},
             inspection::explain::{self, GroupFacts, WaitingJob},
             leases::{
@@ -43,6 +44,14 @@ use crate::{
 /// Workers that may wait for jobs at once.
 const WAITING_COUNT_MAX: usize = 10_000;
 
+/// Batches of jobs that are in memory for the grants of an entry.
+#[derive(Default)]
+pub(crate) struct Loaded {
+    pub committed: Vec<Batch>,
+    /// The jobs in the entry itself.
+    pub offered: Option<Batch>,
+}
+
 /// Adds grants to the entries of one term.
 pub(crate) struct Granter<'a> {
     replica: &'a Replica,
@@ -50,6 +59,7 @@ pub(crate) struct Granter<'a> {
     polling_groups: PollingGroups,
     known_workers: KnownWorkers,
     resent: ResentRequests,
+    wakeups: Wakeups,
     /// Groups that got their first job in another partition.
     pub new_groups: BTreeSet<String>,
     /// For the groups that have routing, fairness or limits.
@@ -74,6 +84,7 @@ impl<'a> Granter<'a> {
             polling_groups: PollingGroups::default(),
             known_workers: KnownWorkers::default(),
             resent: ResentRequests::default(),
+            wakeups: Wakeups::default(),
             new_groups: BTreeSet::new(),
             dispatchers: BTreeMap::new(),
             replays: ReplayDelivery::new(replica),
@@ -94,7 +105,7 @@ impl<'a> Granter<'a> {
         self.resent.add(&waiting.owner);
         self.known_workers.record(&group, &waiting, &self.replica.replays.borrow());
         if waiting.job_count_max == 0 {
-            waiting.respond_empty(self.replica);
+            waiting.respond_empty(self.replica, false);
         } else {
             waiting.other_groups = self.polling_groups.record(self.replica, &group, &waiting);
             self.workers.join(group, waiting);
@@ -104,7 +115,9 @@ impl<'a> Granter<'a> {
     /// Responds to polls that have timed out.
     pub(crate) fn expire_polls(&mut self, now: Instant) {
         for waiting in self.workers.remove_due(now) {
-            waiting.respond_empty(self.replica);
+            // Only a poll keeps its place in the queue for the tenant's slots, or learns why it is not approved.
+            let can_watch = !self.lacks_slots && waiting.is_approved && !self.replica.topic.exclusive;
+            waiting.respond_empty(self.replica, can_watch);
         }
     }
 
@@ -191,10 +204,10 @@ impl Granter<'_> {
     }
 
     /// Reads the next jobs of the waiting groups, if that needs the disk.
-    pub(crate) async fn preload(&mut self, timers: &mut Timers<'_>) -> Vec<Batch> {
-        let mut loaded = Vec::new();
+    pub(crate) async fn preload(&mut self, timers: &mut Timers<'_>) -> Loaded {
+        let mut loaded = Loaded::default();
         for offset in self.next_jobs(timers) {
-            loaded.extend(grants::preload(self.replica, offset).await);
+            loaded.committed.extend(grants::preload(self.replica, offset).await);
         }
         loaded
     }
@@ -213,10 +226,10 @@ impl Granter<'_> {
         self.workers.by_group.keys().map(|group| next_of(group).max(log_start)).collect()
     }
 
-    /// Grants as many jobs as the tenant's quota allows. `loaded` comes from [`Self::preload`].
+    /// Grants as many jobs as the tenant's quota allows.
     pub(crate) fn add_grants(
         &mut self,
-        loaded: Vec<Batch>,
+        Loaded { committed, offered }: Loaded,
         entry: &mut Entry,
         timers: &mut Timers<'_>,
         rig: Option<&mut RigKeeper<'_>>,
@@ -226,8 +239,10 @@ impl Granter<'_> {
         if !self.may_grant(rig.as_deref()) || !entry.has_capacity() {
             return self.slots.settle(0, false);
         }
-        let mut grants = Grants::new(self.replica, loaded, entry.withdrawn(), &entry.record.queue);
+        let mut grants = Grants::new(self.replica, committed, entry.withdrawn(), &entry.record.queue);
         grants.slot_count = slot_count;
+        grants.wake_count = self.wakeups.count();
+        offered.into_iter().for_each(|batch| grants.add_offered(batch));
         if let Some(rig) = &rig {
             grants.allowed_count = 1;
             grants.paused_groups = rig.paused_groups();
@@ -240,11 +255,26 @@ impl Granter<'_> {
         }
         self.workers.by_group.retain(|_, worker_queue| !worker_queue.is_empty());
         self.lacks_slots = grants.lacks_slots;
-        self.wake_at = grants.wake_at;
+        self.wake_watches(std::mem::take(&mut grants.ready_watches), &served);
+        self.wake_at = earlier(grants.wake_at, self.wakeups.due);
         self.slots.settle(slot_count - grants.slot_count, grants.lacks_slots);
         let skipped = grants.take_skipped();
         grants.read_ahead();
         add_commands(entry, served, skipped, rig);
+    }
+
+    fn wake_watches(&mut self, mut tickets: Vec<u64>, served: &[Assignment]) {
+        let now = Instant::now();
+        if !self.wakeups.wakes_ready(!tickets.is_empty(), !served.is_empty(), now) {
+            tickets.clear();
+            if !served.is_empty() && self.wakeups.shares(now) {
+                let queues = served.iter().filter_map(|served| self.workers.by_group.get(&served.worker_group));
+                tickets.extend(queues.filter_map(|queue| Some(*queue.range(WATCH_TICKET_MIN..).next()?.0)));
+            }
+        }
+        for watch in tickets.into_iter().filter_map(|ticket| self.workers.remove(ticket)) {
+            watch.respond_empty(self.replica, false);
+        }
     }
 
     fn serve_live(&mut self, grants: &mut Grants<'_>, timers: &mut Timers<'_>) -> Vec<Assignment> {

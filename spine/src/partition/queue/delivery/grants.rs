@@ -31,6 +31,7 @@ use crate::{
     partition::{
         Replica,
         error::overloaded,
+        job_offer::OFFER_COUNT_MAX,
         queue::{
             dispatch::{self, Dispatcher, limits::Limits},
             leases::timers::GroupTimers,
@@ -143,6 +144,9 @@ pub(crate) struct Grants<'a> {
     pub(crate) lacks_slots: bool,
     // When a limit will allow more jobs.
     pub(crate) wake_at: Option<Instant>,
+    // The tickets of watches for which a job is ready: at most `wake_count` for each group and set of labels.
+    pub(crate) ready_watches: Vec<u64>,
+    pub(crate) wake_count: usize,
 }
 
 impl<'a> Grants<'a> {
@@ -180,7 +184,15 @@ impl<'a> Grants<'a> {
             slot_count: 0,
             lacks_slots: false,
             wake_at: None,
+            ready_watches: Vec::new(),
+            wake_count: 1,
         }
+    }
+
+    /// Adds jobs that directly follow the applied ones, and will share an entry with these grants.
+    pub(crate) fn add_offered(&mut self, batch: Batch) {
+        self.uncommitted = vec![JobBatch::new(batch)];
+        self.allowed_count = OFFER_COUNT_MAX;
     }
 
     /// Serves a group's waiting workers while jobs and space last. Removes the served and rejected workers.
@@ -254,6 +266,7 @@ impl<'a> Grants<'a> {
         let mut out = Vec::new();
         let mut next = 0;
         let mut idle_labels = Vec::new();
+        let mut ready_counts = BTreeMap::new();
         while self.size < GRANTED_SIZE_MAX
             && self.allowed_count > 0
             && (S::ANY_ORDER || selector.first().is_some())
@@ -267,8 +280,16 @@ impl<'a> Grants<'a> {
                 continue;
             }
             selector.set_worker(&waiting.labels);
-            match self.serve(queue, selector, &waiting, replay) {
-                Ok(None) => {
+            let key = self.key.clone().ok_or_else(|| overloaded("the cluster has no lease key yet"));
+            match key.and_then(|key| Ok((key, self.select(queue, selector, &waiting, replay)?))) {
+                Ok((_, selection)) if selection.is_ready => {
+                    self.ready_watches.push(ticket);
+                    let count = ready_counts.entry(waiting.labels.clone()).or_insert(0);
+                    *count += 1;
+                    idle_labels.extend((*count >= self.wake_count).then(|| waiting.labels.clone()));
+                    worker_queue.insert(ticket, waiting);
+                }
+                Ok((_, selection)) if selection.jobs.is_empty() => {
                     idle_labels.push(waiting.labels.clone());
                     worker_queue.insert(ticket, waiting);
                     // Live jobs in log order are the same for all workers.
@@ -276,7 +297,10 @@ impl<'a> Grants<'a> {
                         break;
                     }
                 }
-                Ok(Some(granted)) => out.push((ticket, waiting, Ok(granted))),
+                Ok((key, selection)) => {
+                    let granted = self.sign(&key, queue, selection, &waiting, replay);
+                    out.push((ticket, waiting, Ok(granted)));
+                }
                 Err(cause) => {
                     out.push((ticket, waiting, Err(cause)));
                     break;
@@ -284,19 +308,6 @@ impl<'a> Grants<'a> {
             }
         }
         out
-    }
-
-    /// `None` if there is no job for this worker.
-    fn serve(
-        &mut self,
-        queue: (&str, Target),
-        selector: &mut impl Selector,
-        waiting: &WorkRequest,
-        replay: Option<&Replay>,
-    ) -> Result<Option<Granted>, Error> {
-        let key = self.key.clone().ok_or_else(|| overloaded("the cluster has no lease key yet"))?;
-        let selection = self.select(queue, selector, waiting, replay)?;
-        Ok((!selection.jobs.is_empty()).then(|| self.sign(&key, queue, selection, waiting, replay)))
     }
 
     fn may_serve(&self, group: &str) -> bool {

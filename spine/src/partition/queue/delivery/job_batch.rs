@@ -33,7 +33,8 @@ pub(crate) struct GrantStamp {
 }
 
 impl JobBatch {
-    pub(crate) fn new(batch: Batch) -> Arc<Self> {
+    pub(crate) fn new(mut batch: Batch) -> Arc<Self> {
+        batch.clear_control();
         Arc::new(Self {
             batch,
             stamps: OnceLock::new(),

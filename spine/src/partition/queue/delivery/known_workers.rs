@@ -17,13 +17,11 @@ use crate::{
     operators::BusyOperator,
     partition::{
         Replays, Replica, canary,
-        queue::requests::{Labels, WorkRequest},
+        queue::requests::{Labels, PollKind, Presence, REPOLL_TIME, WorkRequest},
     },
     state::{LeaseOwner, Queue},
 };
 
-/// How long a worker may take to ask again after an empty answer.
-const REPOLL_TIME: Duration = Duration::from_secs(2);
 /// Beyond this many workers, those that are no longer asking are forgotten.
 const WORKER_COUNT_MAX: usize = 16_384;
 /// How long a silent worker's schemas stay declared. If it is busy elsewhere, a heartbeat says so by then.
@@ -60,7 +58,7 @@ struct KnownWorker {
     asked_at: Instant,
     labels: Labels,
     /// It counts as gone after this time, unless it has a lease.
-    asks_until: Instant,
+    presence: Presence,
     /// Why it gets no live jobs.
     obstacle: Option<String>,
 }
@@ -80,15 +78,20 @@ impl KnownWorkers {
             is_admitted,
             asked_at: request.since,
             labels: request.labels.clone(),
-            asks_until: request.deadline + REPOLL_TIME,
+            presence: request.presence.clone(),
             obstacle,
         };
         let name = &request.owner.worker;
         if let Some(known) = self.by_group.get_mut(group).and_then(|workers| workers.get_mut(name)) {
-            return *known = worker;
+            // Such a poll is sent beside the worker's long poll or watch.
+            let is_outlasted = request.kind == PollKind::Next && known.presence.until() > worker.presence.until();
+            let presence = if is_outlasted { &known.presence } else { &worker.presence }.clone();
+            return *known = KnownWorker { presence, ..worker };
         }
         if self.count >= 2 * WORKER_COUNT_MAX {
-            self.by_group.values_mut().for_each(|workers| workers.retain(|_, known| known.asks_until > request.since));
+            self.by_group
+                .values_mut()
+                .for_each(|workers| workers.retain(|_, known| known.presence.until() > request.since));
             self.by_group.retain(|_, workers| !workers.is_empty());
             self.count = self.by_group.values().map(BTreeMap::len).sum();
             if self.count > WORKER_COUNT_MAX {
@@ -122,7 +125,7 @@ impl KnownWorkers {
         let mut names = BTreeSet::new();
         for worker in workers() {
             let is_present = lease_owners.remove(&worker.owner.worker)
-                || worker.asks_until + DECLARATION_LIFETIME > now
+                || worker.presence.until() + DECLARATION_LIFETIME > now
                 || operators.iter().any(|operator| is_of(worker, operator));
             if is_present && worker.is_admitted {
                 names.extend(declared_schemas(&worker.labels.offered));
@@ -162,10 +165,9 @@ impl KnownWorkers {
         let state = &replica.machine.lock().state;
         let leases = state.queues().flat_map(|(_, queue)| queue.leases().iter());
         let busy: BTreeSet<_> = leases.map(|(.., lease)| &lease.owner.worker).collect();
+        let is_asking = |it: &KnownWorker| it.asked_at.elapsed() < REPOLL_TIME || it.presence.is_watching();
         for (group, workers) in &self.by_group {
-            for it in
-                workers.values().filter(|it| it.asked_at.elapsed() < REPOLL_TIME || busy.contains(&it.owner.worker))
-            {
+            for it in workers.values().filter(|it| is_asking(it) || busy.contains(&it.owner.worker)) {
                 add(group, &it.owner, Some(&it.labels), it.is_able, it.obstacle.is_none());
             }
         }
@@ -187,13 +189,14 @@ impl KnownWorkers {
 
     /// The groups with a worker that is asking for jobs.
     pub(crate) fn groups(&self, now: Instant) -> impl Iterator<Item = &str> {
-        let is_asking = move |workers: &BTreeMap<_, KnownWorker>| workers.values().any(|known| known.asks_until > now);
+        let is_asking =
+            move |workers: &BTreeMap<_, KnownWorker>| workers.values().any(|known| known.presence.until() > now);
         self.by_group.iter().filter(move |(_, workers)| is_asking(workers)).map(|(group, _)| &**group)
     }
 
     /// Why a worker that has the labels in `needs` gets no live jobs.
     pub(crate) fn obstacle(&self, group: &str, needs: &str, now: Instant) -> Option<String> {
-        let asking = self.by_group.get(group)?.values().filter(|known| known.asks_until > now);
+        let asking = self.by_group.get(group)?.values().filter(|known| known.presence.until() > now);
         asking.filter(|known| known.labels.meet(needs)).find_map(|known| known.obstacle.clone())
     }
 
@@ -203,7 +206,7 @@ impl KnownWorkers {
         let asking = workers
             .into_iter()
             .flat_map(BTreeMap::values)
-            .filter(|known| known.asks_until > now && known.obstacle.is_none())
+            .filter(|known| known.presence.until() > now && known.obstacle.is_none())
             .map(Some);
         let leases = queue.into_iter().flat_map(|queue| queue.leases().iter());
         let busy = leases.map(|(.., lease)| workers?.get(&lease.owner.worker));

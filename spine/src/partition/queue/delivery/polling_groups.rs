@@ -3,24 +3,21 @@
 //! A group enters the partition's state with its first job. On an empty queue only its requests show that it exists, so
 //! the leader remembers those for a moment.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use arqon_proto::wire::WorkReplays;
-use tokio::time::Instant;
 
-use crate::partition::{Replica, queue::requests::WorkRequest};
+use crate::partition::{
+    Replica,
+    queue::requests::{Presence, WorkRequest},
+};
 
-/// How long a worker may take to ask again after an empty answer.
-const REPOLL_TIME: Duration = Duration::from_secs(2);
 /// Groups beyond this many are not tracked.
 const GROUP_COUNT_MAX: usize = 256;
 
 /// Groups that are asking for jobs, each with the time at which it counts as gone.
 #[derive(Default)]
-pub(crate) struct PollingGroups(BTreeMap<String, Instant>);
+pub(crate) struct PollingGroups(BTreeMap<String, Presence>);
 
 impl PollingGroups {
     /// Records a request for jobs. If its group is new to this partition, returns the other live groups.
@@ -28,15 +25,17 @@ impl PollingGroups {
         if request.replays == WorkReplays::Only {
             return Vec::new();
         }
-        let (now, until) = (request.since, request.deadline + REPOLL_TIME);
-        if let Some(known) = self.0.get_mut(group).filter(|known| **known > now) {
-            *known = until.max(*known);
+        let now = request.since;
+        if let Some(known) = self.0.get_mut(group).filter(|known| known.until() > now) {
+            if known.until() < request.presence.until() {
+                *known = request.presence.clone();
+            }
             return Vec::new();
         }
-        self.0.retain(|_, until| *until > now);
+        self.0.retain(|_, known| known.until() > now);
         let mut others: BTreeSet<String> = self.0.keys().cloned().collect();
         if self.0.len() < GROUP_COUNT_MAX {
-            self.0.insert(group.to_owned(), until);
+            self.0.insert(group.to_owned(), request.presence.clone());
         }
         let shared = replica.machine.lock();
         if shared.state.queue(group).is_some() {

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 use crate::{
     error::Error,
     partition::{
+        idle::{Idle, NEVER, NOW},
         log::scan::Scanner,
         queue::{
             delivery::{grants::expired, job_batch::JobBatch},
@@ -30,8 +31,12 @@ const CONCURRENT_COUNT: usize = 64;
 pub(crate) async fn expire_jobs(replica: Arc<Replica>, queue: QueueHandle) {
     let mut times = ExpiryTimes::default();
     let mut is_failing = false;
+    let mut idle = Idle::new(&replica);
+    let mut due_ms = NOW;
     loop {
         sleep(INTERVAL).await;
+        idle.wait(due_ms).await;
+        idle.begin_round();
         let read = times.read_new(&replica).await;
         if let (Err(cause), false) = (&read, is_failing) {
             tracing::warn!(
@@ -52,6 +57,7 @@ pub(crate) async fn expire_jobs(replica: Arc<Replica>, queue: QueueHandle) {
         // These are running, and expire if their attempt fails.
         let kept: Vec<_> = attempts.collect().await;
         times.by_second.entry(second).or_default().extend(kept.into_iter().flatten());
+        due_ms = if matches!(read, Ok(false)) { times.first_ms() } else { NOW };
     }
 }
 
@@ -64,7 +70,8 @@ struct ExpiryTimes {
 }
 
 impl ExpiryTimes {
-    async fn read_new(&mut self, replica: &Replica) -> Result<(), Error> {
+    /// Returns whether there were unread jobs, in which case more may be left.
+    async fn read_new(&mut self, replica: &Replica) -> Result<bool, Error> {
         let mut unread = RoaringTreemap::new();
         {
             let state = &replica.machine.lock().state;
@@ -75,12 +82,13 @@ impl ExpiryTimes {
                 unread.extend(iter_from(jobs, self.next.max(floor)).take(ROUND_COUNT_MAX));
             }
         }
+        let has_unread = !unread.is_empty();
         let mut unread = unread.iter().take(ROUND_COUNT_MAX).peekable();
         while let Some(first) = unread.peek() {
             // After a failure, the next round continues here.
             let batches = Scanner::new(replica, 1).read_from(*first, READ_SIZE).await?;
             if batches.first().is_none_or(|batch| batch.header.base_offset.0 > *first) {
-                return Ok(());
+                return Ok(true);
             }
             for batch in batches.into_iter().map(JobBatch::new) {
                 while let Some(job) = unread.next_if(|job| batch.holds(*job)) {
@@ -91,7 +99,12 @@ impl ExpiryTimes {
                 }
             }
         }
-        Ok(())
+        Ok(has_unread)
+    }
+
+    fn first_ms(&self) -> u64 {
+        let first = self.by_second.iter().find(|(_, jobs)| !jobs.is_empty());
+        first.map_or(NEVER, |(second, _)| second.saturating_mul(1_000))
     }
 
     fn take_due(&mut self, second: u64) -> RoaringTreemap {

@@ -1,5 +1,5 @@
-//! Lists the jobs of a partition, newest first. There is no index: open jobs are found in the queue state, and the
-//! others by reading the log backwards for a limited time.
+//! Lists the jobs of a partition, newest first. Open jobs are found in the queue state, and the others by reading the
+//! log backwards for a limited time. Only job ids and the names of sweeps have an index.
 
 mod moved;
 
@@ -20,7 +20,16 @@ use super::{
 };
 use crate::{
     error::{Error, ErrorKind, error, invalid},
-    partition::{Replica, circuits::Source, depths::undelivered, error::overloaded, log::scan::Scanner},
+    partition::{
+        Replica,
+        circuits::Source,
+        depths::undelivered,
+        error::overloaded,
+        log::{
+            scan::Scanner,
+            sweep_index::{SweepIndex, SweepName},
+        },
+    },
     state::PartitionState,
 };
 
@@ -39,6 +48,8 @@ pub(crate) struct JobQuery<'a> {
     request: &'a wire::ListJobs,
     filter: Option<Expression>,
     filter_error: OnceLock<String>,
+    /// Set if the filter selects one sweep.
+    sweep: Option<(&'a SweepIndex, SweepName)>,
     source: Source,
     /// No job from this offset on has a result. Only a listing of ended jobs looks it up.
     answered_end: u64,
@@ -63,9 +74,15 @@ impl<'a> JobQuery<'a> {
             request,
             filter,
             filter_error: OnceLock::new(),
+            sweep: None,
             source: Source::new(replica),
             answered_end: 0,
         })
+    }
+
+    /// Lets a listing of one sweep skip the jobs of others.
+    pub(crate) fn with_index(self, index: &'a SweepIndex) -> Self {
+        Self { sweep: SweepName::in_filter(&self.request.filter).map(|name| (index, name)), ..self }
     }
 
     /// The most jobs that the page may have.
@@ -186,7 +203,15 @@ impl<'a> JobQuery<'a> {
             if end <= start || Instant::now() >= deadline {
                 return Ok(wire::JobList { jobs, cursor: (end > start).then_some(end), ..Default::default() });
             }
-            let (from, batches) = scanner.read_before(start, end).await?;
+            let candidates = match self.sweep {
+                Some((index, name)) => index.narrow(self.replica, name, start..end).await?,
+                None => start..end,
+            };
+            end = candidates.end;
+            if candidates.is_empty() {
+                continue;
+            }
+            let (from, batches) = scanner.read_before(candidates.start, end).await?;
             let is_wanted =
                 |offset| (from..end).contains(&offset) && open.as_ref().is_none_or(|open| open.contains(offset));
             for batch in batches.iter().rev() {

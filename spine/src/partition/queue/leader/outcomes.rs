@@ -54,6 +54,10 @@ impl QueueLeader<'_> {
                 }
                 match &waiter {
                     Waiter::Grant(assignment) => self.runs.on_granted(assignment, &ranges, now),
+                    // The linger is no part of the run time.
+                    Waiter::Settle { settle, .. } => {
+                        self.runs.on_command(&command.group, &inner, &ranges, settle.lingers_since.unwrap_or(now));
+                    }
                     _ => self.runs.on_command(&command.group, &inner, &ranges, now),
                 }
                 self.spans.on_command(&command.group, &inner, &ranges);

@@ -1,6 +1,6 @@
 //! Acks, nacks and renewals that wait for the next entry.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, time::Duration};
 
 use arqon_proto::{
     Feature,
@@ -22,6 +22,11 @@ use crate::{
     },
 };
 
+/// How long an ack waits for the entry of the next job. A caller that awaits each result submits within this time.
+const LINGER: Duration = Duration::from_millis(5);
+/// This many leases are worth an entry of their own.
+const LINGER_COUNT_MAX: usize = 64;
+
 /// Queued acks, nacks and renewals, in arrival order.
 pub(crate) struct Settlements<'a> {
     replica: &'a Replica,
@@ -36,11 +41,13 @@ impl<'a> Settlements<'a> {
     /// Queues a request for the next entry. Responds immediately to one that only reports started jobs.
     pub(crate) fn push(
         &mut self,
-        settle: Settle,
+        mut settle: Settle,
         in_flight: &VecDeque<InFlightEntry>,
         leading: &Leading,
         timers: &mut Timers<'_>,
     ) {
+        // Its worker may get the next job behind the entry in flight, and would then wait for this ack.
+        settle.lingers_since.take_if(|_| !in_flight.is_empty());
         let SettleKind::Renew { unstarted, only_tells: true } = &settle.kind else {
             return self.queued.push_back(settle);
         };
@@ -64,6 +71,16 @@ impl<'a> Settlements<'a> {
             );
         }
         let _ = settle.reply.send(Ok(wire::Settled { lost }));
+    }
+
+    /// Until when the queued requests may wait; `None` if there are none, or one may not.
+    pub(crate) fn linger_deadline(&self) -> Option<Instant> {
+        let mut count = 0;
+        for settle in &self.queued {
+            count += settle.leases.len();
+            settle.lingers_since.filter(|_| count <= LINGER_COUNT_MAX)?;
+        }
+        Some(self.queued.front()?.lingers_since? + LINGER)
     }
 
     /// Adds queued requests to the entry until it is full.

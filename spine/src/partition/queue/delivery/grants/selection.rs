@@ -20,7 +20,7 @@ use crate::{
                 candidates::{Admission, Candidate, Route, Selector, Target},
                 job_batch::{GrantStamp, JobBatch},
             },
-            requests::WorkRequest,
+            requests::{PollKind, WorkRequest},
         },
         replay::Replay,
     },
@@ -40,6 +40,8 @@ pub(super) struct Selection {
     /// By base offset.
     pub batches: BTreeMap<u64, Arc<JobBatch>>,
     pub any_order: bool,
+    /// For a watch: whether a poll would have got a job.
+    pub is_ready: bool,
     size: usize,
 }
 
@@ -90,6 +92,10 @@ impl Grants<'_> {
             };
             let filtered = replay.and_then(|replay| self.filter_replayed(replay, job, batch, &waiting.labels));
             match filtered.unwrap_or_else(|| self.decide(queue, selector, job, batch, replay.is_none())) {
+                Decision::Grant(_) if waiting.kind == PollKind::Watch => {
+                    selection.is_ready = true;
+                    break;
+                }
                 Decision::Grant(stamp) if self.reserve(&mut selection, job, batch, count_max) => {
                     if stamp.order > 0 {
                         self.mark_key_busy(queue.0, stamp.order);
