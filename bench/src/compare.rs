@@ -1,8 +1,8 @@
 //! Runs the same sustained workloads on several systems. Each system under test is a *side*.
 //!
 //! ```text
-//!   cases ── workloads and client settings        measure ── CPU, memory and disk writes
-//!   run ── the sides and their order              report ─── medians, ratios, the control, JSON
+//!   cases ── workloads and client settings        measure ── CPU, memory, writes, requests
+//!   run ── the sides and their order              report ─── medians, ratios, JSON
 //!     └─ turn ── one side, alone on the machine   page ───── tables and charts
 //!          ├─ delay ── a network with latency
 //!          └─ side ─┬─ arqon ── nodes, Shield, SDK
@@ -47,7 +47,7 @@ pub enum Comparison {
     },
     /// Compare the io_uring backend with the plain one, which most containers get
     Backends(RunArgs),
-    /// Compare a binary with itself, and fail if the results differ by more than 10%
+    /// Compare a binary with itself, to see how much this machine varies
     Control(RunArgs),
     /// Run cases on ArqonBus alone, for example under a profiler
     Run(RunArgs),

@@ -1,8 +1,17 @@
 //! The command line and hardware that every report states.
 
 /// Options that name local paths. They are omitted from the reported command.
-const PATH_OPTIONS: [&str; 7] =
-    ["--arqon", "--before", "--after", "--nats-server", "--kafka-libs", "--dir", "--python"];
+const PATH_OPTIONS: [&str; 9] = [
+    "--arqon",
+    "--before",
+    "--after",
+    "--nats-server",
+    "--kafka-libs",
+    "--dir",
+    "--python",
+    "--celery-python",
+    "--redis-server",
+];
 
 /// The last two lines of a text report.
 pub fn footer() -> String {

@@ -10,7 +10,7 @@
 //! | `queue` | job options, scheduled jobs and replays |
 //! | `shield` | the cost of policy evaluation |
 //! | `quotas` | one tenant's latency while another floods the cluster |
-//! | `python` | the Python SDK, compared with the Rust SDK and nats-py |
+//! | `python` | the Python SDK, compared with the Rust SDK, nats-py and Celery |
 //! | `scale` | many partitions, restarts, catch-up readers and misbehaving clients |
 //! | `archive` | the cost of archiving to MinIO, and of reading from it |
 //! | `compaction` | the size of a compacted topic, and the cost of a pass |
@@ -45,7 +45,6 @@ mod topics;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use tokio::signal::unix::{SignalKind, signal};
 
 /// Benchmarks for ArqonBus
 #[derive(Parser)]
@@ -53,6 +52,9 @@ use tokio::signal::unix::{SignalKind, signal};
 struct Arguments {
     #[command(subcommand)]
     command: Command,
+    /// Accept development builds, to try a case or to read its counts; their rates and times mean nothing
+    #[arg(long, global = true)]
+    development_build: bool,
 }
 
 #[derive(Subcommand)]
@@ -78,7 +80,7 @@ enum Command {
     Shield(shield::ShieldArgs),
     /// Measure one tenant's latency while another floods the cluster, with and without a quota
     Quotas(quotas::QuotasArgs),
-    /// Compare the Python SDK with the Rust SDK and nats-py
+    /// Compare the Python SDK with the Rust SDK, nats-py and Celery
     Python(python::PythonArgs),
     /// Deprecated: runs `backends` on 1, 100 and 1,000 partitions
     Rounds(compare::RoundsArgs),
@@ -140,7 +142,12 @@ impl Command {
 }
 
 fn main() -> ExitCode {
-    let Arguments { command } = Arguments::parse();
+    let Arguments { command, development_build } = Arguments::parse();
+    if development_build {
+        release::allow_development();
+    }
+    // A comparison prints its finished cases when it is stopped.
+    let handles_signals = matches!(command, Command::Comparison(_) | Command::Rounds(_));
     let runtime = match tokio::runtime::Runtime::new() {
         Ok(runtime) => runtime,
         Err(error) => return failed(&format!("cannot start the async runtime: {error}")),
@@ -149,7 +156,7 @@ fn main() -> ExitCode {
     let output = runtime.block_on(async {
         tokio::select! {
             output = command.run() => output,
-            stopped = stop_signal() => Err(stopped),
+            stopped = process::stop_signal(), if !handles_signals => Err(stopped),
         }
     });
     match output {
@@ -158,17 +165,6 @@ fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(error) => failed(&error),
-    }
-}
-
-async fn stop_signal() -> String {
-    let (Ok(mut terminate), Ok(mut interrupt)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
-    else {
-        return "cannot listen for signals".to_owned();
-    };
-    tokio::select! {
-        _ = terminate.recv() => "stopped by SIGTERM".to_owned(),
-        _ = interrupt.recv() => "stopped by Ctrl-C".to_owned(),
     }
 }
 

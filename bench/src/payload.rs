@@ -58,6 +58,42 @@ fn event(rng: &mut StdRng, size: usize) -> String {
     }
 }
 
+/// What fills a JSON job. Validation time depends on the number of values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shape {
+    /// One long string.
+    Text,
+    /// An array of numbers, with eight bytes for each.
+    Numbers,
+}
+
+/// The JSON Schema of both shapes.
+pub const JOB_SCHEMA: &str = r#"{
+    "type": "object", "required": ["id", "model"], "additionalProperties": false,
+    "properties": {
+        "id": {"type": "string", "maxLength": 64},
+        "model": {"enum": ["mpnet", "minilm"]},
+        "top_k": {"type": "integer", "minimum": 1},
+        "tags": {"type": "array", "items": {"type": "string"}},
+        "limits": {"type": "object", "properties": {"seconds": {"type": "number"}, "joules": {"type": "number"}}},
+        "text": {"type": "string"},
+        "vector": {"type": "array", "items": {"type": "number"}}
+    }
+}"#;
+
+/// A job of `size` bytes for an embedding model.
+fn job(rng: &mut StdRng, size: usize, shape: Shape) -> String {
+    let mut text = r#"{"id":"0000000000000000","model":"minilm","top_k":5,"tags":["en","news","x"],"#.to_owned();
+    text += r#""limits":{"seconds":2.5,"joules":1},"#;
+    let (open, close) = if shape == Shape::Text { (r#""text":""#, r#""}"#) } else { (r#""vector":["#, "]}") };
+    text += open;
+    for _ in 0..(size - text.len() - close.len()) / 8 {
+        text += &format!("0.{:05},", rng.random_range(0..100_000u32));
+    }
+    let text = text.trim_end_matches(',').to_owned() + close;
+    format!("{text:size$}")
+}
+
 /// Prefix and suffix of a JSON payload: a pulse that every policy allows.
 const JSON: [&[u8]; 2] = [br#"{"device":"speaker","volts":1,"amperes":0.1,"seconds":1,"data":""#, br#""}"#];
 
@@ -81,6 +117,13 @@ impl Payloads {
     pub fn events(seed: u64, size: usize) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let pool: String = (0..EVENT_COUNT).map(|_| event(&mut rng, size)).collect();
+        Self { size, pool: pool.into_bytes(), kind: Kind::Event }
+    }
+
+    /// JSON jobs of `size` bytes, at least 256, that fit [`JOB_SCHEMA`].
+    pub fn jobs(seed: u64, size: usize, shape: Shape) -> Self {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let pool: String = (0..EVENT_COUNT).map(|_| job(&mut rng, size, shape)).collect();
         Self { size, pool: pool.into_bytes(), kind: Kind::Event }
     }
 
@@ -144,6 +187,16 @@ impl Payloads {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn jobs_of_both_shapes_are_json_and_can_be_verified() {
+        for (shape, field) in [(Shape::Text, "text"), (Shape::Numbers, "vector")] {
+            let payloads = Payloads::jobs(1, 256, shape);
+            let payload = payloads.make(77);
+            assert!(serde_json::from_slice::<serde_json::Value>(&payload).unwrap().get(field).is_some());
+            assert_eq!((payload.len(), payloads.check(&payload)), (256, Some(77)));
+        }
+    }
 
     #[test]
     fn events_are_json_and_can_be_verified() {

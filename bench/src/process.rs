@@ -6,6 +6,20 @@ use std::{
     process::{Child, Command},
 };
 
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Waits for Ctrl-C or SIGTERM, and says which it was.
+pub async fn stop_signal() -> String {
+    let (Ok(mut terminate), Ok(mut interrupt)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
+    else {
+        return "cannot listen for signals".to_owned();
+    };
+    tokio::select! {
+        _ = terminate.recv() => "stopped by SIGTERM".to_owned(),
+        _ = interrupt.recv() => "stopped by Ctrl-C".to_owned(),
+    }
+}
+
 /// Runs blocking `work` on another thread.
 ///
 /// # Errors

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     load::{self, COUNT_MAX, Flow, Jobs, Pace},
-    payload::Payloads,
+    payload::{JOB_SCHEMA, Payloads},
     scale::publish::{Load, Partitioning, windowed_in},
     topics::Topics,
 };
@@ -117,6 +117,12 @@ impl ArqonBus {
         let arqon = |command: String| self.topics.output(&command.split(' ').collect::<Vec<_>>());
         let topic = if case.is_queue() { JOBS } else { EVENTS };
         arqon(format!("topic create {topic} --partitions {} --retention-bytes {retention_size}", case.partitions))?;
+        if case.has_schema {
+            let file = tempfile::NamedTempFile::new().map_err(text)?;
+            std::fs::write(file.path(), JOB_SCHEMA).map_err(text)?;
+            let path = file.path().display().to_string();
+            self.topics.output(&["schema", "add", topic, "bench.job.v1", path.as_str()])?;
+        }
         let worker_count = match case.work {
             Work::Jobs(count) => count,
             Work::LimitedJobs => arqon(format!("queue set {JOBS} {LIMITS}")).map(|_| 1)?,

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use arqon_sdk::Compression;
 
+use crate::payload::Shape;
+
 /// How far a producer may be ahead of its consumer, in payload bytes.
 const LAG_SIZE_MAX: usize = 64 << 20;
 
@@ -36,6 +38,10 @@ pub struct Case {
     pub window: usize,
     /// If set, payloads are JSON events with this compression instead of random bytes.
     pub json: Option<Compression>,
+    /// If set, payloads are JSON jobs of this shape.
+    pub shape: Option<Shape>,
+    /// Whether the topic validates those jobs.
+    pub has_schema: bool,
     pub is_websocket: bool,
     /// Added between any two processes.
     pub round_trip: Option<Duration>,
@@ -54,6 +60,8 @@ pub const PUBLISH: Case = Case {
     size: 1_024,
     window: 4_096,
     json: None,
+    shape: None,
+    has_schema: false,
     is_websocket: false,
     round_trip: None,
     base: None,
@@ -65,6 +73,10 @@ const KEYED: Case = Case { partitions: 100, window: 8_192, on_nats: false, ..PUB
 const OURS: Case = Case { on_nats: false, on_kafka: false, ..PUBLISH };
 const JOBS: Case = Case { name: "jobs-plain", work: Work::Jobs(1), size: 128, window: 1_000, ..OURS };
 const JSON: Case = Case { name: "json-plain", json: Some(Compression::None), ..OURS };
+const TEXT: Case = Case { name: "schema-text-send-off", shape: Some(Shape::Text), ..OURS };
+const NUMBERS: Case = Case { name: "schema-numbers-send-off", shape: Some(Shape::Numbers), ..OURS };
+const TEXT_JOBS: Case = Case { name: "schema-text-await-off", work: JOBS.work, window: JOBS.window, ..TEXT };
+const NUMBERS_JOBS: Case = Case { name: "schema-numbers-await-off", shape: NUMBERS.shape, ..TEXT_JOBS };
 const ROUND_TRIP: Option<Duration> = Some(Duration::from_millis(2));
 
 const HEADLINE: &[Case] = &[
@@ -97,6 +109,14 @@ const OTHERS: &[Case] = &[
     Case { name: "keyed-p100-w4096", window: 4_096, ..KEYED },
     Case { name: "keyed-p1000-w8192", partitions: 1_000, on_kafka: false, ..KEYED },
     Case { name: "single-entries-p100", work: Work::OneAtATime, partitions: 100, window: 100, ..OURS },
+    TEXT,
+    Case { name: "schema-text-send-on", has_schema: true, base: Some(TEXT.name), ..TEXT },
+    NUMBERS,
+    Case { name: "schema-numbers-send-on", has_schema: true, base: Some(NUMBERS.name), ..NUMBERS },
+    TEXT_JOBS,
+    Case { name: "schema-text-await-on", has_schema: true, base: Some(TEXT_JOBS.name), ..TEXT_JOBS },
+    NUMBERS_JOBS,
+    Case { name: "schema-numbers-await-on", has_schema: true, base: Some(NUMBERS_JOBS.name), ..NUMBERS_JOBS },
 ];
 
 /// Returns the cases whose name contains one of `parts`, or the headline cases if `parts` is empty.
@@ -134,7 +154,8 @@ impl Case {
     /// Whether `next` can run on this case's servers and topic, which saves filling another one.
     pub fn shares_servers(&self, next: &Self) -> bool {
         let setup = |case: &Self| {
-            (case.nodes, case.partitions, case.size, case.json.is_some(), case.is_websocket, case.round_trip)
+            let payloads = (case.size, case.json.is_some(), case.shape, case.has_schema);
+            (case.nodes, case.partitions, payloads, case.is_websocket, case.round_trip)
         };
         setup(self) == setup(next) && !self.is_queue() && !next.is_queue()
     }

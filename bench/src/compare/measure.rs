@@ -1,7 +1,9 @@
-//! CPU, memory and disk writes of a side, from /proc.
+//! CPU, memory and disk writes of a side, from /proc, and the counters of ArqonBus's nodes.
 
 use std::time::Duration;
 
+use arqon_jepsen::Cluster;
+use futures_util::future::join_all;
 use serde::Serialize;
 use tokio::time::sleep;
 
@@ -37,6 +39,43 @@ pub async fn usage(servers: &[u32], client: u32, schedule: Schedule) -> Result<U
         memory_size: sum(servers, "status", "VmHWM") << 10,
         written_size: sum(servers, "io", "write_bytes").saturating_sub(written_size),
     })
+}
+
+/// What the nodes counted.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Counts {
+    /// Requests of clients.
+    pub requests: f64,
+    /// Raft entries, each counted once.
+    pub entries: f64,
+    /// Flushes of all nodes.
+    pub flushes: f64,
+}
+
+/// Counts during a load that starts now. `None` without a cluster, or if a node does not respond.
+pub async fn counts(cluster: Option<&Cluster>, schedule: Schedule) -> Option<Counts> {
+    let cluster = cluster?;
+    let (before, after) = tokio::join!(counts_after(cluster, schedule.warm_up), counts_after(cluster, schedule.time()));
+    before.zip(after).map(|(before, after)| Counts {
+        requests: after.requests - before.requests,
+        entries: after.entries - before.entries,
+        flushes: after.flushes - before.flushes,
+    })
+}
+
+async fn counts_after(cluster: &Cluster, delay: Duration) -> Option<Counts> {
+    sleep(delay).await;
+    let (requests, entries, flushes) = tokio::join!(
+        total(cluster, "arqon_requests"),
+        total(cluster, "arqon_log_appended_entries"),
+        total(cluster, "arqon_log_flushes")
+    );
+    // Every node has a replica of every log.
+    Some(Counts { requests: requests?, entries: entries? / cluster.nodes().len() as f64, flushes: flushes? })
+}
+
+async fn total(cluster: &Cluster, metric: &str) -> Option<f64> {
+    join_all(cluster.nodes().into_iter().map(|node| cluster.metric(node, metric))).await.into_iter().sum()
 }
 
 fn sum(pids: &[u32], file: &str, field: &str) -> u64 {

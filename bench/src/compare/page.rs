@@ -4,6 +4,7 @@ use std::path::Path;
 
 use super::{
     chart::{Bar, Group, svg},
+    measure::Counts,
     report::{Figures, Ratio, Report, Row},
 };
 use crate::machine;
@@ -58,11 +59,18 @@ pub fn markdown(report: &Report) -> String {
             figures.rounds.iter().flat_map(|round| &round.first_record_ms).map(u64::to_string).collect();
         (!times.is_empty()).then(|| format!("{side}|{}", times.join(", ")))
     });
+    let counts = report.cases.iter().flat_map(|row| {
+        row.sides.iter().filter_map(move |(side, figures)| {
+            let Counts { requests, entries, flushes } = figures.per_message?;
+            Some(format!("{}|{side}|{requests:.3}|{entries:.3}|{flushes:.3}", row.name))
+        })
+    });
     [
         format!("- {}.\n", notes.join(".\n- ")),
         table("Ratios", "Case|Figure|Compared|Ratio|Range", ratios.collect()),
         by_side("Rate and latency", "msg/s|MB/s|p50 µs|p99 µs|p99.9 µs|Client", speed),
         by_side("Resources", "Disk share|Written / payload|CPU µs/msg|Client CPU µs/msg|Memory MB", resources),
+        table("Counts per message or job", "Case|Side|Requests|Raft entries|Flushes", counts.collect()),
         table("New consumer groups", "Side|From subscribe to the first record, ms", new_groups.collect()),
         by_side("Rate of each second", "Slowest / median|Seconds, from zero to the fastest", seconds),
     ]

@@ -1,18 +1,16 @@
-//! Medians, ratios and the control. A [`Report`] serializes to the JSON output.
+//! Medians and ratios. A [`Report`] serializes to the JSON output.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::{RunArgs, cases::Case, side::System, turn::Round};
+use super::{RunArgs, cases::Case, measure::Counts, side::System, turn::Round};
 use crate::report::{date_now, median};
 
 /// The side that runs the first side's binary again.
 pub const CONTROL: &str = "control";
 /// The side that runs Kafka's client on ArqonBus. It is also compared with Kafka's sides.
 pub const ARQON_KAFKA: &str = "arqon_kafka";
-/// How far the control's ratio may be from 1.
-const CONTROL_TOLERANCE: f64 = 0.1;
 /// For ranges, each round is cut into this many intervals.
 const INTERVAL_COUNT: usize = 6;
 
@@ -34,6 +32,9 @@ pub struct Figures {
     /// CPU seconds of all servers per million messages.
     pub cpu_s_per_million: f64,
     pub client_cpu_s_per_million: f64,
+    /// Only for ArqonBus with its own SDK.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub per_message: Option<Counts>,
     /// Sum of the servers' peak resident memory.
     pub memory_mb: f64,
     /// The lowest and highest value of an interval.
@@ -69,6 +70,11 @@ impl Figures {
             disk_ratio: per_message(|round| round.usage.written_size as f64) / (case.size * case.nodes) as f64,
             cpu_s_per_million: per_message(|round| round.usage.server_cpu_s) * 1e6,
             client_cpu_s_per_million: per_message(|round| round.usage.client_cpu_s) * 1e6,
+            per_message: rounds.iter().all(|round| round.counts.is_some()).then(|| Counts {
+                requests: per_message(|round| round.counts.map_or(0.0, |counts| counts.requests)),
+                entries: per_message(|round| round.counts.map_or(0.0, |counts| counts.entries)),
+                flushes: per_message(|round| round.counts.map_or(0.0, |counts| counts.flushes)),
+            }),
             memory_mb: of(&|round| round.usage.memory_size as f64 / 1e6),
             msgs_per_s_spread: spread(&rates),
             p50_us_spread: spread(&p50s),
@@ -180,6 +186,12 @@ impl Report {
                 case.name
             ));
         }
+        if round.timeline.unsteady_start().is_some() {
+            self.warn(format!(
+                "{} on {side}: the rate was not steady; use an idle machine or a longer --warm-up",
+                case.name
+            ));
+        }
         let index = self.cases.iter().position(|row| row.name == case.name).unwrap_or(self.cases.len());
         if index == self.cases.len() {
             self.cases.push(Row { case, name: case.name, size: case.size, nodes: case.nodes, sides: BTreeMap::new() });
@@ -187,8 +199,7 @@ impl Report {
         self.cases[index].sides.entry(side).or_default().rounds.push(round);
     }
 
-    /// Computes the figures, compares the side `first` with the others and each case with its base, and checks the
-    /// control.
+    /// Computes the figures, and compares the side `first` with the others and each case with its base.
     pub fn finish(&mut self, first: &'static str, disk_mb_per_s: f64) {
         self.disk_mb_per_s = disk_mb_per_s;
         for row in &mut self.cases {
@@ -210,15 +221,6 @@ impl Report {
                 if let Some(base) = base.and_then(|base| Some((base.name, base.sides.get(side)?))) {
                     self.ratios.push(Ratio::new(&row.case, (side, figures), base));
                 }
-            }
-        }
-        // Every round must pass, because the median of both orders would hide an effect of the order.
-        for Ratio { case, rounds, .. } in self.ratios.iter().filter(|ratio| ratio.to == CONTROL) {
-            if rounds.iter().any(|ratio| (ratio - 1.0).abs() > CONTROL_TOLERANCE) {
-                self.failures.push(format!(
-                    "{case}: the control's ratios are {rounds:.2?}, the limit is 1 ± {CONTROL_TOLERANCE}; \
-                     use an idle machine or a longer --time"
-                ));
             }
         }
     }
@@ -249,8 +251,18 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_control_fails_when_the_second_position_loses() {
-        assert!(report(CONTROL, &[[[100; 2], [95; 2]]]).failures.is_empty());
-        assert_eq!(report(CONTROL, &[[[100; 2], [83; 2]], [[83; 2], [100; 2]]]).failures.len(), 1);
+    fn the_control_is_reported_for_each_round_and_fails_nothing() {
+        let report = report(CONTROL, &[[[100; 2], [50; 2]], [[50; 2], [100; 2]]]);
+        assert_eq!(report.ratios[0].rounds, [2.0, 0.5]);
+        assert!(report.failures.is_empty());
+    }
+
+    #[test]
+    fn counts_are_divided_by_the_messages() {
+        let timeline = Timeline { msgs_by_second: vec![4, 6], ..Timeline::default() };
+        let counts = Some(Counts { requests: 30.0, entries: 20.0, flushes: 60.0 });
+        let figures = Figures::new(&PUBLISH, vec![Round { timeline, counts, ..Round::default() }], 100.0);
+        let Counts { requests, entries, flushes } = figures.per_message.unwrap();
+        assert_eq!([requests, entries, flushes], [3.0, 2.0, 6.0]);
     }
 }

@@ -1,5 +1,7 @@
 //! Chooses the sides of a comparison, and gives each its turns.
 
+use std::{pin::pin, sync::mpsc, time::Duration};
+
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::{
@@ -12,13 +14,19 @@ use super::{
     turn::{self, Turn},
 };
 use crate::{
-    disk::DiskProbe, kafka::Jars, local::temporary_directory, nats::NatsBinary, process::blocking, release, sync::Sync,
+    disk::DiskProbe,
+    kafka::Jars,
+    local::temporary_directory,
+    nats::NatsBinary,
+    process::{blocking, stop_signal},
+    release,
+    sync::Sync,
 };
 
 /// Runs a comparison and returns the report.
 ///
 /// # Errors
-/// A turn or the control failed. The other results are still printed.
+/// A turn failed, or a signal stopped the run. The other results are still printed.
 pub async fn run(comparison: Comparison) -> Result<String, String> {
     let (args, has_peers) = match &comparison {
         Comparison::Compare(peers) | Comparison::Nats(peers) | Comparison::Kafka(peers) => (&peers.run, true),
@@ -65,35 +73,65 @@ pub async fn run(comparison: Comparison) -> Result<String, String> {
         chosen.retain(|case| case.round_trip.is_none());
     }
 
+    let turns = plan(args, &chosen, &systems, has_peers, report.memory_limit_mib.is_some());
+    let minutes = turns.iter().map(Turn::estimate).sum::<Duration>().as_secs().div_ceil(60);
+    eprintln!(
+        "this takes about {minutes} min; --cases, --time and --quick shorten it, and Ctrl-C prints the finished cases"
+    );
+    let is_complete = take_turns(turns, &mut disk, &mut report).await;
+    report.finish(systems[0].name(), disk.disk().mb_per_s);
+    conclude(args, &report, is_complete)
+}
+
+/// All turns. The order of the sides reverses after every round.
+fn plan(args: &RunArgs, chosen: &[Case], systems: &[System], has_peers: bool, limits_memory: bool) -> Vec<Turn> {
+    let mut turns = Vec::new();
     let mut order: Vec<&System> = systems.iter().collect();
     for group in chosen.chunk_by(Case::shares_servers) {
         for _ in 0..args.rounds {
             for &system in &order {
                 let cases: Vec<_> = group.iter().copied().filter(|case| system.runs(case, has_peers)).collect();
-                if cases.is_empty() {
-                    continue;
-                }
-                disk.measure()?;
-                let limits_memory = report.memory_limit_mib.is_some();
-                let turn = Turn { args: args.clone(), system: system.clone(), cases: cases.clone(), limits_memory };
-                match turn.run().await {
-                    Ok(rounds) => {
-                        cases.iter().zip(rounds).for_each(|(case, round)| report.add(*case, system.name(), round))
-                    }
-                    Err(error) => report.fail(format!("{} on {}: {error}", cases[0].name, system.name())),
+                if !cases.is_empty() {
+                    turns.push(Turn { args: args.clone(), system: system.clone(), cases, limits_memory });
                 }
             }
             order.reverse();
         }
     }
-    report.finish(systems[0].name(), disk.disk().mb_per_s);
-    conclude(args, &report)
+    turns
 }
 
-fn conclude(args: &RunArgs, report: &Report) -> Result<String, String> {
+/// Adds the results of `turns` to `report`. Returns `false` if a signal stopped them.
+async fn take_turns(turns: Vec<Turn>, disk: &mut DiskProbe, report: &mut Report) -> bool {
+    let mut stop = pin!(stop_signal());
+    for turn in turns {
+        let cases = turn.cases.clone();
+        let side = turn.system.name();
+        let (sender, finished) = mpsc::channel();
+        let running = async {
+            disk.measure()?;
+            turn.run(sender).await
+        };
+        tokio::select! {
+            biased;
+            reason = &mut stop => {
+                cases.iter().zip(finished.try_iter()).for_each(|(case, round)| report.add(*case, side, round));
+                report.fail(reason);
+                return false;
+            }
+            outcome = running => match outcome {
+                Ok(rounds) => cases.iter().zip(rounds).for_each(|(case, round)| report.add(*case, side, round)),
+                Err(error) => report.fail(format!("{} on {side}: {error}", cases[0].name)),
+            },
+        }
+    }
+    true
+}
+
+fn conclude(args: &RunArgs, report: &Report, is_complete: bool) -> Result<String, String> {
     let output = if args.json { serde_json::to_string(report).map_err(text)? } else { page::markdown(report) };
     let mut failures = report.failures.clone();
-    failures.extend(args.page.as_ref().and_then(|dir| page::write(dir, report).err()));
+    failures.extend(args.page.as_ref().filter(|_| is_complete).and_then(|dir| page::write(dir, report).err()));
     if failures.is_empty() {
         return Ok(output);
     }

@@ -150,7 +150,9 @@ impl Side {
     /// # Errors
     /// A server fails to start, or refuses the topic.
     pub async fn start(system: System, case: Case, dir: &Path, retention_size: u64, seed: u64) -> Result<Self, String> {
-        let payloads = Arc::new(if case.json.is_some() {
+        let payloads = Arc::new(if let Some(shape) = case.shape {
+            Payloads::jobs(seed, case.size, shape)
+        } else if case.json.is_some() {
             Payloads::events(seed, case.size)
         } else {
             Payloads::new(seed, case.size)
@@ -201,6 +203,14 @@ impl Side {
             Servers::ArqonBus(ours) => ours.pids(),
             Servers::Nats(servers, _) => servers.pids(),
             Servers::Kafka(kafka) => kafka.pids(),
+        }
+    }
+
+    /// The nodes, if this side is ArqonBus with its own SDK.
+    pub fn cluster(&self) -> Option<&Cluster> {
+        match &self.servers {
+            Servers::ArqonBus(ours) => Some(ours.cluster()),
+            _ => None,
         }
     }
 

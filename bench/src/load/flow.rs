@@ -13,6 +13,11 @@ use serde::{Deserialize, Serialize};
 
 use super::histogram;
 
+/// The start of a measurement is its first third, up to this many seconds.
+const START_SECONDS_MAX: usize = 5;
+/// The rate of a steady start, divided by that of the rest.
+const STEADY_RATIOS: std::ops::RangeInclusive<f64> = 0.8..=1.25;
+
 /// What a load measured after its warm-up.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Timeline {
@@ -28,6 +33,14 @@ pub struct Timeline {
 impl Timeline {
     pub fn messages(&self) -> u64 {
         self.msgs_by_second.iter().sum()
+    }
+
+    /// The duration of the start, if it was much slower or faster than the rest.
+    pub fn unsteady_start(&self) -> Option<Duration> {
+        let (start, rest) = self.msgs_by_second.split_at((self.msgs_by_second.len() / 3).min(START_SECONDS_MAX));
+        let mean = |counts: &[u64]| counts.iter().sum::<u64>() as f64 / counts.len() as f64;
+        let is_steady = start.is_empty() || STEADY_RATIOS.contains(&(mean(start) / mean(rest)));
+        (!is_steady).then_some(Duration::from_secs(start.len() as u64))
     }
 
     /// The mean rate, so that stalls count.
@@ -161,6 +174,15 @@ mod tests {
     use super::*;
 
     const SCHEDULE: Schedule = Schedule { warm_up: Duration::from_secs(2), seconds: 3, rate: None };
+
+    #[test]
+    fn a_slow_or_fast_start_is_unsteady() {
+        let start =
+            |counts: &[u64]| Timeline { msgs_by_second: counts.to_vec(), ..Timeline::default() }.unsteady_start();
+        assert_eq!(start(&[7, 7, 7, 50, 50, 50]), Some(Duration::from_secs(2)));
+        assert_eq!(start(&[144, 80, 80]), Some(Duration::from_secs(1)));
+        assert_eq!([start(&[45, 52, 50, 40, 55, 50]), start(&[1, 50])], [None, None]);
+    }
 
     #[test]
     fn the_warm_up_and_the_drain_are_excluded_and_a_stalled_second_counts() {

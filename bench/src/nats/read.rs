@@ -19,6 +19,9 @@ use crate::{
 const PULL_PARTS: u64 = 2;
 /// Expiry of a pull request.
 const PULL_EXPIRY: Duration = Duration::from_secs(20);
+/// A pull request that finds no consumer is repeated after this time, and at most this often.
+const RETRY_DELAY: Duration = Duration::from_millis(10);
+const RETRY_COUNT_MAX: u32 = 500;
 /// A round fails if no message arrives for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -77,12 +80,13 @@ pub(super) struct Pull {
     batch: u64,
     /// Messages requested but not yet received.
     outstanding: u64,
+    retry_count: u32,
 }
 
 impl Pull {
     pub(super) fn new(connection: &Connection, stream: &str, consumer: &str, batch: u64) -> Self {
         let subject = format!("$JS.API.CONSUMER.MSG.NEXT.{stream}.{consumer}");
-        Self { subject, reply: format!("{}.m", connection.inbox()), batch, outstanding: 0 }
+        Self { subject, reply: format!("{}.m", connection.inbox()), batch, outstanding: 0, retry_count: 0 }
     }
 
     /// Requests more messages if few are outstanding.
@@ -111,6 +115,12 @@ impl Pull {
             Some("100") => {}
             // The request expired, so its remaining messages will not arrive.
             Some("408") => self.outstanding = 0,
+            // No responders: this server has yet to learn of a new consumer on another one.
+            Some("503") if message.subject == self.reply.as_bytes() && self.retry_count < RETRY_COUNT_MAX => {
+                self.retry_count += 1;
+                self.outstanding = self.outstanding.saturating_sub(self.batch);
+                std::thread::sleep(RETRY_DELAY);
+            }
             _ => return Err(format!("NATS ended a pull request: {status}")),
         }
         Ok(false)
@@ -223,6 +233,24 @@ pub fn queue(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pull_request_without_responders_is_repeated_a_limited_number_of_times() {
+        let mut pull = Pull {
+            subject: "next".into(),
+            reply: "m".into(),
+            batch: 8,
+            outstanding: 8,
+            retry_count: RETRY_COUNT_MAX - 1,
+        };
+        let parsed = wire::parse(b"HMSG m 1 16 16\r\nNATS/1.0 503\r\n\r\n\r\n").unwrap();
+        let Some((wire::Op::Message(status), _)) = parsed else { panic!("not a message") };
+        assert_eq!(pull.on_message(&status), Ok(false));
+        let mut out = Vec::new();
+        pull.top_up(&mut out);
+        assert!(out.starts_with(b"PUB next m "));
+        assert!(pull.on_message(&status).is_err());
+    }
 
     #[test]
     fn the_stream_sequence_is_parsed_from_the_reply_subject() {

@@ -75,7 +75,7 @@ pub(super) fn copy(
     while confirmed < total.load(SeqCst) {
         let count = total.load(SeqCst);
         if begin.elapsed() > timeout {
-            return Err(format!("NATS: copied only {confirmed} of {count} messages in {} s", timeout.as_secs()));
+            return Err(format!("NATS: the copy timed out after {confirmed} messages and {} s", timeout.as_secs()));
         }
         if received.count() < count {
             pull.top_up(connection.out());

@@ -41,8 +41,13 @@ pub fn round_trip(servers: &Servers, work: &RoundTrip<'_>) -> Result<(), String>
     let timeout = work.flow.schedule.time() + Duration::from_secs(60);
     std::thread::scope(|scope| {
         let worker = scope.spawn(|| copy(servers, work.streams, work.payloads, &total, work.window, timeout));
-        let measured = submit(servers, work, &total);
-        worker.join().unwrap_or_else(|_| Err("the worker thread panicked".into())).and(measured)
+        let submitted = submit(servers, work, &total).inspect_err(|_| total.store(0, Ordering::SeqCst));
+        let copied = worker.join().unwrap_or_else(|_| Err("the worker thread panicked".into()));
+        match (submitted, copied) {
+            // Either failure may have caused the other.
+            (Err(submitter), Err(worker)) => Err(format!("submitter: {submitter}; worker: {worker}")),
+            (submitted, copied) => copied.and(submitted),
+        }
     })
 }
 

@@ -1,0 +1,233 @@
+"""Runs CASE SETTINGS for `arqon-bench python`, and prints a JSON list of [figure, unit, value, remark].
+
+The cluster is that of ARQON_SERVER and ARQON_TOKEN. Its files are in the directory `arqon` beside this script.
+"""
+
+import ctypes
+import json
+import os
+import re
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass
+from functools import partial
+from http.client import HTTPConnection
+from pathlib import Path
+from statistics import median
+from uuid import uuid4
+
+import arqonbus
+from task_queues import TIMEOUT, cpu_seconds, double
+
+HERE = Path(__file__).parent
+PR_SET_PDEATHSIG = 1
+BACKLOG_COUNT = 20_000
+FAIR_JOB_COUNT = 300
+IDLE_TASK_COUNT = 200
+IDLE_PROCESS_COUNT = 4
+IDLE_SETTLE_SECONDS = 6
+# A multiple of the operators' heartbeat interval.
+IDLE_SECONDS = 10
+# Celery gets this fraction of the jobs, so that its rounds are not much longer.
+CELERY_DIVISOR = 20
+
+Line = tuple[str, str, float, str]
+
+
+@dataclass
+class Settings:
+    count: int
+    rounds: int
+    nodes: list[int]
+    celery_python: str
+    redis_server: str
+
+
+@contextmanager
+def running(*command: str, **variables: str) -> Iterator[subprocess.Popen[bytes]]:
+    """A child process that ends with the block, or with this process."""
+    prctl = ctypes.CDLL(None).prctl
+    path = os.pathsep.join(filter(None, [str(HERE), os.environ.get("PYTHONPATH")]))
+    with subprocess.Popen(
+        command,
+        env=os.environ | variables | {"PYTHONPATH": path},
+        stdout=subprocess.PIPE,
+        start_new_session=True,
+        preexec_fn=lambda: prctl(PR_SET_PDEATHSIG, signal.SIGTERM),  # noqa: PLW1509 (no other thread is running)
+    ) as child:
+        try:
+            yield child
+        finally:
+            if child.returncode is None:
+                os.killpg(child.pid, signal.SIGKILL)
+
+
+def await_line(child: subprocess.Popen[bytes], part: bytes) -> None:
+    if not any(part in line for line in child.stdout or ()):
+        sys.exit(f"{child.args!r} exited before it was ready")
+
+
+def compare(settings: Settings, sides: dict[str, Callable[[], list[float]]], units: dict[str, str]) -> Iterator[Line]:
+    """Runs the sides in alternating order. Each returns the figures of `units`; ratios divide those of the first."""
+    rounds: dict[str, list[list[float]]] = {side: [] for side in sides}
+    for number in range(settings.rounds):
+        for side in reversed(sides) if number % 2 else sides:
+            rounds[side].append(sides[side]())
+    first, *others = sides
+    for index, (figure, unit) in enumerate(units.items()):
+        values = {side: [figures[index] for figures in rounds[side]] for side in sides}
+        for side in sides:
+            yield f"{figure}: {side}", unit, median(values[side]), f"rounds: {[round(x, 2) for x in values[side]]}"
+        for side in others:
+            ratio = median(own / other for own, other in zip(values[first], values[side]))
+            yield f"{figure} ratio: {side}", "x", ratio, f"{first} / {side}"
+
+
+def wheel(settings: Settings) -> Iterator[Line]:
+    size = Path(arqonbus._core.__file__).stat().st_size
+    profile = getattr(arqonbus._core, "PROFILE", "unknown")
+    yield "size of the extension", "MB", size / 1e6, f"build profile: {profile}"
+
+
+def call(python: str, count: int, pids: list[int], **variables: str) -> list[float]:
+    with running(python, "-m", "task_queues", str(count), *map(str, pids), **variables) as caller:
+        output, _ = caller.communicate()
+    if caller.returncode:
+        sys.exit(f"the caller exited with code {caller.returncode}")
+    return [float(word) for word in output.split()]
+
+
+def on_arqonbus(settings: Settings) -> list[float]:
+    with running(sys.executable, "-m", "arqonbus", "worker", "task_queues:app") as worker:
+        figures = call(sys.executable, settings.count, [worker.pid, *settings.nodes])
+        worker.terminate()
+        worker.wait(TIMEOUT)
+        return figures
+
+
+def on_celery(settings: Settings, pool: str, fsyncs: bool) -> list[float]:
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        port = probe.getsockname()[1]
+    options = f"--bind 127.0.0.1 --port {port}" + " --appendonly yes --appendfsync always" * fsyncs
+    url = f"redis://127.0.0.1:{port}"
+    # Celery's own variables would override the application's settings.
+    variables = dict.fromkeys(["BENCH_REDIS_URL", "CELERY_BROKER_URL", "CELERY_RESULT_BACKEND"], url)
+    command = f"-m celery -q -A task_queues worker --pool {pool} --without-gossip --without-mingle --without-heartbeat"
+    with (
+        tempfile.TemporaryDirectory(dir=HERE) as data,
+        running(settings.redis_server, *options.split(), "--dir", data) as redis,
+    ):
+        await_line(redis, b"Ready to accept")
+        with running(settings.celery_python, "-W", "ignore", *command.split(), **variables) as worker:
+            return call(settings.celery_python, settings.count // CELERY_DIVISOR, [worker.pid, redis.pid], **variables)
+
+
+def celery(settings: Settings) -> Iterator[Line]:
+    if not shutil.which(settings.redis_server):
+        sys.exit(f"--redis-server {settings.redis_server}: not found; install Redis, or pass its path")
+    python = settings.celery_python
+    if not shutil.which(python) or subprocess.call([python, "-c", "import celery, redis"], stderr=subprocess.DEVNULL):
+        sys.exit(f"--celery-python {python}: cannot import Celery; pip install 'celery[redis]' hiredis")
+    sides: dict[str, Callable[[], list[float]]] = {"ArqonBus": partial(on_arqonbus, settings)}
+    for fsyncs in (False, True):
+        for pool in ("prefork", "solo"):
+            sides[f"Celery {pool}" + ", fsync" * fsyncs] = partial(on_celery, settings, pool, fsyncs)
+    return compare(settings, sides, {"jobs": "1/s", "CPU per job": "us", "round trip": "ms"})
+
+
+def fairness(settings: Settings) -> Iterator[Line]:
+    def cost(key_count: int) -> list[float]:
+        queue = f"fair{uuid4().hex}.jobs"
+        with arqonbus.BusClient.connect() as bus:
+            bus.create_topic(queue)
+            bus.configure_queue(queue, fair=True)
+            keys = (f"user-{number % key_count}" for number in range(BACKLOG_COUNT))
+            bus.publish_many(queue, [arqonbus.new_event(b"1", fairness_key=key) for key in keys])
+            with bus.worker(queue, parallelism=1) as worker:
+                jobs = iter(worker)
+                next(jobs).complete(b"1")
+                before = cpu_seconds(settings.nodes)
+                for _ in range(FAIR_JOB_COUNT):
+                    next(jobs).complete(b"1")
+                return [(cpu_seconds(settings.nodes) - before) / FAIR_JOB_COUNT * 1e3]
+
+    return compare(
+        settings, {"10,000 keys": lambda: cost(10_000), "10 keys": lambda: cost(10)}, {"node CPU per job": "ms"}
+    )
+
+
+def partitions(settings: Settings) -> Iterator[Line]:
+    def step(number: int) -> list[float]:
+        began = time.monotonic()
+        time.sleep(0.05)
+        return [began, time.monotonic()]
+
+    def seconds(count: int) -> list[float]:
+        app = arqonbus.App()
+        task = app.task(name=f"step{uuid4().hex}", partitions=count, parallelism=1)(step)
+        jobs = [task.options(key="customer-1").submit(number) for number in range(24)]
+        app.start()
+        times = [moment for job in jobs for moment in job.result(TIMEOUT)]
+        app.stop()
+        return [max(times) - min(times)]
+
+    return compare(settings, {"32 partitions": lambda: seconds(32), "1 partition": lambda: seconds(1)}, {"time": "s"})
+
+
+def serve_idle_tasks(creates_queues: bool) -> None:
+    """One worker process of `idle`."""
+    app = arqonbus.App()
+    tasks = [app.task(name=f"idle{number}")(double) for number in range(IDLE_TASK_COUNT)]
+    with ThreadPoolExecutor(8) as pool:
+        jobs = list(pool.map(lambda task: task.submit(1), tasks if creates_queues else []))
+    app.start()
+    assert all(job.result(TIMEOUT) == double(1) for job in jobs)
+    print("ready", flush=True)
+    signal.pause()
+
+
+def counters(*names: str) -> list[float]:
+    """The sums of these counters over all nodes."""
+    pages = ""
+    for config in max(HERE.glob("arqon/*/node-1.toml")).parent.glob("node-*.toml"):
+        address = re.findall(r'^admin = "(.*)"', config.read_text(), re.MULTILINE)[0]
+        with closing(HTTPConnection(address, timeout=TIMEOUT)) as connection:
+            connection.request("GET", "/metrics")
+            pages += connection.getresponse().read().decode()
+    values = [re.findall(rf"^arqon_{name}_total (\S+)", pages, re.MULTILINE) for name in names]
+    assert all(values), f"the nodes do not report all of {names}"
+    return [sum(map(float, of_nodes)) for of_nodes in values]
+
+
+def idle(settings: Settings) -> Iterator[Line]:
+    with ExitStack() as stack:
+        workers = []
+        for number in range(IDLE_PROCESS_COUNT):
+            program = f"import scenarios; scenarios.serve_idle_tasks({number == 0})"
+            workers.append(stack.enter_context(running(sys.executable, "-c", program)))
+            await_line(workers[-1], b"ready")
+        time.sleep(IDLE_SETTLE_SECONDS)
+        groups = [settings.nodes, [worker.pid for worker in workers]]
+        began = time.monotonic()
+        before = counters("log_flushes", "requests")
+        cpu_before = [cpu_seconds(pids) for pids in groups]
+        time.sleep(IDLE_SECONDS)
+        for name, pids, earlier in zip(["nodes", "workers"], groups, cpu_before):
+            yield f"CPU of the {name}", "cores", (cpu_seconds(pids) - earlier) / IDLE_SECONDS, ""
+        seconds = time.monotonic() - began
+        for name, later, earlier in zip(["flushes", "requests"], counters("log_flushes", "requests"), before):
+            yield name, "1/s", (later - earlier) / seconds, "all nodes"
+        assert all(worker.poll() is None for worker in workers), "a worker has exited"
+
+
+if __name__ == "__main__":
+    cases = {case.__name__: case for case in (wheel, celery, fairness, partitions, idle)}
+    print(json.dumps(list(cases[sys.argv[1]](Settings(**json.loads(sys.argv[2]))))))
