@@ -32,8 +32,8 @@ const SHORT_WAIT: Duration = Duration::from_millis(50);
 
 /// A partition that has had no job for this long is watched.
 const IDLE_TIME: Duration = Duration::from_secs(3);
-/// After a watch that is refused or interrupted this soon, the next poll waits for the rest of this time.
-const WATCH_TIME_MIN: Duration = Duration::from_millis(250);
+/// Limits the backoff while watches keep ending without work, because the server refuses them.
+const WATCH_BACKOFF_MAX: Duration = Duration::from_millis(250);
 
 /// Backoff after a failed request to a partition.
 const ERROR_BACKOFF: Duration = Duration::from_millis(500);
@@ -53,6 +53,8 @@ struct PollState {
     can_watch: bool,
     /// When the partition last had a job.
     active_at: Instant,
+    /// The pause after the next interrupted watch. The first gets none, since the leader may just have moved.
+    watch_backoff: Duration,
 }
 
 impl PollState {
@@ -67,6 +69,7 @@ impl PollState {
             request,
             can_watch: true,
             active_at: not_before,
+            watch_backoff: Duration::ZERO,
         }
     }
 }
@@ -280,9 +283,16 @@ impl Poller {
         let partition_count = self.partition_count as u32;
         let watch = async move {
             let started = Instant::now();
-            match router.watch_work(work, partition_count, cancelled.changed()).await {
-                true => state.active_at = Instant::now(),
-                false => state.not_before = started + WATCH_TIME_MIN,
+            let is_ready = router.watch_work(work, partition_count, cancelled.changed()).await;
+            let now = Instant::now();
+            if is_ready {
+                state.active_at = now;
+            }
+            if is_ready || now >= started + WATCH_BACKOFF_MAX {
+                state.watch_backoff = Duration::ZERO;
+            } else {
+                state.not_before = now + state.watch_backoff;
+                state.watch_backoff = WATCH_BACKOFF_MAX.min(state.watch_backoff * 4 + Duration::from_millis(4));
             }
             state
         };
