@@ -278,7 +278,8 @@ impl Job {
         self.fire(worst_case, repeatable).await
     }
 
-    /// Writes the result to the job's partition of `results_topic` and acknowledges the job.
+    /// Writes the result to the job's partition of `results_topic` and acknowledges the job. If the worker of a busy
+    /// queue is already waiting for its next job, this call asks for it too, and may return up to 50 ms later.
     ///
     /// If an earlier attempt already stored a result, that result is kept and the job is done. A replayed job's result
     /// goes to the replay's results topic. The broker sets the result's cause. A result without a trace context
