@@ -59,7 +59,8 @@ struct PollState {
 
 impl PollState {
     fn new(partition: u32) -> Self {
-        let (not_before, request) = (Instant::now(), WorkRequestId::new(rand::random()));
+        let not_before = Instant::now();
+        let request = WorkRequestId::new(rand::random());
         Self {
             partition,
             is_extra: false,
@@ -141,7 +142,8 @@ impl Poller {
     }
 
     pub(super) async fn run(mut self, mut stopped: watch::Receiver<bool>) {
-        let (mut refresh, isolation) = (self.refresh_description(), self.shared.isolation.clone());
+        let mut refresh = self.refresh_description();
+        let isolation = self.shared.isolation.clone();
         // While all partitions are watched, a change of the topic ends the watches.
         let mut is_description_current = false;
         loop {
@@ -206,7 +208,8 @@ impl Poller {
 
     /// Looks up the topic's partitions and settings after a delay; `None` if the lookup fails.
     fn refresh_description(&self) -> BoxFuture<'static, Option<Arc<wire::TopicDescription>>> {
-        let (router, topic) = (self.shared.session.router.clone(), self.shared.topic.clone());
+        let router = self.shared.session.router.clone();
+        let topic = self.shared.topic.clone();
         async move {
             sleep(limits::METADATA_REFRESH_INTERVAL).await;
             router.refresh_topic(&topic).await.ok()

@@ -136,7 +136,8 @@ impl RoutingServices for NodeServices {
         before: Predecessor,
         mut batch: Batch,
     ) -> BoxFuture<'static, Result<Derived, Error>> {
-        let (router, quotas) = (self.router.clone(), self.quotas.tenant(&tenant));
+        let router = self.router.clone();
+        let quotas = self.quotas.tenant(&tenant);
         Box::pin(async move {
             let router = running(&router)?;
             router.metadata.require_usable()?;
@@ -156,7 +157,8 @@ impl RoutingServices for NodeServices {
         partition: u32,
         offsets: &RoaringTreemap,
     ) -> BoxFuture<'static, Result<RoaringTreemap, Error>> {
-        let (router, offsets) = (self.router.clone(), to_bytes(offsets));
+        let router = self.router.clone();
+        let offsets = to_bytes(offsets);
         Box::pin(async move {
             let router = running(&router)?;
             let state = &router.metadata.published().state;
@@ -201,7 +203,8 @@ impl RoutingServices for NodeServices {
     }
 
     fn artifacts_needed_ms(&self, artifacts: Arc<wire::TopicConfig>) -> BoxFuture<'static, Result<Option<u64>, Error>> {
-        let (router, operators) = (self.router.clone(), self.operators.clone());
+        let router = self.router.clone();
+        let operators = self.operators.clone();
         Box::pin(async move {
             let statuses = PartitionStatuses { router: running(&router)?, operators };
             // Without the jobs topic it is unknown where its results are.
@@ -211,7 +214,8 @@ impl RoutingServices for NodeServices {
     }
 
     fn oldest_join(&self, topic: Arc<wire::TopicConfig>) -> BoxFuture<'static, Result<Option<(u64, String)>, Error>> {
-        let (router, operators) = (self.router.clone(), self.operators.clone());
+        let router = self.router.clone();
+        let operators = self.operators.clone();
         Box::pin(async move {
             let statuses = PartitionStatuses { router: running(&router)?, operators };
             catch_panic(statuses.oldest_join(&topic)).await

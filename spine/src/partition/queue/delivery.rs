@@ -1,4 +1,4 @@
-//! Decides which worker gets which job. `granter.rs` owns the state, and is all that the leader calls.
+//! Decides which worker gets which job. `granter.rs` owns the state.
 //!
 //! ```text
 //!   waiting.rs         waiting workers, by group        grants.rs      assigns jobs to workers

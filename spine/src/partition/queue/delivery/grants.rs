@@ -215,7 +215,8 @@ impl<'a> Grants<'a> {
             return Vec::new();
         }
         let Some(target) = self.target(group) else {
-            let (name, topic) = (self.replica.name(), &self.replica.topic.name);
+            let name = self.replica.name();
+            let topic = &self.replica.topic.name;
             let message = format!(
                 "{name} has reached its limit of queue groups; remove one with `arqon group delete {topic} \
                  GROUP`"

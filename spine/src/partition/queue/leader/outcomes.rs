@@ -142,7 +142,8 @@ impl QueueLeader<'_> {
                     self.timers.await_isolated_start(&group, &granted.leases);
                 }
                 self.spans.on_granted(&group, &waiting.owner, &mut granted);
-                let (queue_id, ranges) = (granted.queue_id, without(&granted.ranges, &lost));
+                let queue_id = granted.queue_id;
+                let ranges = without(&granted.ranges, &lost);
                 let receipt = self.undelivered.receipt(GrantedLeases { group, queue_id, ranges });
                 let mut leased = leased(self.replica, granted.leases, queue_id);
                 if granted.replay.is_none() {

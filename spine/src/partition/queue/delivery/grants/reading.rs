@@ -60,7 +60,8 @@ impl Grants<'_> {
     /// Loads the jobs without stamps that directly follow the applied ones, and returns the offset after them. Applying
     /// them changes no queue state, and their grant follows them in this term's log, so it commits only if they do.
     pub(super) fn load_uncommitted(&mut self) -> u64 {
-        let (log, start) = (self.replica.group.log(), self.readable.next_offset);
+        let log = self.replica.group.log();
+        let start = self.readable.next_offset;
         if self.uncommitted.is_empty()
             && log.is_recent(start)
             && let Some(last) = log.last()
@@ -76,7 +77,9 @@ impl Grants<'_> {
         let (log, Some(through)) = (self.replica.group.log(), self.readable.index) else { return };
         for (next, size_max) in &self.next {
             let offset = Offset(*next);
-            let (mut rest, mut end, mut size) = (Vec::new(), *next, 0);
+            let mut rest = Vec::new();
+            let mut end = *next;
+            let mut size = 0;
             while let Some(known) = self.loaded(end) {
                 end = known.batch.header.next_offset().0;
                 size += known.batch.header.batch_size();
@@ -93,7 +96,8 @@ impl Grants<'_> {
 /// The read-ahead batches for a group that continues at `offset`, or a new read if that needs the disk. Empty on
 /// failure: the code that needs the jobs retries the read and reports the error.
 pub(crate) async fn preload(replica: &Replica, offset: Offset) -> Vec<Batch> {
-    let (log, readable) = (replica.group.log(), *replica.group.readable().borrow());
+    let log = replica.group.log();
+    let readable = *replica.group.readable().borrow();
     let cache = replica.services.read_ahead().take(ChunkKey { group: replica.group.id(), offset });
     let reading = match (cache, readable.index) {
         (Some(reading), _) => reading,

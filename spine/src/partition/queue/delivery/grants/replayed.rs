@@ -66,8 +66,8 @@ impl Grants<'_> {
             return Vec::new();
         }
         let candidates = self.replay_candidates(replay, group_timers, new_count_max);
-        let (queue, reserved_count) =
-            ((&*replay.group, candidates.target), self.allowed_count.saturating_sub(job_count_max));
+        let queue = (&*replay.group, candidates.target);
+        let reserved_count = self.allowed_count.saturating_sub(job_count_max);
         self.allowed_count -= reserved_count;
         let mut limited = self.limited(candidates, dispatchers);
         let mut out = self.serve_workers(queue, &mut limited, worker_queue, accepts_replay, Some(replay));
@@ -104,7 +104,8 @@ impl Grants<'_> {
     ) -> Candidates {
         let log_start = self.replica.log_start().0;
         let shared = self.replica.machine.lock();
-        let (jobs, queue) = (shared.state.jobs(), shared.state.queue(&replay.group));
+        let jobs = shared.state.jobs();
+        let queue = shared.state.queue(&replay.group);
         let from = replay.first.max(log_start).max(group_timers.scanned);
         // Use only loaded batches; do not wait for the disk.
         let end = self.replay_jobs.end().clamp(from, replay.end.max(from));
@@ -162,8 +163,10 @@ impl Grants<'_> {
         candidates: Candidates,
         dispatchers: &'a mut BTreeMap<String, Dispatcher>,
     ) -> Limited<'a> {
-        let (limits, now) = (Limits::of(self.replica), Instant::now());
-        let (mut allowed_count, mut charged) = (usize::MAX, Vec::new());
+        let limits = Limits::of(self.replica);
+        let now = Instant::now();
+        let mut allowed_count = usize::MAX;
+        let mut charged = Vec::new();
         if limits != Limits::default() {
             let shared = self.replica.machine.lock();
             // The last one limits the replays of a queue that has no live group.
@@ -208,7 +211,8 @@ impl Selector for Limited<'_> {
     }
 
     fn admit_first(&mut self, key: impl FnOnce() -> Option<u64>) -> Admission {
-        let (Limits { queue, key: limit }, now) = (self.limits, self.now);
+        let Limits { queue, key: limit } = self.limits;
+        let now = self.now;
         self.current_key = limit.is_set().then(key).flatten();
         let is_key_free = |key| {
             self.dispatchers.iter().all(|group| !group.keys.is_full() && group.keys.allowance(&limit, key, now) > 0)
