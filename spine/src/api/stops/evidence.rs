@@ -49,8 +49,9 @@ impl<'a> Evidence<'a> {
         let is_own_rig =
             is_held || is_served || users.map(String::as_str).chain(topic.strip_suffix(".jobs")).any(is_own);
         self.unheld.extend((is_own_rig && !is_held).then(|| topic.to_owned()));
-        let unfired =
-            rig.holder.iter().filter(|holder| holder.pulse.is_none() && (is_held || is_own(&holder.operator_type)));
+        // A claim only runs the silence hook, and outlives a gateway that exits during it.
+        let job = rig.holder.iter().filter(|holder| holder.claim == 0);
+        let unfired = job.filter(|holder| holder.pulse.is_none() && (is_held || is_own(&holder.operator_type)));
         self.busy.extend(unfired.map(|holder| holder.worker.clone()));
         let firing = rig.holder.filter(|holder| holder.firing).map(|holder| OpenPulse {
             holder: Some(holder),
@@ -109,6 +110,17 @@ mod tests {
 
     fn stop_of(name: &str) -> OperatorStop {
         OperatorStop { operator_type: name.into(), ..Default::default() }
+    }
+
+    #[test]
+    fn a_claim_to_silence_the_rig_leaves_the_decision_to_its_pulses() {
+        for (open, is_silent) in [(vec![], true), (vec![OpenPulse::default()], false)] {
+            let stop = stop_of("lamp.jobs");
+            let holder = Some(RigHolder { worker: "standby".into(), claim: 1, ..Default::default() });
+            let mut evidence = Evidence::new(&stop, true);
+            evidence.add("lamp.jobs", RigState { holder, open, ..Default::default() }, 0, false);
+            assert_eq!(evidence.conclude(StopStatus::default()).silent, is_silent);
+        }
     }
 
     #[test]
