@@ -1,6 +1,6 @@
 /** Drives Chromium through the console's main tasks. The tests share a cluster, and later ones show the data of earlier ones. */
 import assert from "node:assert/strict";
-import { once } from "node:events";
+import { EventEmitter, once } from "node:events";
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
@@ -40,6 +40,22 @@ let contract: Contract;
 let page: Page;
 /** Uncaught exceptions, CSP violations, and responses that contradict the OpenAPI description. */
 const problems: string[] = [];
+/** The toasts of the current task. A success disappears after a few seconds, so a busy machine may never see it. */
+const toasts = new Set<string>();
+const toastEvents = new EventEmitter();
+
+async function recordToasts(page: Page): Promise<void> {
+  await page.exposeFunction("recordToast", (text: string) => toastEvents.emit("toast", toasts.add(text)));
+  await page.addInitScript(`new MutationObserver(() => {
+    for (const toast of document.querySelectorAll(".toasts > *")) recordToast(toast.textContent);
+  }).observe(document, { subtree: true, childList: true, characterData: true })`);
+}
+
+async function seeToast(expected: string): Promise<void> {
+  const signal = AbortSignal.timeout(30_000);
+  const fail = (): never => assert.fail(`no toast says "${expected}":\n${[...toasts].join("\n")}`);
+  while (![...toasts].some((text) => text.includes(expected))) await once(toastEvents, "toast", { signal }).catch(fail);
+}
 
 async function newPage(): Promise<Page> {
   const page = await (await browser.newContext({ viewport: LAPTOP, reducedMotion: "reduce" })).newPage();
@@ -63,6 +79,7 @@ async function newPage(): Promise<Page> {
 
 function task(name: string, run: () => Promise<void>): void {
   test(name, { skip: !CHROMIUM && "there is no chromium", timeout: 600_000 }, async () => {
+    toasts.clear();
     await run();
     assert.deepEqual(problems.splice(0), []);
   });
@@ -112,6 +129,7 @@ before(async () => {
   [browser] = await Promise.all([launch(), cluster.start(3)]);
   contract = await Contract.of(cluster.up.console_url);
   page = await newPage();
+  await recordToasts(page);
 });
 after(async () => {
   if (CHROMIUM) await browser.close();
@@ -417,9 +435,9 @@ task("a stop is unconfirmed after a gateway dies in a pulse, until an administra
   await press("Acknowledge…");
   await page.getByLabel("Reason").fill("closed the valve by hand");
   await confirm("It is off");
-  await see("Acknowledged 1 pulse of pump.jobs");
+  await seeToast("Acknowledged 1 pulse of pump.jobs");
   await stop();
-  await see("pump was silent after");
+  await seeToast("pump was silent after");
   await cluster.arqon(["topic", "delete", "pump.jobs", "--yes"]);
 });
 
@@ -434,7 +452,7 @@ task("an administrator stops an operator, and changes a budget, a circuit, a gro
     .click();
   await page.getByLabel("Reason").fill("door open");
   await confirm("Stop now");
-  await see("laser was silent after");
+  await seeToast("laser was silent after");
   await see(/Emergency stop by admin.*door open/);
   await press("Edit");
   await page.getByLabel("Runs").fill("5");
