@@ -22,14 +22,15 @@ jobs:
           - {architecture: x86-64, runner: ubuntu-22.04}
           - {architecture: arm64, runner: ubuntu-22.04-arm}
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 60
+    timeout-minutes: 150
     steps:
       - uses: actions/checkout@v4
         with: {persist-credentials: false}
       - uses: actions/setup-python@v5
         with: {python-version: "3.11"}
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component llvm-tools
       - run: sudo apt-get update && sudo apt-get install --yes pkg-config libasound2-dev libgl1
+      - run: wrapper=$(deploy/packages/train) && echo "RUSTC_WORKSPACE_WRAPPER=$wrapper" >>"$GITHUB_ENV"
       - run: deploy/packages/build --out dist deb tarball image operators
         env: {CONTAINER_ENGINE: docker}
       - run: .ci/glibc target/release/arqon
@@ -37,7 +38,7 @@ jobs:
         run: |
           pip install 'maturin~=1.16'
           (cd deploy/wheel && maturin build --release --out ../../dist)
-          (cd sdk/python && maturin build --release --locked --out ../../dist)
+          (cd sdk/python && RUSTC_WORKSPACE_WRAPPER='' maturin build --release --locked --out ../../dist)
           pip wheel --no-deps --wheel-dir dist ./operators/{instrument,optical,qml}
       - name: Try the wheels and packages
         run: |

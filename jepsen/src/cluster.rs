@@ -21,6 +21,7 @@ use std::{
     time::Duration,
 };
 
+use rustix::process::Signal;
 use serde::Deserialize;
 use tokio::{
     process::{Child, Command},
@@ -46,6 +47,8 @@ const TENANT: &str = "local";
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for killed nodes to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same after SIGTERM.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Attempts to start a cluster, in case another process takes one of its ports.
 const START_COUNT_MAX: usize = 3;
 
@@ -397,11 +400,22 @@ impl Cluster {
 impl Drop for Cluster {
     /// Kills the nodes and waits for them to exit, so that their directory can be deleted afterwards.
     fn drop(&mut self) {
+        // An instrumented node writes its profile only when it exits normally.
+        if std::env::var_os("LLVM_PROFILE_FILE").is_some() {
+            (1..=self.nodes.len() as u64).for_each(|number| _ = self.signal(number, Signal::TERM));
+            self.wait_for_exits(SHUTDOWN_TIMEOUT);
+        }
         for child in self.nodes.iter_mut().filter_map(|node| node.child.as_mut()) {
             // The node may have exited already.
             let _ = child.start_kill();
         }
-        let deadline = Instant::now() + EXIT_TIMEOUT;
+        self.wait_for_exits(EXIT_TIMEOUT);
+    }
+}
+
+impl Cluster {
+    fn wait_for_exits(&mut self, timeout: Duration) {
+        let deadline = Instant::now() + timeout;
         for child in self.nodes.iter_mut().filter_map(|node| node.child.as_mut()) {
             while matches!(child.try_wait(), Ok(None)) && Instant::now() < deadline {
                 std::thread::sleep(Duration::from_millis(1));
