@@ -32,6 +32,9 @@ use crate::{
 
 /// In-flight requests per partition at which results start to be batched.
 const IN_FLIGHT_COUNT: usize = 4;
+/// The same after a batch of this many results. A worker with that many slots has other jobs to run while results wait.
+const BULK_IN_FLIGHT_COUNT: usize = 2;
+const BULK_RESULT_COUNT: usize = 8;
 /// Maximum batching delay, in case the in-flight requests stall.
 const WAIT_MAX: Duration = Duration::from_millis(20);
 /// Maximum results per request.
@@ -76,6 +79,7 @@ struct Pending {
     /// When the oldest waiting result reaches the maximum delay.
     due: Option<Instant>,
     in_flight: usize,
+    is_bulk: bool,
 }
 
 impl Pending {
@@ -87,7 +91,8 @@ impl Pending {
     /// Takes the next batch, if one may be sent now.
     fn next(&mut self) -> Option<Vec<PendingResult>> {
         let is_due = self.due? <= Instant::now();
-        if self.in_flight >= IN_FLIGHT_COUNT && !is_due {
+        let limit = if self.is_bulk { BULK_IN_FLIGHT_COUNT } else { IN_FLIGHT_COUNT };
+        if self.in_flight >= limit && !is_due {
             return None;
         }
         let mut size = 0;
@@ -100,6 +105,7 @@ impl Pending {
         let results = std::mem::replace(&mut self.waiting, rest);
         self.due = self.due.filter(|_| !self.waiting.is_empty());
         self.in_flight += 1;
+        self.is_bulk = count >= BULK_RESULT_COUNT;
         Some(results)
     }
 }
