@@ -80,7 +80,10 @@ features! {
     18  RequireIdempotence "The queue setting `require_idempotence`."
     18  EmbeddedGrants     "Grants and acks in the entry of a job."
     18  Schemas            "The JSON Schemas of topics."
+    18  Apps               "Versions of apps, and the jobs that are pinned to them."
+    18  Pipelines          "Marks on handovers, which the broker follows."
     18  Rosters            "One heartbeat record for all operators of a process."
+    18  CanaryOutcomes     "Final outcomes and scores of canaries."
     18  QueuePlacement     "A queue's jobs, results and dead letters are placed and balanced together."
 }
 

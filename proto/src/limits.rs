@@ -96,6 +96,16 @@ pub const TOPIC_SCHEMAS_SIZE_MAX: usize = 64 << 10;
 pub const TENANT_SCHEMAS_SIZE_MAX: usize = 1 << 20;
 /// Names that a tenant has ever given to JSON Schemas.
 pub const TENANT_SCHEMA_COUNT_MAX: usize = 10_000;
+/// Released apps of a tenant.
+pub const APP_COUNT_MAX: usize = 100;
+/// Queues of one version of an app.
+pub const APP_QUEUE_COUNT_MAX: usize = 200;
+/// Recorded versions of an app. The oldest retired one is forgotten.
+pub const APP_VERSION_COUNT_MAX: usize = 12;
+/// Draining versions of an app. Another promotion retires the oldest.
+pub const DRAINING_COUNT_MAX: usize = 4;
+/// App versions to which the retained jobs of a partition are pinned. The least recently used one loses its pins.
+pub const PIN_COUNT_MAX: usize = 256;
 /// Different sets of needs among the retained jobs of a partition.
 pub const ROUTE_COUNT_MAX: usize = 1_024;
 /// Combinations of needs, priority and fairness key among the open jobs of a partition. Further keys share a turn.
@@ -128,6 +138,8 @@ pub const JOB_LOG_PART_SIZE_MAX: usize = 64 << 10;
 pub const PROGRESS_MESSAGE_SIZE_MAX: usize = 1 << 10;
 /// Jobs in one page of a listing.
 pub const JOB_LIST_COUNT_MAX: u32 = 1_000;
+/// Pipelines, or steps of one pipeline, in one response.
+pub const PIPELINE_COUNT_MAX: usize = 250;
 /// Dead letters in one request.
 pub const DEAD_LETTER_COUNT_MAX: usize = 1_000;
 /// Artifacts referenced by one job or result.

@@ -99,6 +99,31 @@ impl From<Outcome> for wire::Outcome {
     }
 }
 
+impl wire::PipelineState {
+    /// The state of a pipeline whose last step has this outcome.
+    #[must_use]
+    pub fn of(outcome: wire::Outcome) -> Self {
+        match outcome {
+            wire::Outcome::Unspecified => Self::Unknown,
+            wire::Outcome::Succeeded => Self::Succeeded,
+            wire::Outcome::Cancelled => Self::Cancelled,
+            wire::Outcome::Failed | wire::Outcome::Expired | wire::Outcome::DeadLettered => Self::Failed,
+        }
+    }
+
+    /// The name in command output.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Unknown => "unknown",
+            Self::Open => "open",
+            Self::Succeeded => "succeeded",
+            Self::Failed => "failed",
+            Self::Cancelled => "cancelled",
+        }
+    }
+}
+
 /// The error that a payload reports: the text of its `error` member, or compact JSON if that is not a string. `None` if the
 /// payload does not read as a failure.
 #[must_use]

@@ -6,6 +6,7 @@
 
 mod access;
 mod approvals;
+mod apps;
 mod archive;
 mod audit;
 mod canaries;
@@ -17,6 +18,7 @@ mod jobs;
 mod lifecycle;
 mod listing;
 mod operators;
+mod pipelines;
 mod policies;
 mod queues;
 mod quotas;
@@ -42,6 +44,7 @@ pub(crate) use tokens::Revoked;
 use std::sync::Arc;
 
 use crate::{
+    apps::DrainMonitor,
     audit::AuditLog,
     backup::Backups,
     canaries::CanaryMonitor,
@@ -162,6 +165,13 @@ impl Api {
                 health: health.clone(),
             },
             operators: operators::OperatorApi {
+                drains: Arc::new(DrainMonitor {
+                    router: router.clone(),
+                    operators: operators.clone(),
+                    health: health.clone(),
+                    audit: log.clone(),
+                    require_approval,
+                }),
                 canaries: Arc::new(CanaryMonitor::new(router.clone(), health.clone(), log.clone(), require_approval)),
                 stops,
                 approvals: approvals.clone(),

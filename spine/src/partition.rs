@@ -14,7 +14,10 @@
 //!   term.rs     leader-only tasks                        replay.rs         a replay's share of this partition
 //!   metrics.rs  counters and histograms                  backlog.rs        unfinished work (depths.rs: of queues)
 //!   spans.rs    trace spans of stored events             canary.rs         splits and counts the jobs of a canary
+//!   canary_results.rs  reads and scores results for the canary monitor
+//!   pipelines/  follows handovers
 //!   deletions.rs  orders deletions with changes of the settings
+//!   live_jobs.rs  which live jobs a worker gets because of its version
 //!   leader_tasks.rs  lists the loops that a leader runs
 //!   idle.rs     suspends periodic checks while nothing is due (alarms.rs: deadlines on the wall clock)
 //! ```
@@ -26,6 +29,7 @@
 mod alarms;
 mod backlog;
 mod canary;
+mod canary_results;
 mod circuits;
 mod consumers;
 mod deletions;
@@ -34,9 +38,11 @@ mod error;
 mod idle;
 mod job_offer;
 mod leader_tasks;
+mod live_jobs;
 mod log;
 mod metadata_sync;
 mod metrics;
+mod pipelines;
 mod queue;
 mod replay;
 mod replica;
@@ -70,7 +76,7 @@ pub use self::{
     metrics::PartitionMetrics,
     queue::{Operator, Receipt},
     replay::Replays,
-    services::{ClockServices, MetadataServices, PolicyServices, RoutingServices, Services},
+    services::{ClockServices, JobsPartition, MetadataServices, PolicyServices, RoutingServices, Services, StepSource},
     settings::{EdgeSettings, Edges, PartitionSpec},
 };
 pub(crate) use self::{
@@ -81,6 +87,7 @@ pub(crate) use self::{
     depths::QueueDepth,
     log::has_only_tombstones,
     metrics::{RUN_TIME_BOUNDS_MS, VersionCounters, VersionLabels},
+    pipelines::{Follower, Ownership, Trail},
     queue::{Clearance, HeldLeases, JobQuery, PollKind, WorkReply, job_of},
 };
 use self::{
@@ -326,7 +333,8 @@ impl Partition {
     pub(crate) fn joins_status(&self, topics: &[String]) -> wire::PartitionStatus {
         let (raft_group, term) = (self.group_id().0, self.group().status().term.0);
         let joins_ms = self.parts.holds.joins.oldest_ms(topics);
-        wire::PartitionStatus { raft_group, term, joins_ms, ..Default::default() }
+        let handover_targets = self.replica().machine.lock().state.handover_targets().topics();
+        wire::PartitionStatus { raft_group, term, joins_ms, handover_targets, ..Default::default() }
     }
 
     /// The partition's unfinished work. Only the leader's is accurate. Reads at most one batch for each queue group.
@@ -566,12 +574,31 @@ impl Partition {
 
     /// Searches this partition of a results topic.
     pub(crate) async fn find_results(&self, request: &wire::FindResultsRequest) -> Result<wire::FoundResults, Error> {
+        if request.hold_until_ms > 0 {
+            let held_ms = self.parts.holds.pipelines.held_ms(request.hold_until_ms).await?;
+            return Ok(wire::FoundResults { held_ms, ..Default::default() });
+        }
         result_search::find(self.replica(), &self.parts.reader.results, request).await
     }
 
     /// Those of these jobs, by original offset, that have not ended.
     pub(crate) async fn open_jobs(&self, offsets: RoaringTreemap) -> Result<RoaringTreemap, Error> {
         self.parts.queue.open_jobs(offsets).await
+    }
+
+    /// The latest runs of some jobs, with their results and handovers.
+    pub(crate) async fn find_steps(&self, request: &wire::FindStepsRequest) -> Result<wire::FoundSteps, Error> {
+        queue::find_steps(self.replica(), request).await
+    }
+
+    /// The members of a follow-up.
+    pub(crate) async fn members_of(&self, offset: u64) -> Result<(arqon_proto::JoinedJobs, Ownership), Error> {
+        queue::members_of(self.replica(), offset).await
+    }
+
+    /// Fails unless this replica leads a partition of a queue.
+    pub(crate) fn require_queue(&self) -> Result<(), Error> {
+        self.parts.queue.require_queue()
     }
 
     /// The last firing of each schedule.
@@ -646,6 +673,14 @@ impl Partition {
         Ok(wire::CanaryObservation { finished: Some(replica.canary_counters.take(request.id).counts), ..observed })
     }
 
+    /// Reads the results that a canary is judged by.
+    pub(crate) async fn read_canary_results(
+        &self,
+        request: &wire::CanaryResultsRequest,
+    ) -> Result<wire::CanaryResults, Error> {
+        canary_results::read(self.replica(), request).await
+    }
+
     /// A results partition returns a canary's failed results. A jobs partition, which knows their needs, counts them.
     pub(crate) fn relay_failed_results(&self, request: &FailedResults) -> Result<Vec<FailedJobs>, Error> {
         let replica = self.replica();
@@ -668,6 +703,29 @@ impl Partition {
             }
         }
         Ok(Vec::new())
+    }
+
+    /// Reports the jobs of an app's version.
+    pub(crate) async fn observe_app(&self, request: &wire::ObserveAppRequest) -> Result<wire::AppObservation, Error> {
+        self.parts.queue.observe_app(request.queue.clone().unwrap_or_default()).await
+    }
+
+    /// Tells a worker which live jobs its version gets.
+    pub(crate) fn report_live_jobs(&self, request: &wire::Work, operator: &Operator, leased: &mut wire::Leased) {
+        let replays = self.replica().replays.borrow();
+        let worker = operator.as_worker(request);
+        leased.set_live_jobs(worker.live_jobs(&replays));
+        leased.live_jobs_reason = worker.reason(&replays);
+    }
+
+    /// Resolves when the worker's version gets other live jobs than now.
+    pub(crate) async fn live_jobs_changed(&self, request: &wire::Work, operator: &Operator) {
+        let mut replays = self.replica().replays.subscribe();
+        let worker = operator.as_worker(request);
+        let known = worker.live_jobs(&replays.borrow_and_update());
+        while worker.live_jobs(&replays.borrow_and_update()) == known {
+            replays.changed().await.expect("the replica holds the sender");
+        }
     }
 
     /// Requeues the jobs that were prefetched over a connection that has closed.

@@ -12,6 +12,7 @@ pub(crate) mod halted;
 pub(crate) mod leader_requests;
 mod propagation;
 pub(crate) mod statuses;
+mod steps;
 
 use std::{
     collections::HashMap,

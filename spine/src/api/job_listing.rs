@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use arqon_proto::{Need, Session, wire};
 
-use super::authorize;
+use super::{authorize, pipelines::PipelineReader};
 use crate::{error::Error, partition::Partition, routing::Router};
 
 /// Serves client requests for lists and logs of jobs.
@@ -15,14 +15,20 @@ pub(crate) struct JobListingApi {
 impl JobListingApi {
     /// # Errors
     /// AUTHORIZATION_DENIED; NOT_LEADER; VALIDATION_ERROR naming the field.
-    pub(crate) async fn list(&self, session: &Session, request: wire::ListJobs) -> Result<wire::JobList, Error> {
+    pub(crate) async fn list(&self, session: &Session, mut request: wire::ListJobs) -> Result<wire::JobList, Error> {
         authorize(session, &request)?;
         let partition = self.router.partition(session, &request.topic, request.partition)?;
         let may_read = may_read_output(session, &partition);
         if !request.filter.is_empty() || (request.key.is_some() && !may_read) {
             authorize(session, &Need::Read(&request.topic))?;
         }
+        let follows = request.pipelines || request.final_outcomes || !request.final_states.is_empty();
+        let reader = PipelineReader::new(&self.router, session).filter(|_| follows);
+        request.final_outcomes &= reader.is_some() && !request.outcomes.is_empty();
         let mut page = partition.query_jobs(&request)?.page().await?;
+        if let Some(reader) = reader {
+            reader.complete(&request, &mut page).await;
+        }
         for job in page.jobs.iter_mut().filter(|_| !may_read) {
             job.key.clear();
             job.result.iter_mut().for_each(|result| result.error.clear());

@@ -12,7 +12,7 @@ use std::{
 
 use arqon_proto::{GroupId, Session, wire};
 
-use super::{Credentials, access::WorkerAccess, approvals::Approvals, authorize};
+use super::{Credentials, access::WorkerAccess, approvals::Approvals, authorize, pipelines::PipelineReader};
 use crate::{
     error::{Error, not_leader},
     metadata::ExpectedTopic,
@@ -51,7 +51,7 @@ impl WorkerConnection {
 fn named_operator(session: &Session) -> Option<Operator> {
     let named = session.named_versions().next()?;
     let (operator_type, version) = (named.0.to_owned(), named.1.to_owned());
-    let operator = Operator { id: String::new(), version, operator_type, is_approved: true };
+    let operator = Operator { id: String::new(), version, operator_type, is_approved: true, app: String::new() };
     session.named_versions().all(|other| other == named).then_some(operator)
 }
 
@@ -114,10 +114,16 @@ impl JobApi {
             request.labels.extend(registration.supported_schemas.iter().map(schema_label));
         }
         let wire::OperatorRegistration {
-            operator_id: id, version, operator_type, hardware_profile, capabilities, ..
+            operator_id: id,
+            version,
+            operator_type,
+            hardware_profile,
+            capabilities,
+            app,
+            ..
         } = registration;
         request.labels.extend(capabilities.into_iter().chain([hardware_profile]));
-        Ok((partition, Some(Operator { id, version, operator_type, is_approved: true })))
+        Ok((partition, Some(Operator { id, version, operator_type, is_approved: true, app })))
     }
 
     /// Leases jobs to an admitted worker, with long polling.
@@ -147,6 +153,7 @@ impl JobApi {
         let request = wire::Work { jobs_max: 1, wait_ms: WATCH_RENEWAL_MS, request: 0, ..request };
         self.access.authorize_worker(session, &request)?;
         let partition = self.router.partition(session, &request.topic, request.partition)?;
+        let operator = self.admit_worker(session, &mut request.clone())?.1.unwrap_or_default();
         let ready = async {
             loop {
                 let mut request = request.clone();
@@ -162,6 +169,7 @@ impl JobApi {
             () = partition.settings_changed(partition_count) => Ok(false),
             // The labels that the worker was admitted with depend on these.
             () = partition.payload_topics_changed() => Ok(false),
+            () = partition.live_jobs_changed(&request, &operator) => Ok(false),
             ready = ready => ready,
         }
     }
@@ -219,7 +227,14 @@ impl JobApi {
         authorize(session, &request)?;
         let expected =
             ExpectedTopic { topic_id: &request.topic_id, partition: request.partition, recoveries: request.recoveries };
-        self.router.expected_partition(session, &request.topic, expected)?.describe_job(&request).await
+        let partition = self.router.expected_partition(session, &request.topic, expected)?;
+        if let Some(query) = &request.pipeline
+            && let Some(reader) = PipelineReader::new(&self.router, session)
+        {
+            let pipelines = Box::pin(reader.describe(&partition, &request, query)).await?;
+            return Ok(wire::JobDescription { pipelines: Some(pipelines), ..Default::default() });
+        }
+        partition.describe_job(&request).await
     }
 
     pub(crate) async fn cancel(

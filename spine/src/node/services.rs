@@ -26,8 +26,8 @@ use crate::{
     operators::Operators,
     panics::catch_panic,
     partition::{
-        Alarms, ClockServices, Derived, MetadataServices, NodeCompaction, PolicyServices, ReadAhead, RoutingServices,
-        Services,
+        Alarms, ClockServices, Derived, JobsPartition, MetadataServices, NodeCompaction, PolicyServices, ReadAhead,
+        RoutingServices, Services, StepSource,
     },
     policies::Policies,
     quotas::{Quotas, Tenant},
@@ -220,6 +220,17 @@ impl RoutingServices for NodeServices {
             let statuses = PartitionStatuses { router: running(&router)?, operators };
             catch_panic(statuses.oldest_join(&topic)).await
         })
+    }
+}
+
+impl StepSource for NodeServices {
+    fn find_steps<'a>(
+        &'a self,
+        tenant: &'a str,
+        at: &'a JobsPartition,
+        request: wire::FindStepsRequest,
+    ) -> BoxFuture<'a, Result<wire::FoundSteps, Error>> {
+        Box::pin(async move { running(&self.router)?.find_steps(tenant, at, request).await })
     }
 }
 

@@ -65,6 +65,9 @@ impl LeaderTasks {
         if replica.is_compacted() {
             tasks.push(("compacting", self.compactor.clone().run(leading.clone()).boxed()));
         }
+        if replica.class == TopicClass::Results {
+            tasks.push(("finding open pipelines", self.holds.pipelines.clone().run().boxed()));
+        }
         if replica.class == TopicClass::Jobs {
             let scheduler = || Scheduler::new(replica.clone(), leading.clone(), self.size_limits.clone());
             let writer = Writer::new(replica.clone(), leading.submissions().clone(), self.policies.clone());
@@ -73,6 +76,7 @@ impl LeaderTasks {
                 leading: leading.clone(),
                 writer,
                 queue: self.queue.clone(),
+                trails: Default::default(),
             };
             tasks.extend([
                 ("releasing delayed jobs", scheduler().run().boxed()),

@@ -13,6 +13,7 @@
 //!   submitted.rs     waits for the outcome of a batch      duplicates.rs   compares a retried batch with the log
 //!   failed_results.rs  counts failures by operator version
 //!   join_holds.rs      retention holds of joins
+//!   pipeline_holds.rs  retention holds of open pipelines
 //!   merged_results.rs  one entry for the results of several workers
 //!   result_index.rs    finds the results of given jobs
 //!   result_search.rs   finds results for listings of jobs
@@ -34,6 +35,7 @@ pub(super) mod job_stamps;
 mod join_holds;
 mod lease_stamps;
 mod merged_results;
+mod pipeline_holds;
 mod policies;
 mod produce;
 mod proposer;

@@ -54,6 +54,7 @@ pub(super) use self::{
     },
     ending::expiry::expire_jobs,
     handle::QueueHandle,
+    inspection::steps::{find_steps, members_of},
     replays::progress as replay_progress,
     rig::with_lost_pulse,
 };

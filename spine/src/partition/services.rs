@@ -4,18 +4,25 @@ mod clock;
 mod metadata;
 mod policies;
 mod routing;
+mod steps;
 
 use std::sync::Arc;
 
 use arqon_proto::{NodeId, wire};
 
-pub use self::{clock::ClockServices, metadata::MetadataServices, policies::PolicyServices, routing::RoutingServices};
+pub use self::{
+    clock::ClockServices,
+    metadata::MetadataServices,
+    policies::PolicyServices,
+    routing::RoutingServices,
+    steps::{JobsPartition, StepSource},
+};
 use super::{NodeCompaction, ReadAhead};
 use crate::{archive::NodeArchive, quotas::Tenant, traces::Tracer};
 
 /// All services of a node. Its own methods cover the resources that the node's partitions share.
 pub trait Services:
-    ClockServices + MetadataServices + PolicyServices + RoutingServices + Send + Sync + 'static
+    ClockServices + MetadataServices + PolicyServices + RoutingServices + StepSource + Send + Sync + 'static
 {
     /// The tenant's quotas and their use.
     fn quotas(&self, tenant: &str) -> Arc<Tenant>;

@@ -1,6 +1,6 @@
 //! The peer port's requests other than Raft's own: dispatches each kind to the component that serves it.
 
-use crate::routing::leader_requests::{AddGroup, FindResults, OpenJobs, RenewWorker, ScheduleStates};
+use crate::routing::leader_requests::{AddGroup, FindResults, FindSteps, OpenJobs, RenewWorker, ScheduleStates};
 use crate::{
     api::ArchiveApi,
     peer::requests::{GetArchiveReport, StartArchiveCheck, UploadAgain},
@@ -30,8 +30,8 @@ use crate::{
         Router,
         forward::{derive_here, produce_here},
         leader_requests::{
-            ChangeConsumers, Compact, DeadLetters, DeleteGroup, FindOffset, LeaderRequest, ListConsumers,
-            ObserveCanary, PauseQueue, ReadRig, RelayFailedResults, SyncConsumer, Trim,
+            ChangeConsumers, Compact, DeadLetters, DeleteGroup, FindOffset, LeaderRequest, ListConsumers, ObserveApp,
+            ObserveCanary, PauseQueue, ReadCanaryResults, ReadRig, RelayFailedResults, SyncConsumer, Trim,
         },
         statuses::PartitionStatuses,
     },
@@ -135,7 +135,9 @@ impl PeerPort {
                 Box::pin(self.archive.upload_again(&UploadAgain::read(request)?)).await,
             )),
             ReadBackup::KIND => self.handle_as_leader::<ReadBackup>(request).await,
+            ObserveApp::KIND => self.handle_as_leader::<ObserveApp>(request).await,
             ObserveCanary::KIND => self.handle_as_leader::<ObserveCanary>(request).await,
+            ReadCanaryResults::KIND => self.handle_as_leader::<ReadCanaryResults>(request).await,
             RelayFailedResults::KIND => self.handle_as_leader::<RelayFailedResults>(request).await,
             ReviewCanary::KIND => ReviewCanary::reply(self.canaries.review_here(&ReviewCanary::read(request)?).await),
             RenewWorker::KIND => self.handle_as_leader::<RenewWorker>(request).await,
@@ -145,6 +147,7 @@ impl PeerPort {
             DeleteGroup::KIND => self.handle_as_leader::<DeleteGroup>(request).await,
             PauseQueue::KIND => self.handle_as_leader::<PauseQueue>(request).await,
             AddGroup::KIND => self.handle_as_leader::<AddGroup>(request).await,
+            FindSteps::KIND => self.handle_as_leader::<FindSteps>(request).await,
             OpenJobs::KIND => self.handle_as_leader::<OpenJobs>(request).await,
             FindResults::KIND => self.handle_as_leader::<FindResults>(request).await,
             ScheduleStates::KIND => self.handle_as_leader::<ScheduleStates>(request).await,

@@ -128,6 +128,9 @@ leader_requests! {
     AddGroup = "add-group": AddGroupRequest => PauseAnswer, pause_answer::Done(bool) = add_group;
     /// Returns those of some jobs that have not ended.
     OpenJobs = "open-jobs": OpenJobsRequest => OpenJobsAnswer, open_jobs_answer::Offsets(Bytes) = open_jobs;
+    /// Returns the latest runs of some jobs, with their results and handovers.
+    FindSteps = "find-steps": FindStepsRequest => FindStepsAnswer, find_steps_answer::Found(wire::FoundSteps)
+        = Partition::find_steps;
     /// Searches a results partition.
     FindResults = "find-results": FindResultsRequest => FindResultsAnswer, find_results_answer::Found(wire::FoundResults)
         = Partition::find_results;
@@ -139,6 +142,12 @@ leader_requests! {
     /// Collects a canary's counts. Those of a lost response are lost for both versions alike.
     ObserveCanary = "observe-canary": ObserveCanaryRequest => ObserveCanaryAnswer,
         observe_canary_answer::Observation(wire::CanaryObservation) = Partition::observe_canary;
+    /// Returns the jobs that a version of an app still has.
+    ObserveApp = "observe-app": ObserveAppRequest => ObserveAppAnswer,
+        observe_app_answer::Observation(wire::AppObservation) = Partition::observe_app;
+    /// Reads the results that a canary is judged by.
+    ReadCanaryResults = "canary-results": CanaryResultsRequest => CanaryResultsAnswer,
+        canary_results_answer::Results(wire::CanaryResults) = Partition::read_canary_results;
     /// Renews all leases of a worker.
     RenewWorker = "renew-worker": RenewWorkerRequest => RenewWorkerAnswer, renew_worker_answer::Settled(wire::Settled)
         = Partition::renew_worker;

@@ -136,32 +136,53 @@ impl PartitionStatuses {
         Ok(users)
     }
 
-    /// The submission time and the topic of the oldest follow-up that needs the jobs or results in `held`.
+    /// The submission time and the topic of the oldest follow-up that needs the jobs or results in `held`: one that joins
+    /// its queue, or a queue from which handovers lead there.
     ///
     /// # Errors
-    /// OVERLOADED if a jobs partition of the tenant has no leader with a quorum, which leaves its follow-ups unknown.
+    /// OVERLOADED if a partition has no leader with a quorum, which leaves its follow-ups or handovers unknown.
     pub(crate) async fn oldest_join(&self, held: &wire::TopicConfig) -> Result<Option<(u64, String)>, Error> {
         self.router.require_started()?;
         let state = &self.router.metadata.published().state;
-        let (mut request, mut partitions) = (wire::StatusRequest::default(), Vec::new());
-        for topic in state.topics_of(&held.tenant).filter(|topic| topic.config.class == TopicClass::Jobs.name()) {
-            if topic.config.name == held.name || topic.config.results_topic == held.name {
-                request.joined_topics.push(topic.config.name.clone());
-            }
-            request.groups.extend(topic.partitions.iter().map(|at| at.group));
-            partitions.extend(topic.partitions.iter().map(|at| (&topic.config.name, at)));
-        }
-        if request.joined_topics.is_empty() {
+        let of_class = |class: TopicClass| -> Vec<Arc<Topic>> {
+            state.topics_of(&held.tenant).filter(|topic| topic.config.class == class.name()).cloned().collect()
+        };
+        let queues = of_class(TopicClass::Jobs);
+        let mut joined: BTreeSet<String> = queues_of(&queues, &held.name).into_iter().collect();
+        let all: BTreeSet<String> = queues.iter().map(|topic| topic.config.name.clone()).collect();
+        if joined.is_empty() || oldest_follow_up(self.joins_statuses(&queues, &all).await?).is_none() {
             return Ok(None);
         }
-        let (statuses, mut joins) = (self.ask_all(&request).await, Vec::new());
-        for (name, placement) in partitions {
-            let is_current = has_quorum(placement, |node| self.router.host.peer_reachable(node));
-            let silent = || error(ErrorKind::Overloaded, format!("some partition leaders of {name:?} did not respond"));
-            let status = statuses.get(&placement.group).filter(|_| is_current).ok_or_else(silent)?;
-            joins.extend(status.joins_ms.map(|time_ms| (time_ms, name.clone())));
+        let mut results = self.joins_statuses(&of_class(TopicClass::Results), &joined).await?;
+        while let Some(index) = results.iter().position(|(_, status)| {
+            status.handover_targets.iter().any(|target| target.is_empty() || joined.contains(target))
+        }) {
+            joined.extend(queues_of(&queues, &results.swap_remove(index).0));
         }
-        Ok(joins.into_iter().min())
+        Ok(oldest_follow_up(self.joins_statuses(&queues, &joined).await?))
+    }
+
+    /// What each partition of `topics` knows about handovers and the joins of the `joined` queues, with its topic's name.
+    async fn joins_statuses(
+        &self,
+        topics: &[Arc<Topic>],
+        joined: &BTreeSet<String>,
+    ) -> Result<Vec<(String, wire::PartitionStatus)>, Error> {
+        let groups = topics.iter().flat_map(|topic| &topic.partitions).map(|at| at.group).collect();
+        let request =
+            wire::StatusRequest { groups, joined_topics: joined.iter().cloned().collect(), ..Default::default() };
+        let mut statuses = self.ask_all(&request).await;
+        let mut named = Vec::new();
+        for topic in topics {
+            let name = &topic.config.name;
+            let silent = || error(ErrorKind::Overloaded, format!("some partition leaders of {name:?} did not respond"));
+            for placement in &topic.partitions {
+                let is_current = has_quorum(placement, |node| self.router.host.peer_reachable(node));
+                named
+                    .push((name.clone(), statuses.remove(&placement.group).filter(|_| is_current).ok_or_else(silent)?));
+            }
+        }
+        Ok(named)
     }
 
     pub(crate) fn led_statuses(&self, request: &wire::StatusRequest) -> wire::StatusAnswer {
@@ -188,4 +209,14 @@ impl PartitionStatuses {
             ..partition.replay_outlook(spec)
         }
     }
+}
+
+/// The queues whose jobs or results are in `topic`.
+fn queues_of(queues: &[Arc<Topic>], topic: &str) -> Vec<String> {
+    let own = queues.iter().filter(|queue| queue.config.name == topic || queue.config.results_topic == topic);
+    own.map(|queue| queue.config.name.clone()).collect()
+}
+
+fn oldest_follow_up(statuses: Vec<(String, wire::PartitionStatus)>) -> Option<(u64, String)> {
+    statuses.into_iter().filter_map(|(topic, status)| Some((status.joins_ms?, topic))).min()
 }

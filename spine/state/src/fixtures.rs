@@ -689,3 +689,26 @@ fn format_18_entry_with_embedded_commands_has_the_effect_of_two_entries() {
     entry.clear_control();
     assert_eq!(entry, plain);
 }
+
+/// Job 4 has a result from before the upgrade, and job 7 hands over after it.
+#[test]
+fn format_18_handovers_match_their_fixture() {
+    use arqon_proto::wire;
+    let result = |job: u64, step: Option<&str>| {
+        let source =
+            wire::StampSource { topic: "a.jobs".into(), handover_to: step.map(str::to_owned), ..Default::default() };
+        let mut builder = arqon_proto::BatchBuilder::new();
+        builder.push(&Default::default()).unwrap();
+        let mut batch = builder.build(arqon_proto::Compression::None, None);
+        batch.set_stamps(arqon_proto::encode_stamps([(source, job, 1)]));
+        batch
+    };
+    let upgrade = || commands("", vec![Command::RaiseFormat(wire::RaiseFormatCommand { format: 18 })]);
+    assert_eq!(after([result(4, None), upgrade(), result(5, None)]).handover_end("a.jobs"), 5);
+    let written = after([result(4, None), upgrade(), result(7, Some("b.jobs")), result(8, None)]).checkpoint();
+    let bytes = state_fixture("partition-state-v18-handovers.bin", &written);
+    assert_eq!(bytes, written);
+    let state = PartitionState::restore(&bytes).unwrap();
+    assert_eq!((state.handover_end("a.jobs"), state.handover_targets().end()), (8, Some(2)));
+    assert_eq!(state.handover_targets().topics(), ["b.jobs"]);
+}

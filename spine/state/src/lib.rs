@@ -3,12 +3,14 @@
 //! ```text
 //!   producers.rs   contiguous sequences per producer          (deduplication; stored in producer_table.rs)
 //!   results.rs     one result per job, keyed by job offset    (deduplication)
+//!   handovers.rs   the queues that results hand over to
 //!   queue.rs       next, floor, leases and pending per group  (work queues)
 //!   edges.rs       cursors of the circuit edges that read from this partition
 //!   derived.rs     progress of the circuit edges that write to this partition
 //!   consumers.rs   consumer groups: members, partition assignments and offsets
 //!   jobs.rs        scheduled, prioritized and withdrawn jobs, and job ids
 //!   lanes.rs       jobs by their needs and fairness key
+//!   pins.rs        jobs by the app version that they are pinned to
 //!   firings.rs     the last firing of each schedule
 //!   report_zones.rs  the entries that hold the progress and logs of jobs
 //!   artifacts.rs   age of the artifacts that jobs and results reference
@@ -36,6 +38,7 @@ mod edges;
 mod firings;
 #[cfg(test)]
 mod fixtures;
+mod handovers;
 mod history;
 mod in_flight;
 mod jobs;
@@ -43,6 +46,7 @@ mod lanes;
 pub mod layouts;
 mod offsets;
 mod order;
+mod pins;
 mod priorities;
 mod producer_table;
 mod producers;
@@ -82,6 +86,7 @@ pub use rig::Rig;
 use artifacts::Artifacts;
 use compaction::Compacted;
 use derived::Origin;
+use handovers::HandoverTargets;
 use producers::Producers;
 use queue::Queues;
 use results::Results;
@@ -171,6 +176,7 @@ fn control_record(bytes: &[u8]) -> Result<wire::ControlRecord, DecodeError> {
 pub struct PartitionState {
     producers: Producers,
     results: Results,
+    handover_targets: HandoverTargets,
     queues: Queues,
     last_time_ms: u64,
     log_start: Option<wire::LogStart>,
@@ -252,6 +258,9 @@ impl PartitionState {
                 {
                     self.rig_history = Some(RigHistory::after_upgrade(&self.queues, header.base_offset.0));
                 }
+                if self.format < Feature::Pipelines.format() && raise.format >= Feature::Pipelines.format() {
+                    self.results.assume_handovers();
+                }
                 self.format = self.format.max(raise.format);
             }
         }
@@ -304,6 +313,7 @@ impl PartitionState {
         }
         self.log_start = Some(start);
         self.jobs.trim(start.offset);
+        self.handover_targets.trim(start.offset);
         self.artifacts.trim(start.offset);
         self.rig.trim(start.offset);
         self.rig_history.iter_mut().for_each(|history| history.trim(start.offset));
@@ -373,6 +383,7 @@ impl PartitionState {
             self.derived.record(&stamps);
         } else {
             self.results.record(&stamps);
+            self.handover_targets.record(&stamps, batch.header.next_offset().0);
         }
         Ok(stamps.jobs())
     }
@@ -400,6 +411,16 @@ impl PartitionState {
     /// In a results partition: an offset from which on no job of `topic` has a result.
     pub fn answered_end(&self, topic: &str) -> u64 {
         self.results.live(topic).map(|jobs| jobs.above().max().map_or(jobs.floor(), |last| last + 1)).max().unwrap_or(0)
+    }
+
+    /// In a results partition: an offset from which on no job of `topic` has handed over.
+    pub fn handover_end(&self, topic: &str) -> u64 {
+        self.results.handover_end(topic)
+    }
+
+    /// In a results partition: where its results hand over to.
+    pub fn handover_targets(&self) -> &HandoverTargets {
+        &self.handover_targets
     }
 
     /// In a results partition: for each of these jobs, how many groups may have a result for it.
@@ -530,6 +551,7 @@ impl PartitionState {
         let state = wire::PartitionState {
             producers: Vec::new(),
             job_scopes: self.results.encode(),
+            handover_targets: self.handover_targets.encode(),
             queues: self.queues.encode(),
             last_time_ms: self.last_time_ms,
             log_start: self.log_start,
@@ -566,6 +588,7 @@ impl PartitionState {
         Ok(Self {
             producers: Producers::decode(state.producers)?,
             results: Results::decode(state.job_scopes)?,
+            handover_targets: HandoverTargets::decode(state.handover_targets),
             queues: Queues::decode(state.queues)?,
             last_time_ms: state.last_time_ms,
             log_start: state.log_start,

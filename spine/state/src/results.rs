@@ -52,6 +52,8 @@ struct ScopeResults {
     jobs: Offsets,
     /// The subset with a cancelled result, kept for as long as their queue may ask.
     cancelled: RoaringTreemap,
+    /// No job from this offset on has handed over.
+    handover_end: u64,
 }
 
 /// The scopes of all queues whose results are in this partition.
@@ -114,6 +116,9 @@ impl Results {
             let scope = self.scopes.entry(JobScope::from(source)).or_default();
             for offset in offsets {
                 let is_new = scope.jobs.insert(offset);
+                if source.handover_to.is_some() {
+                    scope.handover_end = scope.handover_end.max(offset.saturating_add(1));
+                }
                 if source.cancelled {
                     scope.cancelled.insert(offset);
                 }
@@ -139,6 +144,18 @@ impl Results {
             .iter()
             .filter(move |(scope, _)| scope.topic == topic && scope.replay_id.is_empty())
             .map(|(_, known)| &known.jobs)
+    }
+
+    pub(crate) fn handover_end(&self, topic: &str) -> u64 {
+        let live = self.scopes.iter().filter(|(scope, _)| scope.topic == topic && scope.replay_id.is_empty());
+        live.map(|(_, known)| known.handover_end).max().unwrap_or(0)
+    }
+
+    /// Older formats did not mark handovers, so any of their results may be one.
+    pub(crate) fn assume_handovers(&mut self) {
+        for known in self.scopes.values_mut() {
+            known.handover_end = known.jobs.above().max().map_or(known.jobs.floor(), |last| last.saturating_add(1));
+        }
     }
 
     /// The tracked queues, as source identifiers.
@@ -172,6 +189,7 @@ impl Results {
                 topic_id: scope.topic_id.clone(),
                 recoveries: scope.recoveries,
                 cancelled: to_bytes(&known.cancelled),
+                handover_end: known.handover_end,
             })
             .collect()
     }
@@ -180,7 +198,8 @@ impl Results {
         let mut scopes = BTreeMap::new();
         for state in states {
             let jobs = Offsets::decode(state.floor, &state.above, "job scope")?;
-            let known = ScopeResults { jobs, cancelled: to_offsets(&state.cancelled, "cancelled jobs")? };
+            let cancelled = to_offsets(&state.cancelled, "cancelled jobs")?;
+            let known = ScopeResults { jobs, cancelled, handover_end: state.handover_end };
             let scope = JobScope {
                 topic: state.topic,
                 partition: state.partition,

@@ -2,6 +2,7 @@
 #![expect(clippy::disallowed_methods, reason = "these tests are not simulated, and use real clocks and random ids")]
 #![expect(clippy::disallowed_types, reason = "these tests are clients, and see wire error codes")]
 
+mod apps;
 mod artifacts;
 mod audit;
 mod certificates;
@@ -21,6 +22,7 @@ mod outdated;
 mod panics;
 mod partitioners;
 mod permissions;
+mod pipelines;
 mod policies;
 mod producers;
 mod providers;

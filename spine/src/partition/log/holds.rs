@@ -10,7 +10,7 @@ use std::{
 use arqon_proto::{Offset, TopicClass, wire};
 use tokio::time::Instant;
 
-use super::{ArtifactRetention, join_holds::JoinHolds};
+use super::{ArtifactRetention, join_holds::JoinHolds, pipeline_holds::PipelineHolds};
 use crate::{
     metadata::{has_ended, replay_spec},
     partition::{Replica, replay::Replay},
@@ -115,6 +115,7 @@ pub(crate) struct Holds {
     replica: Arc<Replica>,
     pub artifacts: Arc<ArtifactRetention>,
     pub joins: JoinHolds,
+    pub pipelines: Arc<PipelineHolds>,
     backup: Mutex<Option<BackupHold>>,
 }
 
@@ -130,7 +131,9 @@ struct BackupHold {
 
 impl Holds {
     pub(crate) fn new(replica: Arc<Replica>, artifacts: Arc<ArtifactRetention>) -> Self {
-        Self { joins: JoinHolds::new(replica.clone()), replica, artifacts, backup: Mutex::default() }
+        let pipelines = Arc::new(PipelineHolds::new(replica.clone()));
+        let joins = JoinHolds::new(replica.clone(), pipelines.clone());
+        Self { joins, pipelines, replica, artifacts, backup: Mutex::default() }
     }
 
     /// Keeps strict retention from passing the checkpoint that an on-demand backup is about to take.
@@ -277,7 +280,7 @@ impl Holds {
         let results = self.result_holds().into_iter();
         let results =
             results.map(|replay| status("replay", replay_spec(&replay).name.clone(), self.replica.log_start()));
-        let join = self.joins.name().map(|name| status("join", name, self.replica.log_start()));
+        let join = self.joins.name().map(|(kind, name)| status(kind, name, self.replica.log_start()));
         let replays = replays.chain(results).chain(join);
         let restore = self.replica.settings().is_held_by_restore.then(|| self.replica.log_start());
         let others = [("restore", restore), ("backup", self.backup_floor())].into_iter();

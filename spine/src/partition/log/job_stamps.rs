@@ -10,6 +10,10 @@ use arqon_proto::{
     job_stamp, limits, named_artifacts, records,
     wire::{ArtifactHold, JobStamp, Stamps},
 };
+use arqon_proto::{
+    Verb,
+    provenance::{HANDOVER_HEADER, HANDOVER_SCHEMA, JobLink},
+};
 use prost::Message;
 use std::collections::BTreeSet;
 
@@ -61,12 +65,13 @@ impl From<Invalid> for Error {
 }
 
 /// Validates the records of a client's batch. If any job has options, returns them as one stamp per record.
-/// `has_leases` means that the batch came with lease tokens.
+/// `has_leases` means that the batch came with lease tokens. `handovers` gets the index and the queue of each handover.
 pub(super) fn check_batch(
     replica: &Replica,
     batch: &Batch,
     has_leases: bool,
     submitter: Submitter<'_>,
+    handovers: &mut Vec<(usize, String)>,
 ) -> Result<Option<Vec<Option<JobStamp>>>, Error> {
     let is_jobs_topic = replica.class == TopicClass::Jobs;
     // The broker creates such jobs, and dead letters, from existing records.
@@ -78,16 +83,25 @@ pub(super) fn check_batch(
         if replica.is_compacted() && !record.has_key() {
             return Err(Invalid::NoKey);
         }
+        if replica.class == TopicClass::Results && record.schema == HANDOVER_SCHEMA {
+            let topic = record.header(HANDOVER_HEADER).and_then(JobLink::parse).map(|link| link.topic);
+            handovers
+                .push((index as usize, topic.filter(|topic| may_publish(session, topic)).unwrap_or("").to_owned()));
+        }
         if record.headers().next().is_none() {
             return Ok(());
         }
         let options = if is_jobs_topic { parse_options(record, times_ms).map_err(Invalid::Job)? } else { None };
+        let options = options.and_then(|options| without_unsupported_pin(replica, options));
         if !is_rewritten && is_of_queue(replica) {
             check_artifacts(replica, record, session).map_err(Invalid::Job)?;
         }
         let Some(mut stamp) = with_holds(replica, record, options) else { return Ok(()) };
         if stamp.join && !is_rewritten {
             check_join(replica, record, session).map_err(Invalid::Job)?;
+            stamp.foreign_members =
+                record.headers().any(|(name, topic)| name == AFTER_HEADER && !may_publish(session, topic))
+                    && replica.require_feature(Feature::Pipelines).is_ok();
         }
         if record.header(LARGE_PAYLOAD_HEADER).is_some() {
             check_large_payload(replica, record, is_rewritten).map_err(Invalid::Job)?;
@@ -117,9 +131,15 @@ pub(super) fn check_batch(
     Ok(Some(jobs))
 }
 
+/// A client that may publish to a queue may also inspect and cancel its jobs, so naming them gains it nothing.
+fn may_publish(session: Option<&Session>, topic: &str) -> bool {
+    session.is_none_or(|session| session.allows(Verb::Publish, topic))
+}
+
 /// Checks the formats and limits that a batch with these stamps needs.
 fn check_stamps<'a>(replica: &Replica, jobs: impl Iterator<Item = &'a JobStamp> + Clone) -> Result<(), Error> {
     let feature = |job: &JobStamp| match job {
+        _ if job.pin != 0 => Feature::Apps,
         _ if job.retry_of.is_some() => Feature::RetryLinks,
         _ if !job.holds.is_empty() => Feature::ArtifactHolds,
         _ if job.artifacts_ms > 0 => Feature::Artifacts,
@@ -137,6 +157,7 @@ pub(crate) fn stamp_outputs(replica: &Replica, batch: &mut Batch, stamps: &mut S
     let has_artifacts = replica.settings().format >= Feature::Artifacts.format();
     records(batch, |index, record| {
         let options = times_ms.map_or(Ok(None), |times_ms| parse_options(&record, times_ms)).map_err(Invalid::Job)?;
+        let options = options.and_then(|options| without_unsupported_pin(replica, options));
         stamps.stamps[index as usize].job = if has_artifacts { with_holds(replica, &record, options) } else { options };
         Ok::<_, Invalid>(())
     })?;
@@ -175,6 +196,14 @@ fn parse_options(record: &RecordRef<'_>, (first_ms, last_ms): (u64, u64)) -> Res
     let due_ms = first.due_ms.max(last.due_ms);
     let stamp = JobStamp { due_ms, expires_ms: first.expires_ms.max(last.expires_ms), ..last };
     Ok((stamp != JobStamp::default()).then_some(stamp))
+}
+
+/// Before [`Feature::Apps`], no version is recorded that a job could be pinned to.
+fn without_unsupported_pin(replica: &Replica, stamp: JobStamp) -> Option<JobStamp> {
+    if stamp.pin == 0 || replica.settings().format >= Feature::Apps.format() {
+        return Some(stamp);
+    }
+    Some(JobStamp { pin: 0, ..stamp }).filter(|stamp| *stamp != JobStamp::default())
 }
 
 fn check_scheduled_count<'a>(replica: &Replica, mut jobs: impl Iterator<Item = &'a JobStamp>) -> Result<(), Error> {

@@ -2,6 +2,7 @@
 //!
 //! The leader of each jobs partition lists its follow-ups. A leader with something to expire asks them all, and measures
 //! age from the oldest join's submission, or else from the time at which it asked. A stale answer only keeps more.
+//! The same poll asks `pipeline_holds.rs`.
 
 use std::{
     collections::BTreeMap,
@@ -9,10 +10,13 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{AFTER_HEADER, AFTER_TIMEOUT_HEADER, Batch, DecodeError, TopicClass, decode_stamps, limits, records};
+use arqon_proto::{
+    AFTER_HEADER, AFTER_TIMEOUT_HEADER, Batch, DecodeError, Feature, TopicClass, decode_stamps, limits, records, wire,
+};
 use tokio::{task::yield_now, time::sleep};
 
-use super::records::read_batch_containing;
+use super::{pipeline_holds::PipelineHolds, records::read_batch_containing};
+use crate::error::{Error, ErrorKind};
 use crate::partition::{
     Replica,
     idle::{Idle, NEVER, NOW},
@@ -21,10 +25,13 @@ use crate::partition::{
 const LIST_INTERVAL: Duration = Duration::from_secs(2);
 /// The shortest time between two polls. Each queries every jobs partition of the tenant.
 const POLL_INTERVAL_MS: u64 = 10_000;
+/// A held handover keeps the jobs that were submitted up to this long before it, or one retention period if that is less.
+const JOB_MARGIN_MS_MAX: u64 = 3_600_000;
 
 /// The follow-ups in one partition, and the hold that those in any partition have on it.
 pub(crate) struct JoinHolds {
     replica: Arc<Replica>,
+    pipelines: Arc<PipelineHolds>,
     known: Mutex<Known>,
 }
 
@@ -39,12 +46,12 @@ struct Known {
     /// No join that needs this partition was submitted before this time.
     since_ms: u64,
     /// What the last poll found to hold this partition.
-    name: Option<String>,
+    name: Option<(&'static str, String)>,
 }
 
 impl JoinHolds {
-    pub(super) fn new(replica: Arc<Replica>) -> Self {
-        Self { replica, known: Mutex::default() }
+    pub(super) fn new(replica: Arc<Replica>, pipelines: Arc<PipelineHolds>) -> Self {
+        Self { replica, pipelines, known: Mutex::default() }
     }
 
     fn lock(&self) -> MutexGuard<'_, Known> {
@@ -137,16 +144,41 @@ impl JoinHolds {
             self.lock().name = None;
             return;
         }
-        let oldest = replica.services.oldest_join(replica.topic.clone()).await;
+        let oldest = self.oldest_hold(now_ms).await;
         let mut known = self.lock();
         known.polled_ms = now_ms;
         match oldest {
             Ok(oldest) => {
-                known.since_ms = oldest.as_ref().map_or(now_ms, |(time_ms, _)| now_ms.min(*time_ms));
-                known.name = oldest.map(|(_, topic)| topic);
+                known.since_ms = oldest.as_ref().map_or(now_ms, |(time_ms, ..)| now_ms.min(*time_ms));
+                known.name = oldest.map(|(_, kind, name)| (kind, name));
             }
-            Err(cause) => known.name = Some(format!("unknown ({})", cause.message)),
+            Err(cause) => known.name = Some(("join", format!("unknown ({})", cause.message))),
         }
+    }
+
+    /// The time from which the oldest hold has age measured, its kind and its name.
+    async fn oldest_hold(&self, now_ms: u64) -> Result<Option<(u64, &'static str, String)>, Error> {
+        let replica = &self.replica;
+        let join = replica.services.oldest_join(replica.topic.clone()).await?;
+        let join = join.map(|(time_ms, topic)| (time_ms, "join", topic));
+        if replica.settings().format < Feature::Pipelines.format() {
+            return Ok(join);
+        }
+        let age_ms = replica.settings().retention_ms;
+        let is_jobs = replica.class == TopicClass::Jobs;
+        let margin_ms = limits::CLOCK_SKEW_MS_MAX.max(if is_jobs { age_ms.min(JOB_MARGIN_MS_MAX) } else { 0 });
+        let hold_until_ms = now_ms.saturating_sub(age_ms) + margin_ms;
+        let held_ms = if is_jobs {
+            let request = wire::FindResultsRequest { hold_until_ms, ..Default::default() };
+            match replica.services.find_results(replica.topic.clone(), replica.partition.0, request).await {
+                Err(cause) if cause.kind == ErrorKind::NotFound => None,
+                found => found?.held_ms,
+            }
+        } else {
+            self.pipelines.held_ms(hold_until_ms).await?
+        };
+        let since_ms = held_ms.map(|time_ms| time_ms.saturating_add(age_ms).saturating_sub(margin_ms));
+        Ok(join.into_iter().chain(since_ms.map(|since_ms| (since_ms, "pipeline", String::new()))).min())
     }
 
     /// The time from which age is measured, if joins can hold this partition. It is 0 while unknown.
@@ -154,8 +186,8 @@ impl JoinHolds {
         self.applies().then(|| self.lock().since_ms)
     }
 
-    /// The topic of the oldest follow-up that holds this partition, or why that is unknown.
-    pub(super) fn name(&self) -> Option<String> {
+    /// The kind of the oldest hold on this partition. For a join, also its follow-up's topic, or why that is unknown.
+    pub(super) fn name(&self) -> Option<(&'static str, String)> {
         if self.applies() { self.lock().name.clone() } else { None }
     }
 }

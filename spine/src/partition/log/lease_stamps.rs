@@ -61,6 +61,7 @@ pub(super) fn stamp(
     request: &wire::Produce,
     outcomes: &[i32],
     jobs: Vec<Option<JobStamp>>,
+    handovers: Vec<(usize, String)>,
 ) -> Result<Option<Arc<Stamps>>, Error> {
     let (tokens, count) = (&request.lease_tokens, batch.header.record_count as usize);
     // Only the broker has tokens for a jobs topic. It uses them to retry dead letters.
@@ -112,7 +113,19 @@ pub(super) fn stamp(
             stamps.stamps.push(wire::Stamp { source, offset, attempt, job, first, outcome, run_us });
         }
     }
+    mark_handovers(replica, &mut stamps, handovers);
     put_stamps(batch, stamps.encode_to_vec().into())
+}
+
+/// Lets the partition's state know the handovers without reading records.
+fn mark_handovers(replica: &Replica, stamps: &mut Stamps, handovers: Vec<(usize, String)>) {
+    if handovers.is_empty() || replica.require_feature(Feature::Pipelines).is_err() {
+        return;
+    }
+    for (index, topic) in handovers {
+        let plain = stamps.sources[stamps.stamps[index].source as usize].clone();
+        stamps.stamps[index].source = stamps.add_source(StampSource { handover_to: Some(topic), ..plain });
+    }
 }
 
 /// Consecutive tokens that differ only in their job.

@@ -53,7 +53,8 @@ impl Writer {
         }
         let has_leases = !request.lease_tokens.is_empty();
         let author = submitter.author();
-        let jobs = job_stamps::check_batch(replica, &batch, has_leases, submitter)?;
+        let mut handovers = Vec::new();
+        let jobs = job_stamps::check_batch(replica, &batch, has_leases, submitter, &mut handovers)?;
         if replica.topic.exclusive && author == Author::Client && !has_leases {
             check_idempotence(replica, &batch, jobs.as_deref().unwrap_or_default())?;
         }
@@ -64,7 +65,7 @@ impl Writer {
                 add_stamps(&mut batch, encode_job_stamps(jobs))?;
                 None
             }
-            jobs => lease_stamps::stamp(replica, &mut batch, &request, outcomes, jobs.unwrap_or_default())?,
+            jobs => lease_stamps::stamp(replica, &mut batch, &request, outcomes, jobs.unwrap_or_default(), handovers)?,
         };
         let size = batch.header.batch_size();
         let (reply, proposed) = oneshot::channel();

@@ -3,15 +3,15 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use arqon_proto::{
-    Batch, DecodeError, Outcome, RecordCursor, StampView, decode_stamps, limits, payload_error,
-    wire::{self, FindResultsRequest, FoundResults, ResultSummary},
+    Batch, DecodeError, Feature, Outcome, RecordCursor, StampView, decode_stamps, limits, payload_error,
+    wire::{self, FindResultsRequest, FoundResults, ResultLink, ResultSummary},
 };
 use tokio::time::Instant;
 
 use super::{result_index::ResultIndex, scan::Scanner};
 use crate::{
     error::{Error, ErrorKind, error},
-    partition::Replica,
+    partition::{Replica, Trail},
     state::truncated,
 };
 
@@ -30,16 +30,22 @@ pub(crate) async fn find(
     request: &FindResultsRequest,
 ) -> Result<FoundResults, Error> {
     replica.require_leader()?;
+    if request.for_steps {
+        replica.require_feature(Feature::Pipelines)?;
+        // A deposed leader would report a settled job as having no result.
+        replica.confirm_leader().await?;
+    }
+    let handover_end = replica.machine.lock().state.handover_end(&request.jobs_topic);
     let deadline = Instant::now() + Duration::from_millis(request.timeout_ms.min(TIMEOUT_MS_MAX).into());
     let (start, end) = (replica.log_start().0, replica.group.readable().borrow().next_offset.0);
-    let search = Search { replica, request, deadline, start, end };
+    let search = Search { replica, request, deadline, start, end, handover_end };
     if !request.jobs.is_empty() {
         return Ok(FoundResults { of_worker_group: request.worker_group.is_some(), ..search.of_jobs(index).await? });
     }
     let found = search.newest().await?;
     let (_, contested) = search.by_possible_results(&found.results.iter().map(|result| result.job).collect::<Vec<_>>());
     let job_end = replica.machine.lock().state.answered_end(&request.jobs_topic);
-    Ok(FoundResults { job_end, contested: contested.into_iter().collect(), ..found })
+    Ok(FoundResults { job_end, handover_end, contested: contested.into_iter().collect(), ..found })
 }
 
 struct Search<'a> {
@@ -48,6 +54,7 @@ struct Search<'a> {
     deadline: Instant,
     start: u64,
     end: u64,
+    handover_end: u64,
 }
 
 impl Search<'_> {
@@ -70,11 +77,16 @@ impl Search<'_> {
                 }
                 let may_match = |offset, stamp: &StampView<'_>| {
                     (from..end).contains(&offset)
-                        && (stamp.outcome == wire::Outcome::Unspecified || is_outcome(stamp.outcome))
+                        && (stamp.outcome == wire::Outcome::Unspecified
+                            || is_outcome(stamp.outcome)
+                            || (request.with_handovers && stamp.offset < self.handover_end))
                         && (request.operator_id.is_empty() || request.operator_id == stamp.source.operator_id)
                 };
                 let found = self.results_in(batch, may_match)?;
-                for result in found.into_iter().rev().filter(|result| is_outcome(result.outcome())) {
+                let is_match = |result: &ResultSummary| {
+                    is_outcome(result.outcome()) || (request.with_handovers && result.handover)
+                };
+                for result in found.into_iter().rev().map(|(result, _)| result).filter(is_match) {
                     let before = Some(result.offset);
                     results.push(result);
                     if results.len() == limit {
@@ -101,10 +113,15 @@ impl Search<'_> {
 
     /// The first result of each job. Bisection finds most; the others need a scan from the time of the oldest job.
     async fn of_jobs(&self, index: &ResultIndex) -> Result<FoundResults, Error> {
-        let ((mut missing, contested), mut found) =
-            (self.by_possible_results(&self.request.jobs), FoundResults::default());
+        let (mut missing, mut contested) = self.by_possible_results(&self.request.jobs);
+        let mut found = FoundResults::default();
+        // The state and bisection go by the offset of the delivery, which is unknown for these.
+        for job in &self.request.moved_jobs {
+            missing.remove(job);
+            contested.insert(*job);
+        }
         while let Some(job) = missing.last().copied().filter(|_| !self.is_late()) {
-            self.search_near(job, &mut missing, &mut found.results).await?;
+            self.search_near(job, &mut missing, &mut found).await?;
             if missing.contains(&job) {
                 break;
             }
@@ -122,19 +139,14 @@ impl Search<'_> {
             }
             let batches = Scanner::new(self.replica, 1).read_from(next, STEP_SIZE).await?;
             next = batches.last().map_or(self.end, |last| last.header.next_offset().0);
-            self.collect(&index.filter(batches, &jobs), &mut missing, &mut found.results)?;
+            self.collect(&index.filter(batches, &jobs), &mut missing, &mut found)?;
             found.next = self.is_late().then_some(next);
         }
         Ok(found)
     }
 
     /// Results are written nearly in job order, so a job's is probably around the position that bisection gives.
-    async fn search_near(
-        &self,
-        job: u64,
-        missing: &mut BTreeSet<u64>,
-        results: &mut Vec<ResultSummary>,
-    ) -> Result<(), Error> {
+    async fn search_near(&self, job: u64, missing: &mut BTreeSet<u64>, found: &mut FoundResults) -> Result<(), Error> {
         let mut scanner = Scanner::new(self.replica, STEP_COUNT_MAX);
         let middle = self.bisect(&scanner, job).await?;
         let (mut low, mut high) = (middle, middle);
@@ -142,12 +154,12 @@ impl Search<'_> {
             if high < self.end {
                 let later = scanner.read_from(high, STEP_SIZE).await?;
                 high = later.last().map_or(self.end, |last| last.header.next_offset().0);
-                self.collect(&later, missing, results)?;
+                self.collect(&later, missing, found)?;
             }
             if low > self.start {
                 let earlier;
                 (low, earlier) = scanner.read_before(self.start, low).await?;
-                self.collect(&earlier, missing, results)?;
+                self.collect(&earlier, missing, found)?;
             }
             if !missing.contains(&job) || self.is_late() {
                 break;
@@ -156,15 +168,13 @@ impl Search<'_> {
         Ok(())
     }
 
-    fn collect(
-        &self,
-        batches: &[Batch],
-        missing: &mut BTreeSet<u64>,
-        results: &mut Vec<ResultSummary>,
-    ) -> Result<(), Error> {
+    fn collect(&self, batches: &[Batch], missing: &mut BTreeSet<u64>, found: &mut FoundResults) -> Result<(), Error> {
         for batch in batches {
-            let found = self.results_in(batch, |_, stamp| missing.contains(&stamp.offset))?;
-            results.extend(found.into_iter().filter(|result| missing.remove(&result.job)));
+            let results = self.results_in(batch, |_, stamp| missing.contains(&self.job_of(stamp)))?;
+            for (result, link) in results.into_iter().filter(|(_, link)| missing.remove(&link.job)) {
+                found.results.push(result);
+                found.links.extend(self.request.for_steps.then_some(link));
+            }
         }
         Ok(())
     }
@@ -185,6 +195,11 @@ impl Search<'_> {
         Ok(low.min(self.end))
     }
 
+    /// The offset by which the request names a result's job.
+    fn job_of(&self, stamp: &StampView<'_>) -> u64 {
+        stamp.first.filter(|_| self.request.for_steps).unwrap_or(stamp.offset)
+    }
+
     fn is_own(&self, stamp: &StampView<'_>) -> bool {
         let (source, request) = (stamp.source, self.request);
         // A restore keeps no result without its job.
@@ -200,7 +215,7 @@ impl Search<'_> {
         &self,
         batch: &Batch,
         is_wanted: impl Fn(u64, &StampView<'_>) -> bool,
-    ) -> Result<Vec<ResultSummary>, Error> {
+    ) -> Result<Vec<(ResultSummary, ResultLink)>, Error> {
         let stamps = decode_stamps(&batch.stamps, batch.header.record_count).map_err(internal)?.unwrap_or_default();
         let all = (batch.header.base_offset.0..).zip(stamps.iter());
         let wanted: Vec<_> = all.filter(|(offset, stamp)| self.is_own(stamp) && is_wanted(*offset, stamp)).collect();
@@ -215,7 +230,8 @@ impl Search<'_> {
             let Some((record, _)) = records.read().map_err(internal)? else { break };
             let outcome = Outcome::of(stamp.outcome, record.schema, record.payload);
             let error = (!outcome.is_success()).then(|| payload_error(record.payload)).flatten().unwrap_or_default();
-            results.push(ResultSummary {
+            let link = Trail::link_in(stamp.source, &record).filter(|_| outcome.is_success());
+            let result = ResultSummary {
                 job: stamp.offset,
                 offset,
                 outcome: wire::Outcome::from(outcome).into(),
@@ -225,7 +241,9 @@ impl Search<'_> {
                 operator_version: stamp.source.operator_version.clone(),
                 error: abridged(error),
                 run_us: stamps.stamps[(offset - batch.header.base_offset.0) as usize].run_us,
-            });
+                handover: link.is_some(),
+            };
+            results.push((result, ResultLink { job: self.job_of(&stamp), link: link.unwrap_or_default() }));
         }
         Ok(results)
     }

@@ -33,6 +33,7 @@ use crate::{
     partition::{
         Replica,
         error::{overloaded, unknown_outcome},
+        live_jobs::WorkerVersion,
         log::records::{read_job_stamp, read_record},
         metrics::add,
     },
@@ -57,6 +58,16 @@ pub struct Operator {
     pub operator_type: String,
     /// Whether it may get live jobs and replays with effects.
     pub is_approved: bool,
+    /// The app that it belongs to; empty if none.
+    pub app: String,
+}
+
+impl Operator {
+    pub(crate) fn as_worker<'a>(&'a self, request: &'a wire::Work) -> WorkerVersion<'a> {
+        let Self { id, version, operator_type, app, .. } = self;
+        let waits = request.replays() == WorkReplays::Only;
+        WorkerVersion { group: &request.group, operator_type, operator_id: id, version, app, waits }
+    }
 }
 
 /// Sends requests to the partition's queue task and awaits the responses.
@@ -109,8 +120,7 @@ impl QueueHandle {
         let is_stored = || self.replica.machine.lock().state.format() >= Feature::OperatorLifecycle.format();
         let named = kind.as_ref().filter(|(kind, _)| !kind.is_empty() && is_stored());
         let named = named.map(|(kind, version)| format!("{kind}@{version}").into()).unwrap_or_default();
-        let (operator_id, operator_version) =
-            operator.map(|operator| (operator.id, operator.version)).unwrap_or_default();
+        let Operator { id: operator_id, version: operator_version, app, .. } = operator.unwrap_or_default();
         let owner = Arc::new(LeaseOwner {
             worker: request.worker,
             operator_id,
@@ -134,6 +144,7 @@ impl QueueHandle {
             since,
             deadline,
             operator: kind,
+            app,
             is_approved,
             replays,
             isolates: request.isolates,
@@ -157,6 +168,18 @@ impl QueueHandle {
     pub(crate) async fn observe_canary(&self, promotion: wire::Promotion) -> Result<wire::CanaryObservation, Error> {
         let (reply, response) = oneshot::channel();
         self.send(Request::ObserveCanary(Box::new(promotion), reply))?;
+        response.await.map_err(|_| self.replica.not_leader())
+    }
+
+    /// The jobs of an app's version, as of some moment after this call began.
+    ///
+    /// # Errors
+    /// NOT_LEADER; OVERLOADED.
+    pub(crate) async fn observe_app(&self, queue: wire::Promotion) -> Result<wire::AppObservation, Error> {
+        self.require_queue()?;
+        self.replica.confirm_leader().await?;
+        let (reply, response) = oneshot::channel();
+        self.send(Request::ObserveApp(Box::new(queue), reply))?;
         response.await.map_err(|_| self.replica.not_leader())
     }
 
@@ -544,7 +567,7 @@ impl QueueHandle {
         self.outcome(response).await
     }
 
-    fn require_queue(&self) -> Result<(), Error> {
+    pub(crate) fn require_queue(&self) -> Result<(), Error> {
         if self.replica.class != TopicClass::Jobs {
             return Err(invalid("topic", format_args!("{} is not a jobs topic", self.replica.topic.name)));
         }

@@ -4,7 +4,7 @@
 //!   describe.rs  the status of a job        listing.rs  pages of jobs
 //!   explain.rs   why a job waits            reports.rs  stores progress and logs
 //!   ends.rs      whether a job has ended    job_log.rs  reads them
-//!   held.rs      the leases of one worker
+//!   held.rs      the leases of one worker   steps.rs    jobs as steps of pipelines
 //! ```
 
 pub(super) mod describe;
@@ -14,3 +14,4 @@ pub(super) mod held;
 pub(super) mod job_log;
 pub(super) mod listing;
 pub(super) mod reports;
+pub(super) mod steps;

@@ -23,8 +23,8 @@ use crate::{
     error::{Error, ErrorKind, error},
     metadata::BoundPolicies,
     partition::{
-        Alarms, ClockServices, Derived, MetadataServices, Partition, PartitionMetrics, PartitionSpec, PolicyServices,
-        ReadAhead, RoutingServices, Services,
+        Alarms, ClockServices, Derived, JobsPartition, MetadataServices, Partition, PartitionMetrics, PartitionSpec,
+        PolicyServices, ReadAhead, RoutingServices, Services, StepSource,
     },
     state::Predecessor,
 };
@@ -215,6 +215,21 @@ impl RoutingServices for Shared {
             let (_, leader) = leader.ok_or_else(|| error(ErrorKind::NotLeader(None), ""))?;
             leader.parts.holds.joins.list().await;
             Ok(leader.joins_status(&[JOBS.to_owned()]).joins_ms.map(|time_ms| (time_ms, JOBS.to_owned())))
+        })
+    }
+}
+
+impl StepSource for Shared {
+    fn find_steps<'a>(
+        &'a self,
+        _tenant: &'a str,
+        at: &'a JobsPartition,
+        request: wire::FindStepsRequest,
+    ) -> BoxFuture<'a, Result<wire::FoundSteps, Error>> {
+        let replicas = self.partitions.lock().unwrap().get(&at.topic).cloned().unwrap_or_default();
+        Box::pin(async move {
+            let leader = replicas.iter().find(|(_, partition)| partition.replica().leading_term().is_some());
+            leader.ok_or_else(|| error(ErrorKind::NotLeader(None), ""))?.1.find_steps(&request).await
         })
     }
 }

@@ -3,6 +3,8 @@
 //! A join is a scheduled job that is due at its timeout, and its headers list the jobs that it waits for. The leader
 //! asks their partitions which are still open, and makes the join due when none is. Nothing is counted in replicated
 //! state, so no end can be missed or counted twice, and a new leader simply asks again.
+//!
+//! A member that has handed over ends with its pipeline (ADR 58).
 
 use std::{
     collections::BTreeMap,
@@ -10,14 +12,13 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::JoinedJobs;
-use bytes::Bytes;
+use arqon_proto::{Feature, JoinedJobs, wire::PipelineState};
 use futures_util::{StreamExt, stream};
 use roaring::RoaringTreemap;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::scheduler::Scheduler;
-use crate::partition::{Replica, log::records::read_record};
+use crate::partition::{Follower, JobsPartition, Replica, Trail, log::records::read_record, pipelines::Ownership};
 
 /// The pause between two rounds of questions grows from the first to the second while no job ends.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -35,9 +36,21 @@ const CONCURRENT_COUNT: usize = 32;
 const LOAD_COUNT_MAX: usize = 256;
 /// With this many open jobs in memory, later joins wait for the earlier ones.
 const TRACKED_COUNT_MAX: u64 = 20_000_000;
+/// Pipelines that are followed at a time. They are divided among the joins, because one may wait for another.
+const TRAIL_COUNT_MAX: usize = 2_000;
+/// How long one round follows pipelines.
+const FOLLOW_TIME: Duration = Duration::from_millis(500);
 
-/// Topic name, topic id and partition.
-type Source = (String, Bytes, u32);
+/// Original offsets. Holds no empty set.
+type JobSet = BTreeMap<JobsPartition, RoaringTreemap>;
+type Trails = BTreeMap<(JobsPartition, u64), Trail>;
+
+fn subtract(from: &mut JobSet, others: &JobSet) {
+    from.retain(|source, jobs| {
+        others.get(source).into_iter().for_each(|others| *jobs -= others);
+        !jobs.is_empty()
+    });
+}
 
 /// The joins that the leader has read, by offset.
 #[derive(Default)]
@@ -46,24 +59,38 @@ pub(crate) struct Joins(Mutex<BTreeMap<u64, Join>>);
 #[derive(Default)]
 struct Join {
     job_count: usize,
-    members: BTreeMap<Source, RoaringTreemap>,
+    /// Without those whose pipelines have succeeded.
+    members: JobSet,
     /// Jobs that ended early may have been retried since, so all are asked about once more.
     is_rechecked: bool,
-    /// Holds no empty set.
-    open: BTreeMap<Source, RoaringTreemap>,
+    open: JobSet,
+    /// Members that have ended themselves, but may have handed over to a step that has not.
+    followed: JobSet,
 }
 
 impl Join {
     fn new(JoinedJobs { topic, topic_id, jobs }: JoinedJobs) -> Self {
         let mut open = BTreeMap::<u32, RoaringTreemap>::new();
         jobs.iter().for_each(|(partition, offset)| _ = open.entry(*partition).or_default().insert(*offset));
-        let open = open.into_iter().map(|(partition, jobs)| ((topic.clone(), topic_id.clone(), partition), jobs));
+        let open = open.into_iter().map(|(partition, jobs)| {
+            (JobsPartition { topic: topic.clone(), topic_id: topic_id.clone(), partition }, jobs)
+        });
         let members: BTreeMap<_, _> = open.collect();
-        Self { job_count: jobs.len(), open: members.clone(), members, is_rechecked: false }
+        Self { job_count: jobs.len(), open: members.clone(), members, ..Default::default() }
     }
 
     fn open_count(&self) -> u64 {
-        self.open.values().map(RoaringTreemap::len).sum()
+        self.open.values().chain(self.followed.values()).map(RoaringTreemap::len).sum()
+    }
+
+    fn has_ended(&self) -> bool {
+        self.open.is_empty() && self.followed.is_empty()
+    }
+
+    fn recheck_once(&mut self) {
+        if self.has_ended() && !std::mem::replace(&mut self.is_rechecked, true) {
+            self.open = self.members.clone();
+        }
     }
 }
 
@@ -82,19 +109,27 @@ impl Joins {
 pub(crate) async fn release_joins(replica: Arc<Replica>, joins: Arc<Joins>, scheduler: Scheduler) {
     let _forgets = ForgetJoins(&joins);
     let (mut scheduled, mut pause) = (replica.machine.scheduled(), PAUSE_MIN);
+    let mut trails = Trails::new();
     loop {
         scheduled.borrow_and_update();
         let started_at = Instant::now();
         let has_new = load(&replica, &joins).await;
         if replica.machine.lock().state.jobs().joins().is_empty() {
+            trails.clear();
             if scheduled.changed().await.is_err() {
                 return;
             }
             continue;
         }
-        let has_progress = ask(&replica, &joins).await || has_new;
+        let mut has_progress = ask(&replica, &joins).await || has_new;
+        while Box::pin(follow(&replica, &joins, &mut trails)).await {
+            has_progress = true;
+            if started_at.elapsed() >= FOLLOW_TIME {
+                break;
+            }
+        }
         let ready: Vec<u64> =
-            joins.lock().iter().filter(|(_, join)| join.open.is_empty()).map(|(offset, _)| *offset).collect();
+            joins.lock().iter().filter(|(_, join)| join.has_ended()).map(|(offset, _)| *offset).collect();
         let took = started_at.elapsed();
         if !ready.is_empty() {
             scheduler.make_due(&ready).await;
@@ -143,36 +178,94 @@ async fn load(replica: &Replica, joins: &Joins) -> bool {
 
 /// Asks which of the joins' jobs have ended, and removes those. Returns whether there were any.
 async fn ask(replica: &Replica, joins: &Joins) -> bool {
-    let mut open = BTreeMap::<Source, RoaringTreemap>::new();
+    let mut open = JobSet::new();
     for (source, jobs) in joins.lock().values().flat_map(|join| &join.open) {
         *open.entry(source.clone()).or_default() |= jobs;
     }
     let questions = open.into_iter().map(|(source, jobs)| ended_among(replica, source, jobs));
-    let mut ended: BTreeMap<_, _> = stream::iter(questions).buffer_unordered(CONCURRENT_COUNT).collect().await;
-    ended.retain(|_, jobs| !jobs.is_empty());
+    let answers: Vec<_> = stream::iter(questions).buffer_unordered(CONCURRENT_COUNT).collect().await;
+    let mut ended = JobSet::new();
+    let mut handed_over = JobSet::new();
+    for (source, mut jobs, handover_end) in answers.into_iter().flatten() {
+        ended.insert(source.clone(), jobs.clone());
+        jobs.remove_range(handover_end..);
+        handed_over.extend((!jobs.is_empty()).then_some((source, jobs)));
+    }
     for join in joins.lock().values_mut() {
         let is_partial = join.open != join.members;
-        join.open.retain(|source, jobs| {
-            ended.get(source).into_iter().for_each(|ended| *jobs -= ended);
-            !jobs.is_empty()
-        });
-        if join.open.is_empty() && is_partial && !std::mem::replace(&mut join.is_rechecked, true) {
-            join.open = join.members.clone();
+        for (source, jobs) in &join.open {
+            if let Some(own) = handed_over.get(source).map(|all| all & jobs).filter(|own| !own.is_empty()) {
+                *join.followed.entry(source.clone()).or_default() |= own;
+            }
+        }
+        subtract(&mut join.open, &ended);
+        if is_partial {
+            join.recheck_once();
         }
     }
     !ended.is_empty()
 }
 
-/// Those of `jobs` that their partition reports as ended.
-async fn ended_among(replica: &Replica, source: Source, mut jobs: RoaringTreemap) -> (Source, RoaringTreemap) {
+/// Those of `jobs` that their partition reports as ended, if any, and the offset before which they may have handed over.
+async fn ended_among(
+    replica: &Replica,
+    source: JobsPartition,
+    mut jobs: RoaringTreemap,
+) -> Option<(JobsPartition, RoaringTreemap, u64)> {
     let mut ended = RoaringTreemap::new();
     while !jobs.is_empty() {
         let asked: RoaringTreemap = jobs.iter().take(QUESTION_JOB_COUNT_MAX).collect();
         jobs -= &asked;
-        let (topic, topic_id, partition) = source.clone();
+        let JobsPartition { topic, topic_id, partition } = source.clone();
         let answer = replica.services.open_jobs(replica.topic.tenant.clone(), topic, topic_id, partition, &asked);
         let Ok(Ok(open)) = timeout(ANSWER_TIMEOUT, answer).await else { break };
         ended |= asked - open;
     }
-    (source, ended)
+    if ended.is_empty() {
+        return None;
+    }
+    if replica.settings().format < Feature::Pipelines.format() {
+        return Some((source, ended, 0));
+    }
+    let handover_end = Follower::new(&*replica.services, &replica.topic.tenant).handover_end(&source).await?;
+    Some((source, ended, handover_end))
+}
+
+/// Follows the first pipelines of each join, and removes those that have ended. Returns whether there were any.
+async fn follow(replica: &Replica, joins: &Joins, trails: &mut Trails) -> bool {
+    select_trails(joins, trails);
+    if trails.is_empty() {
+        return false;
+    }
+    Follower::new(&*replica.services, &replica.topic.tenant).advance(trails.values_mut().collect(), FOLLOW_TIME).await;
+    let mut ended = JobSet::new();
+    let mut succeeded = JobSet::new();
+    for ((source, job), trail) in trails.iter().filter(|(_, trail)| trail.has_ended()) {
+        ended.entry(source.clone()).or_default().insert(*job);
+        if trail.state() == Some(PipelineState::Succeeded) {
+            succeeded.entry(source.clone()).or_default().insert(*job);
+        }
+    }
+    trails.retain(|_, trail| !trail.has_ended());
+    for join in joins.lock().values_mut().filter(|join| !join.followed.is_empty()) {
+        subtract(&mut join.followed, &ended);
+        subtract(&mut join.members, &succeeded);
+        join.recheck_once();
+    }
+    !ended.is_empty()
+}
+
+/// A join needs all of its pipelines to end, so the later ones can wait for their turn.
+fn select_trails(joins: &Joins, trails: &mut Trails) {
+    let joins = joins.lock();
+    let following = Vec::from_iter(joins.values().filter(|join| !join.followed.is_empty()));
+    let mut earlier = std::mem::take(trails);
+    for join in &following {
+        let jobs = join.followed.iter().flat_map(|(source, jobs)| jobs.iter().map(move |job| (source.clone(), job)));
+        for job in jobs.take(TRAIL_COUNT_MAX.div_ceil(following.len())) {
+            trails.entry(job).or_insert_with_key(|job| {
+                earlier.remove(job).unwrap_or_else(|| Trail::at(job.0.clone(), job.1, Ownership::Root))
+            });
+        }
+    }
 }

@@ -2,7 +2,11 @@
 //!
 //! The job's stamp names the firing, and the partition accepts each firing once (`state/firings.rs`).
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use arqon_proto::{
     BatchBuilder, Compression, EventType, Feature, NEEDS_HEADER, Record, SCHEDULE_HEADER, SCHEDULE_TIME_HEADER,
@@ -17,7 +21,7 @@ use crate::{
     cron::Cron,
     error::{Error, ErrorKind, bad_batch},
     partition::{
-        Replica,
+        Follower, JobsPartition, Replica, Trail,
         log::{Submitter, Writer},
         queue::{handle::QueueHandle, inspection::ends},
         term::Leading,
@@ -35,6 +39,8 @@ const CONCURRENT_COUNT: usize = 32;
 /// The last firing of a deleted schedule is kept this long, in case a later leader has not learnt of the deletion.
 const FORGET_AFTER_MS: u64 = 7 * 24 * 3_600_000;
 const REASON_SIZE_MAX: usize = 256;
+/// How long one look follows the last job's pipeline. The other schedules wait meanwhile.
+const FOLLOW_TIME: Duration = Duration::from_millis(200);
 
 /// What a schedule does next.
 enum Plan {
@@ -50,6 +56,8 @@ pub(crate) struct ScheduleRunner {
     pub leading: Leading,
     pub writer: Writer,
     pub queue: QueueHandle,
+    /// For each schedule, the last run that has handed over, and how far its pipeline has been followed.
+    pub trails: Mutex<BTreeMap<String, (u64, Trail)>>,
 }
 
 impl ScheduleRunner {
@@ -59,6 +67,7 @@ impl ScheduleRunner {
         loop {
             let schedules = changes.borrow_and_update().clone();
             self.forget_deleted(&schedules).await;
+            self.trails().retain(|name, _| schedules.iter().any(|schedule| schedule.name == *name));
             let active: Vec<_> = schedules.iter().filter(|schedule| !schedule.paused).filter_map(parse).collect();
             while !active.is_empty() && changes.has_changed().is_ok_and(|has_changed| !has_changed) {
                 let pause = self.fire_due(&active).await;
@@ -114,8 +123,9 @@ impl ScheduleRunner {
         let time_ms = || cron.oldest_of_last(count, after_ms, now_ms).unwrap_or(next_ms);
         let is_running = match last_job.filter(|_| schedule.overlap() != ScheduleOverlap::Allow) {
             Some(job) => self.is_blocked_by(schedule, job).await,
-            None => false,
+            None => Some(false),
         };
+        let Some(is_running) = is_running else { return Plan::Wait(now_ms + RETRY_DELAY_MS) };
         match schedule.overlap() {
             ScheduleOverlap::Wait if is_running => Plan::Wait(now_ms + RETRY_DELAY_MS),
             ScheduleOverlap::Skip if is_running => Plan::Skip(time_ms()),
@@ -123,10 +133,11 @@ impl ScheduleRunner {
         }
     }
 
-    /// Whether the schedule's last job is open. One that waits for labels which the schedule no longer needs is expired.
-    async fn is_blocked_by(&self, schedule: &Schedule, job: u64) -> bool {
+    /// Whether the schedule's last job or its pipeline is open, if that is known yet. A job that waits for labels which
+    /// the schedule no longer needs is expired.
+    async fn is_blocked_by(&self, schedule: &Schedule, job: u64) -> Option<bool> {
         if ends::open_jobs(&self.replica, [job].into()).await.is_empty() {
-            return false;
+            return Box::pin(self.has_open_step(schedule, job)).await;
         }
         let (run, needs) = {
             let state = &self.replica.machine.lock().state;
@@ -137,7 +148,29 @@ impl ScheduleRunner {
         let current: Vec<_> = headers.flat_map(|header| labels_in(&header.value)).collect();
         let reason = format!("its schedule no longer needs {needs}");
         let end = wire::JobEnd { kind: wire::JobEndKind::Expired.into(), reason };
-        labels_in(&needs).all(|need| current.contains(&need)) || self.queue.end_job(run, end).await.is_err()
+        Some(labels_in(&needs).all(|need| current.contains(&need)) || self.queue.end_job(run, end).await.is_err())
+    }
+
+    /// Whether a job that has ended has handed over to a step that has not.
+    async fn has_open_step(&self, schedule: &Schedule, job: u64) -> Option<bool> {
+        let replica = &self.replica;
+        let follower = Follower::new(&*replica.services, &replica.topic.tenant);
+        let at =
+            JobsPartition { topic: replica.topic.name.clone(), partition: replica.partition.0, ..Default::default() };
+        if replica.settings().format < Feature::Pipelines.format() || job >= follower.handover_end(&at).await? {
+            return Some(false);
+        }
+        let run = replica.machine.lock().state.jobs().latest_run(job);
+        let known = self.trails().remove(&schedule.name).filter(|(known, _)| *known == run);
+        let mut trail = known.map_or_else(|| Trail::new(&at.topic, at.partition, run), |(_, trail)| trail);
+        follower.advance(vec![&mut trail], FOLLOW_TIME).await;
+        let state = trail.state();
+        self.trails().insert(schedule.name.clone(), (run, trail));
+        state.map(|state| state == wire::PipelineState::Open)
+    }
+
+    fn trails(&self) -> MutexGuard<'_, BTreeMap<String, (u64, Trail)>> {
+        self.trails.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn submit(&self, schedule: &Schedule, firing: ScheduleFiring) -> Result<(), Error> {

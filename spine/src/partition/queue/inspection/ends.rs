@@ -2,6 +2,7 @@
 //!
 //! A job has ended at its first result, or once all groups, of which there is at least one, have settled it without one.
 //! The second is in this partition's state. For the first, the results partition is asked.
+//! If that result is a handover, its pipeline goes on: see `partition/pipelines.rs`.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,7 +14,7 @@ use roaring::RoaringTreemap;
 use tokio::time::timeout;
 
 use crate::{
-    error::Error,
+    error::{Error, ErrorKind},
     partition::{log::records::read_batch_containing, replica::Replica},
 };
 
@@ -72,6 +73,14 @@ pub(crate) async fn result_of_group(replica: &Replica, group: &str, job: u64) ->
             (None, Some(next)) => from = next,
             (result, _) => return Ok(result.filter(|_| found.of_worker_group)),
         }
+    }
+}
+
+/// Searches for the results of steps. A queue without a results topic has none.
+pub(super) async fn results_of_steps(replica: &Replica, request: FindResultsRequest) -> Result<FoundResults, Error> {
+    match ask(replica, FindResultsRequest { for_steps: true, timeout_ms: SEARCH_MS_MAX, ..request }).await {
+        Err(cause) if cause.kind == ErrorKind::NotFound => Ok(FoundResults::default()),
+        found => found,
     }
 }
 

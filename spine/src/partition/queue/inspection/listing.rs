@@ -168,6 +168,7 @@ impl<'a> JobQuery<'a> {
         {
             let search = wire::FindResultsRequest {
                 outcomes: request.outcomes.clone(),
+                with_handovers: request.final_outcomes,
                 operator_id: request.worker.clone(),
                 before,
                 since_ms: request.since_ms,
