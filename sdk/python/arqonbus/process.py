@@ -53,9 +53,10 @@ if hasattr(os, "register_at_fork"):
 
 def is_child() -> bool:
     """Whether this process was forked, or started by `multiprocessing`."""
-    multiprocessing = sys.modules.get("multiprocessing")
+    # Another thread may be importing it.
+    current_process = getattr(sys.modules.get("multiprocessing"), "current_process", None)
     # A spawned child imports the main module before it knows its parent, but it has its name by then.
-    return _is_forked or (multiprocessing is not None and multiprocessing.current_process().name != "MainProcess")
+    return _is_forked or (current_process is not None and current_process().name != "MainProcess")
 
 
 def guard_exit() -> None:
