@@ -1,6 +1,9 @@
 //! Rules derived from replay and promotion settings.
 
-use crate::wire::{Canary, CanaryPhase, OperatorRegistration, Promotion, ReplaySkips, ReplaySpec};
+use crate::wire::{
+    Canary, CanaryLimits, CanaryPhase, CanaryScore, OperatorRegistration, OutcomeCounts, Promotion, ReplaySkips,
+    ReplaySpec,
+};
 
 impl OperatorRegistration {
     /// Whether `name` is its type or its id.
@@ -28,6 +31,12 @@ impl Promotion {
     pub fn has_effect_of(&self, other: &Self) -> bool {
         (&self.version, &self.retires, self.matches_id) == (&other.version, &other.retires, other.matches_id)
             && self.retired_operators == other.retired_operators
+    }
+
+    /// Whether it retires this version of an operator.
+    #[must_use]
+    pub fn replaces(&self, operator_type: &str, operator_id: &str, version: &str) -> bool {
+        !Self::admit(std::slice::from_ref(self), operator_type, operator_id, version, true)
     }
 
     /// Whether an operator gets live jobs after `promotions`, oldest first. `at_first` is the answer without any.
@@ -63,6 +72,18 @@ impl Canary {
         own.topic == promotion.topic && own.operator_type == promotion.operator_type && own.version == promotion.version
     }
 
+    /// Its score, unless that is for another queue of its app.
+    #[must_use]
+    pub fn own_score(&self) -> Option<&CanaryScore> {
+        self.score.as_ref().filter(|score| score.topic == self.promotion().topic)
+    }
+
+    /// The versions that it is compared with. Without any, it is compared with the workers that have no version.
+    #[must_use]
+    pub fn old_versions(&self) -> &[String] {
+        if self.baseline.is_empty() { &self.promotion().retires } else { std::slice::from_ref(&self.baseline) }
+    }
+
     /// Whether its version gets its share of the jobs.
     #[must_use]
     pub fn is_running(&self) -> bool {
@@ -79,10 +100,51 @@ impl Canary {
     #[must_use]
     pub fn refusal(&self) -> String {
         let (operator, topic, reason) = (self.promotion().operator(), &self.promotion().topic, &self.reason);
+        let Promotion { app, version, .. } = self.promotion();
+        let command =
+            if app.is_empty() { "replay promote REPLAY".to_owned() } else { format!("app promote {app}@{version}") };
         format!(
             "the canary of {operator} on {topic} was rolled back: {reason}; to try this version again, run \
-             `arqon replay promote REPLAY --canary SHARE --retry`"
+             `arqon {command} --canary SHARE --retry`"
         )
+    }
+}
+
+impl CanaryLimits {
+    /// How much worse than the old version's its mean score may be.
+    #[must_use]
+    pub fn not_worse_by(&self) -> f64 {
+        f64::from(self.score_loss.unwrap_or(50_000)) / 1e6
+    }
+}
+
+impl OutcomeCounts {
+    /// Counts a pipeline that has ended. Its score is in millionths.
+    pub fn add(&mut self, has_failed: bool, score: Option<u32>) {
+        if has_failed {
+            self.failed += 1;
+        } else {
+            self.succeeded += 1;
+            self.scored += u64::from(score.is_some());
+            self.score_sum += u64::from(score.unwrap_or(0));
+        }
+    }
+
+    /// `None` if no result was scored.
+    #[must_use]
+    pub fn mean_score(&self) -> Option<f64> {
+        (self.scored > 0).then(|| self.score_sum as f64 / 1e6 / self.scored as f64)
+    }
+
+    /// The mean score for people, with the results that it covers and lacks.
+    #[must_use]
+    pub fn score_text(&self) -> String {
+        let scored = self.scored;
+        let mean = self.mean_score().map_or_else(|| "unknown".to_owned(), |it| format!("{it:.3} in {scored} results"));
+        match self.succeeded.saturating_sub(scored) {
+            0 => mean,
+            count => format!("{mean} ({count} results could not be scored)"),
+        }
     }
 }
 

@@ -1,26 +1,39 @@
 //! The canary monitor, which runs on the metadata leader (ADR 45).
 //!
 //! ```text
-//!   leaders of the jobs and results partitions --observe--> watch.rs --counts, workers, rollback--> metadata
-//!                                                           counts.rs: the statistics
+//!   queue leaders --first attempts, workers--> watch.rs --------------------+--counts, rollback--> metadata
+//!   results -------> pipelines.rs --final outcomes, scores--> outcomes.rs --'
+//!
+//!   counts.rs: the statistics    score.rs: validates and authorizes a score
 //! ```
 
 mod counts;
+mod outcomes;
+mod pipelines;
+mod score;
 mod watch;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use arqon_proto::wire::{self, metadata_command::Command};
+use arqon_proto::{
+    Feature,
+    wire::{self, metadata_command::Command},
+};
 use futures_util::future::join_all;
 use tokio::{
     sync::Mutex,
     time::{Instant, sleep, timeout},
 };
 
-pub(crate) use self::watch::add_pools;
 use self::{
     counts::Counts,
-    watch::{Observed, Rollback, Watch},
+    outcomes::OutcomeWatch,
+    pipelines::Pipelines,
+    watch::{KEY_HINT, Observed, Rollback, Watch},
+};
+pub(crate) use self::{
+    score::{check_score_applies, checked_score},
+    watch::add_pools,
 };
 use crate::{
     audit::AuditLog,
@@ -108,14 +121,39 @@ pub(crate) struct CanaryMonitor {
 /// One running canary, in one term of the metadata leader.
 struct Watched {
     watch: Watch,
+    pipelines: Pipelines,
+    outcomes: OutcomeWatch,
     observed_at: Instant,
     /// `None` if changes are to be stored at once.
     stored_at: Option<Instant>,
 }
 
 impl Watched {
-    fn new(canary: &wire::Canary) -> Self {
-        Self { watch: Watch::new(canary), observed_at: Instant::now(), stored_at: Some(Instant::now()) }
+    fn new(canary: &wire::Canary, all: &[Arc<wire::Canary>]) -> Self {
+        let app = &canary.promotion().app;
+        let others = all.iter().filter(|it| it.id != canary.id && it.is_running() && it.tenant == canary.tenant);
+        let sibling_count = others.filter(|it| !app.is_empty() && it.promotion().app == *app).count();
+        let pipelines = Pipelines::new(canary);
+        Self {
+            watch: Watch::new(canary, sibling_count),
+            outcomes: OutcomeWatch::new(pipelines.counts(), sibling_count),
+            pipelines,
+            observed_at: Instant::now(),
+            stored_at: Some(Instant::now()),
+        }
+    }
+
+    /// Adds a round. Returns why the canary must be rolled back, and why it must not get more jobs.
+    fn update(&mut self, canary: &wire::Canary, observed: &Observed) -> (Option<Rollback>, Option<String>) {
+        // Time in which this node was stalled says nothing about the workers.
+        let elapsed = std::mem::replace(&mut self.observed_at, Instant::now()).elapsed().min(OBSERVE_TIMEOUT);
+        let limits = canary.limits.unwrap_or_default();
+        let total = self.pipelines.counts();
+        let by_attempts = self.watch.update(&limits, observed, elapsed);
+        let by_outcomes = self.outcomes.update(canary, &total, elapsed);
+        let rollback = by_attempts.or(by_outcomes.map(|reason| Rollback::new(format!("{reason} ({KEY_HINT})"))));
+        let objection = self.watch.objection(&limits, &observed.running).or(outcomes::objection(canary, &total));
+        (rollback, objection.or(self.pipelines.objection(&limits)))
     }
 }
 
@@ -134,7 +172,8 @@ impl CanaryMonitor {
             };
             let (published, monitor, mut rounds) = (self.router.metadata.published(), &self, Vec::new());
             for canary in published.state.canaries().iter().filter(|canary| canary.is_running()) {
-                let mut watched = all.remove(&(term, canary.id)).unwrap_or_else(|| Watched::new(canary));
+                let mut watched =
+                    all.remove(&(term, canary.id)).unwrap_or_else(|| Watched::new(canary, published.state.canaries()));
                 rounds.push(async move {
                     monitor.check(canary, &mut watched, term).await;
                     ((term, canary.id), watched)
@@ -182,7 +221,7 @@ impl CanaryMonitor {
             return Ok(String::new());
         }
         let canary = wire::Canary { limits: asked.limits, ..(**stored).clone() };
-        let watched = all.entry((term, canary.id)).or_insert_with(|| Watched::new(&canary));
+        let watched = all.entry((term, canary.id)).or_insert_with(|| Watched::new(&canary, published.state.canaries()));
         watched.stored_at = None;
         self.check(&canary, watched, term).await.ok_or("some partition leaders did not respond")
     }
@@ -195,17 +234,23 @@ impl CanaryMonitor {
     /// Runs one round. Returns why the canary must not get more jobs: empty if it may, `None` if that is unknown.
     async fn check(&self, canary: &wire::Canary, watched: &mut Watched, term: u64) -> Option<String> {
         let (tenant, promotion) = (&canary.tenant, canary.promotion());
+        let has_outcomes = self.router.metadata.published().state.require_feature(Feature::CanaryOutcomes).is_ok();
+        // An added task of an app has no pools, and nothing to be compared with.
+        let is_followed = has_outcomes && !canary.pools.is_empty();
+        // This comes first, because a cancelled round would lose what `observe` has taken.
+        let is_current = !is_followed || watched.pipelines.collect(&self.router, canary).await;
         let observed = observe(&self.router, tenant, canary.id, promotion).await;
-        // Time in which this node was stalled says nothing about the workers.
-        let elapsed = std::mem::replace(&mut watched.observed_at, Instant::now()).elapsed().min(OBSERVE_TIMEOUT);
-        let rollback = watched.watch.update(&canary.limits.unwrap_or_default(), &observed, elapsed);
+        let (rollback, objection) = watched.update(canary, &observed);
         let rollback = self.lost_approval(canary).or(rollback);
-        let (pools, counts) = (watched.watch.pools.clone(), Some(watched.watch.total.to_wire()));
-        let objection = watched.watch.objection(&canary.limits.unwrap_or_default(), &observed.running);
+        let pools = watched.watch.pools.clone();
+        let outcomes = has_outcomes.then(|| watched.pipelines.to_wire());
+        let counts = Some(wire::CanaryCounts { outcomes, ..watched.watch.total.to_wire() });
         let reason = objection.clone().unwrap_or_default();
-        let verdict = objection.or_else(|| observed.is_complete.then(String::new));
+        let verdict = objection.or_else(|| (observed.is_complete && is_current).then(String::new));
+        // A new objection is stored at once, so that a failover does not lift it.
+        let is_urgent = canary.reason.is_empty() && !reason.is_empty();
         let is_due = (counts != canary.counts || reason != canary.reason)
-            && watched.stored_at.is_none_or(|at| at.elapsed() >= STORE_INTERVAL);
+            && (is_urgent || watched.stored_at.is_none_or(|at| at.elapsed() >= STORE_INTERVAL));
         if self.leading_term() != Some(term) {
             return None;
         }

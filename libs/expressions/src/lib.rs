@@ -62,6 +62,7 @@ mod number;
 mod parse;
 mod parse_json;
 mod pattern;
+mod score;
 mod time;
 mod value;
 
@@ -69,5 +70,6 @@ pub use error::{CompileError, EvalError};
 pub use event::{Decoded, Event};
 pub use exact::Exact;
 pub use expression::{Expression, ResultType};
+pub use score::Score;
 pub use time::Duration;
 pub use value::{Key, Map, Type, Value};

@@ -68,16 +68,27 @@ class Canary:
     """How long it may be without workers."""
     retry: bool = False
     """Starts a version again that was rolled back."""
+    score: str | None = None
+    """A CEL expression that scores each final `result` from 0 to 1, such as `size(result.hits) > 0`."""
+    score_queue: str | None = None
+    """The queue whose jobs are scored, if the canary has several."""
+    not_worse_by: float | None = None
+    """How much worse than the old version's its mean score may be."""
+    lower_is_better: bool = False
+    """Whether the score is an error or a cost."""
 
     def _arguments(self) -> dict[str, Any]:
         if isinstance(self.share, bool | str) or not 0 < self.share <= 1:
             message = f"canary is {self.share!r}, it must be a fraction above 0 and at most 1, such as 0.05"
             raise Invalid(message, "INVALID", field="canary")
         limits = asdict(self) | {"grace": None if self.grace is None else seconds(self.grace)}
+        texts = {field: limits.pop(field) for field in ("score", "score_queue")}
+        if not isinstance(self.score, str) and (self.score is not None or self.score_queue or self.lower_is_better):
+            raise Invalid(f"score is {self.score!r}, it must be a CEL expression", "INVALID", field="score")
         for field, limit in limits.items():
             if limit is not None and (isinstance(limit, str) or not 0 <= limit < math.inf):
                 raise Invalid(f"{field} is {limit!r}, it must be a number from 0", "INVALID", field=field)
-        return limits | {"grace_ms": None if self.grace is None else math.ceil(1_000 * seconds(self.grace))}
+        return limits | texts | {"grace_ms": None if self.grace is None else math.ceil(1_000 * seconds(self.grace))}
 
 
 class Replays:
@@ -233,7 +244,10 @@ class Replays:
 
     def undo(self, name: str) -> dict[str, Any]:
         """Undoes the canary or the last promotion of the replay's operator on its topic, and returns that promotion."""
-        return dict(self._admin.run("undo", name=name))
+        undone = dict(self._admin.run("undo", name=name))
+        if undone["served_by"] == []:
+            logger.warning("%s has no worker of the old version, so its jobs wait; start one", undone["topic"])
+        return undone
 
 
 @dataclass(frozen=True, repr=False)

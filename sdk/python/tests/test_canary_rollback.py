@@ -5,7 +5,7 @@ import threading
 import time
 import uuid
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import Any
 
 import pytest
@@ -129,6 +129,30 @@ def test_a_canary_over_a_limit_gets_no_more_jobs_and_routed_jobs_do_not_count(tr
     trial.promote("--canary", "10%")
     trial.promote("--canary", "100%", *NO_LIMITS)
     assert f"{trial.name}@2; {trial.jobs} is served by version 1 again" in trial.promote("--undo")
+
+
+def test_the_failures_of_a_third_version_do_not_excuse_a_canary(trial: Trial) -> None:
+    trial.promote("--canary", "50%", "--canary-grace", "1h", "--canary-min-jobs", "9999")
+    third = trial.stack.enter_context(trial.cluster.connect())
+    third.register_operator(operator_id="third", operator_type=trial.name, version="3")
+    ran = threading.Event()
+
+    def fail(*_: object) -> dict[str, str]:
+        ran.set()
+        return {"error": "broken"}
+
+    third.subscribe(trial.jobs, fail)
+    third.start()
+    while not ran.is_set():
+        for job in [trial.bus.submit(trial.jobs, {}) for _ in KEYS]:
+            with suppress(JobFailed):
+                job.result(TIMEOUT)
+    old = json.loads(trial.promote("--canary", "60%", "--json", *NO_LIMITS))["canary"]["old"]
+    assert old["failures"] == old["outcomes"]["failed"] == 0
+
+    trial.promote("--undo")
+    with pytest.raises(BusError, match="compared with one version"):
+        trial.promote("--canary", "50%", "--retry", "--retire", "1", "--retire", "3")
 
 
 @pytest.mark.full

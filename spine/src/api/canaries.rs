@@ -1,14 +1,17 @@
 //! Starts, changes and undoes canaries. A promotion completes one.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use arqon_proto::{Feature, Need, Session, Verb, limits, wire};
 use prost::Message;
 use wire::metadata_command::Command;
 
-use super::{authorize, operators::OperatorApi};
+use super::{
+    authorize,
+    operators::{OperatorApi, live_operators},
+};
 use crate::{
-    canaries::{add_pools, observe},
+    canaries::{add_pools, check_score_applies, checked_score, observe},
     error::{Error, ErrorKind, error, invalid, not_found},
     metadata::complete_limits,
     state::truncated,
@@ -17,7 +20,7 @@ use crate::{
 /// Limit on the stored promotion of a canary, in bytes.
 const PROMOTION_SIZE_MAX: usize = 16 << 10;
 /// How long an undo waits for the current figures.
-const REVIEW_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const REVIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl OperatorApi {
     /// Returns the canary after the change.
@@ -31,7 +34,7 @@ impl OperatorApi {
         request: wire::ChangeCanaryRequest,
     ) -> Result<wire::Canary, Error> {
         authorize(session, &request)?;
-        let wire::ChangeCanaryRequest { promotion, share, limits, retry_of, undo } = request;
+        let wire::ChangeCanaryRequest { promotion, share, limits, retry_of, undo, score } = request;
         let mut promotion = promotion.ok_or_else(|| invalid("promotion", "the promotion is missing"))?;
         authorize(session, &Need::Topic(Verb::Admin, &promotion.topic))?;
         if promotion.encoded_len() > PROMOTION_SIZE_MAX {
@@ -40,6 +43,7 @@ impl OperatorApi {
         let (metadata, tenant) = (&self.router.metadata, session.tenant.clone());
         metadata.refresh().await;
         self.router.current_topic(&tenant, &promotion.topic)?;
+        self.require_single_queue(session, &mut promotion)?;
         let published = metadata.published();
         published.state.require_feature(Feature::Canaries)?;
         promotion.time_ms = self.health.now_ms();
@@ -59,31 +63,11 @@ impl OperatorApi {
                 time_ms: promotion.time_ms,
                 ..Default::default()
             }),
-            (known, false) => {
-                let pools = match known.filter(|known| known.is_running()) {
-                    Some(running) => {
-                        if share > running.share {
-                            let limits = Some(complete_limits(limits, running.limits)?);
-                            self.canaries
-                                .require_within_limits(&wire::Canary { limits, ..(**running).clone() })
-                                .await?;
-                        }
-                        running.pools.clone()
-                    }
-                    None => {
-                        published.state.check_canary_start(&tenant, &promotion, retry_of)?;
-                        self.check_workers(session, &mut promotion)?;
-                        self.find_pools(&tenant, &promotion).await?
-                    }
-                };
-                let canary = wire::Canary {
-                    tenant,
-                    promotion: Some(promotion.clone()),
-                    share,
-                    limits,
-                    pools,
-                    ..Default::default()
-                };
+            (_, false) => {
+                let promotion = Some(promotion.clone());
+                let asked = wire::Canary { tenant, promotion, share, limits, score, ..Default::default() };
+                let canary = self.checked_canary(session, asked, retry_of).await?;
+                check_score_applies(&canary)?;
                 Command::SetCanary(wire::SetCanaryCommand { canary: Some(canary), retry_of })
             }
         };
@@ -94,8 +78,73 @@ impl OperatorApi {
             .ok_or_else(|| error(ErrorKind::UnknownOutcome, "the canary is not visible yet; see `arqon replay list`"))
     }
 
+    /// Checks that a canary may start or change as `asked`, and fills in the rest of its record.
+    async fn checked_canary(
+        &self,
+        session: &Session,
+        asked: wire::Canary,
+        retry_of: u64,
+    ) -> Result<wire::Canary, Error> {
+        let published = self.router.metadata.published();
+        let tenant = &session.tenant;
+        let mut promotion = asked.promotion().clone();
+        let running = published.state.canary(tenant, &promotion).filter(|it| it.is_running()).map(|it| &**it);
+        let records = running.as_ref().map(std::slice::from_ref);
+        let topics = [promotion.topic.as_str()];
+        let score = checked_score(&published.state, session, asked.score.clone(), &topics, records)?;
+        if let Some(running) = running {
+            if asked.share > running.share {
+                let limits = Some(complete_limits(asked.limits, running.limits)?);
+                self.canaries.require_within_limits(&wire::Canary { limits, ..running.clone() }).await?;
+            }
+            return Ok(wire::Canary {
+                pools: running.pools.clone(),
+                baseline: running.baseline.clone(),
+                score,
+                ..asked
+            });
+        }
+        published.state.check_canary_start(tenant, &promotion, retry_of)?;
+        self.check_workers(session, &mut promotion)?;
+        let baseline = self.find_baseline(tenant, &promotion)?;
+        let pools = self.find_pools(tenant, &promotion).await?;
+        Ok(wire::Canary { promotion: Some(promotion), pools, baseline, score, ..asked })
+    }
+
+    /// The one to compare with, if `promotion` retires several versions. A broken one must not lower the bar.
+    pub(super) fn find_baseline(&self, tenant: &str, promotion: &wire::Promotion) -> Result<String, Error> {
+        let published = self.router.metadata.published();
+        if promotion.retires.len() < 2 || published.state.require_feature(Feature::CanaryOutcomes).is_err() {
+            return Ok(String::new());
+        }
+        let earlier = published.state.promotions().filter(|(of, it)| *of == tenant && it.topic == promotion.topic);
+        let earlier: Vec<_> = earlier.map(|(_, it)| it.clone()).collect();
+        let is_replaced = |it: &wire::OperatorRegistration| {
+            promotion.replaces(&it.operator_type, &it.operator_id, &it.version)
+                && wire::Promotion::admit(&earlier, &it.operator_type, &it.operator_id, &it.version, true)
+        };
+        let workers = live_operators(&self.operators, tenant, is_replaced);
+        let mut versions: BTreeSet<_> = workers.into_iter().filter_map(|it| Some(it.registration?.version)).collect();
+        if let Some(promoted) = earlier.iter().rfind(|it| versions.contains(&it.version)) {
+            return Ok(promoted.version.clone());
+        }
+        if versions.len() < 2 {
+            return Ok(versions.pop_first().unwrap_or_default());
+        }
+        let message = format!(
+            "a canary is compared with one version, but the versions {versions:?} serve {} and none is promoted; stop \
+             the workers of all but one, or name one with --retire",
+            promotion.topic
+        );
+        Err(invalid("promotion", message))
+    }
+
     /// The workers of the groups that have both versions.
-    async fn find_pools(&self, tenant: &str, promotion: &wire::Promotion) -> Result<Vec<wire::WorkerPool>, Error> {
+    pub(super) async fn find_pools(
+        &self,
+        tenant: &str,
+        promotion: &wire::Promotion,
+    ) -> Result<Vec<wire::WorkerPool>, Error> {
         let (observed, mut pools) = (observe(&self.router, tenant, 0, promotion).await, Vec::new());
         add_pools(&mut pools, &observed.pools);
         if !pools.is_empty() {

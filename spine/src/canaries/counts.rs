@@ -1,5 +1,7 @@
 //! The counts of a canary and of the old version, and whether they show that a limit is exceeded.
 
+use std::time::Duration;
+
 use arqon_proto::wire::{AttemptCounts, CanaryCounts, CanaryLimits};
 
 use crate::partition::{RUN_TIME_COUNT_MIN, latency_ratio, quantile_ms, run_time_count, run_time_ms};
@@ -7,17 +9,25 @@ use crate::partition::{RUN_TIME_COUNT_MIN, latency_ratio, quantile_ms, run_time_
 /// The likelihood ratio that a rollback needs. It is high because the test is repeated every second.
 const LIKELIHOOD_RATIO_MIN: f64 = 10_000.0;
 /// Good jobs that the old version is credited with, so that a canary can fail while it gets all the traffic.
-const PRIOR_JOB_COUNT: f64 = 5.0;
+pub(super) const PRIOR_JOB_COUNT: f64 = 5.0;
 /// Run times include two commits, so smaller differences say little about the workers.
 const LATENCY_SLACK_MS: f64 = 50.0;
+/// The least time and number of the canary's jobs in a window that is tested by itself, so that a good past does not
+/// hide a canary that has turned bad.
+pub(super) const LONG_WINDOW: (Duration, u64) = (Duration::from_secs(60), 30);
+
+/// Any queue can roll back an app, so its queues share the error rate of one (Bonferroni correction).
+pub(super) fn likelihood_ratio_min(sibling_count: usize) -> f64 {
+    LIKELIHOOD_RATIO_MIN * (sibling_count + 1) as f64
+}
 
 /// What it takes to be over a limit.
 #[derive(Clone, Copy)]
 pub(super) enum Evidence {
     /// The figures so far, however few. This keeps a canary from getting more jobs.
     Any,
-    /// An excess that is unlikely to be chance. This rolls it back.
-    Significant,
+    /// An excess that is unlikely to be chance, by this likelihood ratio. This rolls it back.
+    Significant(f64),
 }
 
 #[derive(Clone, Debug, Default)]
@@ -28,7 +38,7 @@ pub(crate) struct Counts {
 
 impl From<Option<CanaryCounts>> for Counts {
     fn from(counts: Option<CanaryCounts>) -> Self {
-        let CanaryCounts { old, canary } = counts.unwrap_or_default();
+        let CanaryCounts { old, canary, .. } = counts.unwrap_or_default();
         Self { old: old.unwrap_or_default(), canary: canary.unwrap_or_default() }
     }
 }
@@ -48,7 +58,7 @@ impl Counts {
             let p90_ms = (run_time_count(counts) > 0).then(|| quantile_ms(counts, 0.9).round() as u64);
             Some(AttemptCounts { p90_ms, failures: failure_count(counts), ..counts.clone() })
         });
-        CanaryCounts { old, canary }
+        CanaryCounts { old, canary, outcomes: None }
     }
 
     /// The figures, if the canary fails too often.
@@ -58,9 +68,9 @@ impl Counts {
         let points = f64::from(limits.extra_failures()) / 1e4;
         let is_over = match evidence {
             Evidence::Any => failed / jobs.max(1.0) > old_failed / old_jobs.max(1.0) + points / 100.0,
-            Evidence::Significant => {
+            Evidence::Significant(ratio_min) => {
                 self.canary.jobs >= limits.min_jobs()
-                    && exceeds((failed, jobs), (old_failed, old_jobs + PRIOR_JOB_COUNT), points / 100.0)
+                    && exceeds((failed, jobs), (old_failed, old_jobs + PRIOR_JOB_COUNT), points / 100.0, ratio_min)
             }
         };
         is_over.then(|| {
@@ -84,10 +94,15 @@ impl Counts {
         let slow_count = count_slower_than(&self.canary, limit_ms);
         let is_over = match evidence {
             Evidence::Any => old_count > 0 && slow_count * 10 > count,
-            Evidence::Significant => {
+            Evidence::Significant(ratio_min) => {
                 count >= limits.min_jobs()
                     && old_count >= RUN_TIME_COUNT_MIN
-                    && exceeds((slow_count as f64, count as f64), (old_count as f64 / 10.0, old_count as f64), 0.0)
+                    && exceeds(
+                        (slow_count as f64, count as f64),
+                        (old_count as f64 / 10.0, old_count as f64),
+                        0.0,
+                        ratio_min,
+                    )
             }
         };
         let (ms, old_ms) = (quantile_ms(&self.canary, 0.9), quantile_ms(&self.old, 0.9));
@@ -111,7 +126,7 @@ fn failure_count(counts: &AttemptCounts) -> u64 {
 
 /// A likelihood-ratio test of whether the `new` proportion is more than `margin` above the `old` one. Each is given as
 /// hits and trials.
-fn exceeds(new: (f64, f64), old: (f64, f64), margin: f64) -> bool {
+pub(super) fn exceeds(new: (f64, f64), old: (f64, f64), margin: f64, ratio_min: f64) -> bool {
     let (mut low, mut high) = (old.0 / old.1, new.0 / new.1.max(1.0) - margin);
     if high <= low {
         return false;
@@ -126,5 +141,5 @@ fn exceeds(new: (f64, f64), old: (f64, f64), margin: f64) -> bool {
         let third = (high - low) / 3.0;
         if evidence(low + third) < evidence(high - third) { high -= third } else { low += third }
     }
-    evidence(low.midpoint(high)) >= LIKELIHOOD_RATIO_MIN.ln()
+    evidence(low.midpoint(high)) >= ratio_min.ln()
 }

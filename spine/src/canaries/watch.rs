@@ -7,7 +7,7 @@ use std::{
 
 use arqon_proto::wire::{Canary, CanaryLimits, WorkerPool};
 
-use super::counts::{Counts, Evidence, count_slower_than};
+use super::counts::{Counts, Evidence, LONG_WINDOW, count_slower_than, likelihood_ratio_min};
 use crate::partition::{hang_limit_ms, quantile_ms};
 
 /// Label sets that are stored for each version in a group.
@@ -16,12 +16,11 @@ const POOL_COUNT_MAX: usize = 64;
 const SLOW_WINDOW_COUNT: u32 = 3;
 /// The least time and number of the canary's jobs in a window.
 const SHORT_WINDOW: (Duration, u64) = (Duration::from_secs(5), 3);
-/// Each long window is tested by itself, so that a good past does not hide a canary that has turned bad.
-const LONG_WINDOW: (Duration, u64) = (Duration::from_secs(60), 30);
 /// A refusal costs less than a rollback, so the grace period of a running attempt is this many times shorter for it.
 const REFUSAL_GRACE_DIVISOR: u64 = 10;
 /// The tests take jobs to be independent, which those of one key are not.
-const KEY_HINT: &str = "if jobs have keys, a few bad keys can cause this, because each key stays with one version";
+pub(super) const KEY_HINT: &str =
+    "if jobs have keys, a few bad keys can cause this, because each key stays with one version";
 
 /// What the partition leaders have reported in one round.
 #[derive(Default)]
@@ -85,6 +84,8 @@ impl Window {
 pub(super) struct Watch {
     pub total: Counts,
     pub pools: Vec<WorkerPool>,
+    /// The other queues of its app.
+    sibling_count: usize,
     short: Window,
     long: Window,
     slow_window_count: u32,
@@ -97,8 +98,8 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    pub(super) fn new(canary: &Canary) -> Self {
-        Self { total: canary.counts.clone().into(), pools: canary.pools.clone(), ..Default::default() }
+    pub(super) fn new(canary: &Canary, sibling_count: usize) -> Self {
+        Self { total: canary.counts.clone().into(), pools: canary.pools.clone(), sibling_count, ..Default::default() }
     }
 
     /// Adds a round that was observed `elapsed` after the previous one.
@@ -142,9 +143,9 @@ impl Watch {
         }
         let window = self.long.add(finished, elapsed, (LONG_WINDOW.0, LONG_WINDOW.1.max(limits.min_jobs())));
         let stays_slow = self.slow_window_count >= SLOW_WINDOW_COUNT;
-        let failures = |it: &Counts| it.excess_failures(limits, Evidence::Significant);
-        let check =
-            |it: &Counts| failures(it).or(it.excess_latency(limits, Evidence::Significant).filter(|_| stays_slow));
+        let evidence = Evidence::Significant(likelihood_ratio_min(self.sibling_count));
+        let failures = |it: &Counts| it.excess_failures(limits, evidence);
+        let check = |it: &Counts| failures(it).or(it.excess_latency(limits, evidence).filter(|_| stays_slow));
         let with_overdue = || {
             let ((count, text), mut counts) = (self.overdue(limits, &observed.running)?, self.total.clone());
             counts.canary.jobs += count;

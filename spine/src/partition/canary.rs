@@ -31,6 +31,24 @@ pub(super) fn is_promoted(promotion: &Promotion, operator: &str, operator_id: &s
         .is_some_and(|(kind, version)| promotion.version == version && promotion.names(kind, operator_id))
 }
 
+/// Whether a worker runs the canary (`true`) or the version that it replaces. Any other counts for neither side.
+pub(super) fn compared_side(canary: &Canary, operator: &str, operator_id: &str) -> Option<bool> {
+    let promotion = canary.promotion();
+    if is_promoted(promotion, operator, operator_id) {
+        return Some(true);
+    }
+    let (kind, version) = operator.split_once('@').unwrap_or_default();
+    let is_old = match canary.old_versions() {
+        [] => version.is_empty(),
+        // An app can give a queue another operator type.
+        old => {
+            old.iter().any(|it| it == version)
+                && (!promotion.app.is_empty() || promotion.replaces(kind, operator_id, version))
+        }
+    };
+    is_old.then_some(false)
+}
+
 /// Whether both versions have had workers in `group`. A canary leaves the other groups alone.
 pub(super) fn splits(canary: &Canary, group: &str) -> bool {
     canary.pools.iter().any(|pool| pool.group == group)
@@ -158,7 +176,7 @@ impl CanaryCounters {
 
     /// Remembers jobs with a failed result.
     pub(super) fn record_failed(&self, canary: &Canary, source: &StampSource, offsets: impl Iterator<Item = u64>) {
-        let is_canary = is_promoted(canary.promotion(), &source.operator, &source.operator_id);
+        let Some(is_canary) = compared_side(canary, &source.operator, &source.operator_id) else { return };
         self.change(canary, |known| {
             match known.failed.iter_mut().find(|it| it.group == source.group && it.is_canary == is_canary) {
                 Some(jobs) if jobs.offsets.len() >= FAILED_COUNT_MAX => {}
@@ -184,6 +202,19 @@ impl CanaryCounters {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_third_version_counts_for_neither_side() {
+        let sides = |retires: &[&str], baseline: &str| {
+            let retires = retires.iter().map(|version| (*version).to_owned()).collect();
+            let promotion = Promotion { operator_type: "a".into(), version: "2".into(), retires, ..Default::default() };
+            let canary = Canary { promotion: Some(promotion), baseline: baseline.into(), ..Default::default() };
+            ["a@2", "a@1", "a@3", "b@1", ""].map(|operator| compared_side(&canary, operator, "id"))
+        };
+        assert_eq!(sides(&["1"], ""), [Some(true), Some(false), None, None, None]);
+        assert_eq!(sides(&["1", "3"], "1"), sides(&["1"], ""));
+        assert_eq!(sides(&[], ""), [Some(true), None, None, None, Some(false)]);
+    }
 
     #[test]
     fn an_aborted_canary_keeps_a_job_for_longer_than_either_version_has_needed() {

@@ -111,6 +111,7 @@ fn document(report: &VersionReport) -> Value {
     document["workers"] = report.worker_count.into();
     document["jobs"] = report.figures.job_count.into();
     document["errors"] = report.figures.failed_count.into();
+    document["handovers"] = report.figures.handover_count.into();
     document["latency_p50_us"] = latency.map(|latency| latency.p50_us).into();
     document["latency_p99_us"] = latency.map(|latency| latency.p99_us).into();
     document["latency_max_us"] = latency.map(|latency| latency.max_us).into();

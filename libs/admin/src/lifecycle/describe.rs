@@ -137,6 +137,12 @@ pub async fn describe(
             "the figures lack the jobs of {queue}: it is missing, or the token may not read it"
         )));
     }
+    let handover_count: u64 = reports.values().map(|report| report.figures.handover_count).sum();
+    if handover_count > 0 {
+        progress(Progress::Warning(format!(
+            "{handover_count} jobs handed over; errors and SLOs cover each operator's own step, not the later ones"
+        )));
+    }
     Ok(Description { versions: reports.into_values().collect(), require_approval: listed.require_approval, is_partial })
 }
 

@@ -14,6 +14,8 @@ pub struct Figures {
     pub job_count: u64,
     /// Those that failed or were dead-lettered.
     pub failed_count: u64,
+    /// Those that handed over. A later step counts for the operator that runs it.
+    pub handover_count: u64,
     /// Of the jobs with a worker's result, in any order.
     latencies_us: Vec<u64>,
 }
@@ -36,6 +38,7 @@ impl Figures {
         }
         self.job_count += 1;
         self.failed_count += u64::from(!result.outcome.is_success());
+        self.handover_count += u64::from(result.is_handover && result.outcome.is_success());
         self.latencies_us.extend(result.run_us);
     }
 
@@ -68,7 +71,15 @@ mod tests {
         let succeeded = (1..=200).rev().map(|ms| (Outcome::Succeeded, Some(ms * 1_000)));
         let others = [Outcome::Cancelled, Outcome::Expired, Outcome::DeadLettered].map(|outcome| (outcome, None));
         for (outcome, run_us) in succeeded.chain(others) {
-            figures.add(&JobResult { operator: "a@1", replay_id: "", outcome, run_us, time_ms: 0, payload: b"" });
+            figures.add(&JobResult {
+                operator: "a@1",
+                replay_id: "",
+                outcome,
+                is_handover: false,
+                run_us,
+                time_ms: 0,
+                payload: b"",
+            });
         }
         assert_eq!((figures.job_count, figures.failed_count, figures.slow_jobs(190)), (201, 1, (10, 200)));
         assert_eq!(figures.latency(), Some(Latency { p50_us: 100_000, p99_us: 198_000, max_us: 200_000 }));

@@ -215,6 +215,10 @@ impl LoadTestRun {
                 "{count} jobs were acknowledged without a result, and have no latency"
             )));
         }
+        if figures.handover_count > 0 {
+            let count = figures.handover_count;
+            progress(Progress::Warning(format!("{count} jobs handed over, and a load test runs no later steps")));
+        }
         // Results of only some jobs, or only of dead letters, do not show when the work began and ended.
         let latency = figures.latency();
         let period_ms = period_ms.filter(|_| latency.is_some() && figures.job_count == job_count);

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use arqon_proto::{Batch, DecodeError, Outcome, decode_stamps, records, wire};
+use arqon_proto::{Batch, DecodeError, Outcome, decode_stamps, provenance::HANDOVER_SCHEMA, records, wire};
 use arqon_sdk::{Client, From};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
@@ -19,6 +19,7 @@ pub(super) struct JobResult<'a> {
     /// Empty for a live job.
     pub replay_id: &'a str,
     pub outcome: Outcome,
+    pub is_handover: bool,
     /// `None` if the broker wrote the result.
     pub run_us: Option<u64>,
     pub time_ms: u64,
@@ -76,6 +77,7 @@ fn visit_batch(batch: &Batch, offsets: &Range<u64>, visit: &mut impl FnMut(&JobR
                 operator: &source.operator,
                 replay_id: &source.replay_id,
                 outcome: Outcome::of(stamp.outcome(), record.schema, record.payload),
+                is_handover: record.schema == HANDOVER_SCHEMA,
                 run_us: stamp.run_us,
                 time_ms: batch.header.time_ms,
                 payload: record.payload,

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use arqon_proto::wire::{self, AttemptCounts, Canary, CanaryPhase, WorkerPool};
+use arqon_proto::Feature;
+use arqon_proto::wire::{self, AttemptCounts, Canary, CanaryPhase, OutcomeCounts, WorkerPool};
 use serde_json::{Value, json};
 
 use super::promote::{Promoted, find_promotion, list_promotions, submit};
@@ -22,13 +23,17 @@ pub struct CanaryOptions {
     pub min_jobs: Option<u64>,
     /// How long it may have no workers. Defaults to 30 seconds.
     pub grace: Option<Duration>,
+    /// Scores the final results of both versions. It cannot change while the canary runs.
+    pub score: Option<wire::CanaryScore>,
+    /// How much worse than the old version's its mean score may be, from 0 to 1. Defaults to 0.05.
+    pub not_worse_by: Option<f64>,
     /// Whether to start a version again that was rolled back or undone.
     pub retry: bool,
 }
 
 impl CanaryOptions {
     /// The request without its promotion. `last` is the version's last canary.
-    pub(super) fn request(&self, last: Option<&Canary>) -> Result<wire::ChangeCanaryRequest, Error> {
+    pub(crate) fn request(&self, last: Option<&Canary>) -> Result<wire::ChangeCanaryRequest, Error> {
         let scaled = |name: &str, value: f64, (min, max): (f64, f64), scale: f64| match (min..=max).contains(&value) {
             true => Ok((value * scale).round() as u32),
             false => Err(Error::invalid_argument(format!("{name} is {value}, but must be from {min} to {max}"))),
@@ -36,14 +41,16 @@ impl CanaryOptions {
         let share = scaled("the canary's share", self.share, (1e-6, 1.0), 1e6)?;
         let failures = self.max_extra_failures.map(|it| scaled("max_extra_failures", it, (0.0, 1.0), 1e6));
         let latency = self.max_latency_ratio.map(|it| scaled("max_latency_ratio", it, (1.0, 1e6), 100.0));
+        let score_loss = self.not_worse_by.map(|it| scaled("not_worse_by", it, (0.0, 1.0), 1e6)).transpose()?;
         let limits = Some(wire::CanaryLimits {
             extra_failures: failures.transpose()?,
             latency_percent: latency.transpose()?,
             min_jobs: self.min_jobs,
             grace_ms: self.grace.map(|grace| grace.as_millis().try_into().unwrap_or(u64::MAX)),
+            score_loss,
         });
         let retry_of = last.filter(|last| self.retry && last.is_aborted()).map_or(0, |last| last.id);
-        Ok(wire::ChangeCanaryRequest { share, limits, retry_of, ..Default::default() })
+        Ok(wire::ChangeCanaryRequest { share, limits, retry_of, score: self.score.clone(), ..Default::default() })
     }
 }
 
@@ -65,6 +72,17 @@ pub(super) async fn change(
     promotion: wire::Promotion,
     request: wire::ChangeCanaryRequest,
 ) -> Result<Canary, Error> {
+    if request.score.is_some() {
+        // An older node would ignore the score.
+        let describe = control.request(wire::DescribeTopic { topic: promotion.topic.clone() });
+        let topic = control.client().describe_topic(describe).await?.into_inner().description.unwrap_or_default();
+        if topic.format < Feature::CanaryOutcomes.format() {
+            return Err(Error::failed(
+                "UPGRADE_UNFINISHED: a canary's score needs a newer cluster; upgrade its nodes and run `arqon cluster \
+                 finish-upgrade`",
+            ));
+        }
+    }
     let request = control.request(wire::ChangeCanaryRequest { promotion: Some(promotion), ..request });
     Ok(control.client().change_canary(request).await?.into_inner())
 }
@@ -100,24 +118,39 @@ pub(super) async fn advance(
     if let Some(reason) = blocker {
         return Err(Error::failed(format!("cannot promote {operator}: {reason}")));
     }
-    if request.limits.is_some_and(|limits| limits != wire::CanaryLimits::default()) {
+    if request.score.is_some() || request.limits.is_some_and(|limits| limits != wire::CanaryLimits::default()) {
         change(control, promotion.clone(), wire::ChangeCanaryRequest { share: running.share, ..request }).await?;
     }
     let promotion = submit(control, promotion, false).await?;
     let canary = last_canary(control, &promotion).await?;
-    let completed = canary.as_ref().unwrap_or(running);
-    let ([_, new], min_jobs) = (counts(completed), completed.limits.unwrap_or_default().min_jobs());
-    if new.jobs < min_jobs {
-        progress(Progress::Warning(format!(
-            "the canary has counted {} jobs, and its limits need {min_jobs}",
-            new.jobs
-        )));
+    for warning in evidence_warnings(canary.as_ref().unwrap_or(running)) {
+        progress(Progress::Warning(warning));
     }
     Ok(Promoted { canary, promotion, is_new: true, rule_warnings: Vec::new() })
 }
 
+/// What a completed canary has not shown.
+pub(crate) fn evidence_warnings(canary: &Canary) -> Vec<String> {
+    let [old_jobs, jobs] = counts(canary).map(|side| side.jobs);
+    let min_jobs = canary.limits.unwrap_or_default().min_jobs();
+    let mut warnings = Vec::new();
+    if jobs < min_jobs {
+        warnings.push(format!("the canary has counted {jobs} jobs, and its limits need {min_jobs}"));
+    } else if old_jobs == 0 {
+        warnings.push("the version that the canary replaces has run no job to compare with".to_owned());
+    }
+    match outcomes(canary) {
+        None => warnings.push("the cluster's format is too old to judge the steps that jobs hand over to".to_owned()),
+        Some([_, OutcomeCounts { open, unknown, .. }]) if open + unknown > 0 => {
+            warnings.push(format!("of the canary's handovers, {open} are still open and {unknown} unknown"));
+        }
+        Some(_) => {}
+    }
+    warnings
+}
+
 /// Without its replay the jobs' needs are unknown, so the canary must have all the labels of the old version.
-fn missing_labels(pools: &[WorkerPool]) -> Option<String> {
+pub(crate) fn missing_labels(pools: &[WorkerPool]) -> Option<String> {
     let offered = |pool: &WorkerPool| {
         Vec::from_iter(pool.labels.iter().filter(|it| !it.starts_with(arqon_proto::SCHEMA_LABEL_PREFIX)).cloned())
     };
@@ -133,6 +166,46 @@ fn counts(canary: &Canary) -> [AttemptCounts; 2] {
     [counts.old, counts.canary].map(Option::unwrap_or_default)
 }
 
+/// Of the old version and of the canary; `None` if the cluster has not followed any.
+fn outcomes(canary: &Canary) -> Option<[OutcomeCounts; 2]> {
+    let outcomes = canary.counts.as_ref()?.outcomes.as_ref()?;
+    Some([outcomes.old, outcomes.canary].map(Option::unwrap_or_default))
+}
+
+fn skipped_count(canary: &Canary) -> u64 {
+    canary.counts.as_ref().and_then(|counts| counts.outcomes.as_ref()).map_or(0, |outcomes| outcomes.skipped)
+}
+
+/// The figures of both versions. Final outcomes are shown if they say more than the first attempts.
+fn figure_lines(canary: &Canary) -> Vec<String> {
+    let [old, new] = counts(canary).map(|AttemptCounts { jobs, failures, p90_ms, .. }| {
+        format!("{jobs} jobs, {failures} failed{}", p90_ms.map(|ms| format!(", p90 {ms} ms")).unwrap_or_default())
+    });
+    let attempts = format!("new: {new}; old: {old}");
+    let sides = outcomes(canary).unwrap_or_default();
+    let mut lines = if sides.iter().any(|side| side.handovers > 0) {
+        let [old, new] = sides.map(|OutcomeCounts { succeeded, failed, open, unknown, .. }| {
+            format!("{succeeded} succeeded, {failed} failed, {open} open, {unknown} unknown")
+        });
+        vec![format!("final outcomes: new: {new}; old: {old}"), format!("this step alone: {attempts}")]
+    } else {
+        vec![attempts]
+    };
+    if let Some(score) = canary.own_score() {
+        let [old, new] = sides.map(|side| side.score_text());
+        let limit = canary.limits.unwrap_or_default().not_worse_by();
+        let direction = if score.lower_is_better { "higher" } else { "lower" };
+        lines.push(format!("score {:?}, at most {limit} {direction}: new: {new}; old: {old}", score.expression));
+    }
+    if lines.len() > 1 && skipped_count(canary) > 0 {
+        lines.push(format!("outcomes and scores are a sample: {} results were skipped", skipped_count(canary)));
+    }
+    if !canary.old_versions().is_empty() {
+        lines.push(format!("compared with version {}", canary.old_versions().join(", ").escape_debug()));
+    }
+    lines
+}
+
 /// A canary for people: its state on the first line, then the counts and limits.
 pub fn canary_text(canary: &Canary) -> String {
     let (percent, limits) = (f64::from(canary.share) / 1e4, canary.limits.unwrap_or_default());
@@ -142,11 +215,9 @@ pub fn canary_text(canary: &Canary) -> String {
         CanaryPhase::Completed => "is completed".to_owned(),
         CanaryPhase::RolledBack | CanaryPhase::Undone => format!("was rolled back at {percent}%: {}", canary.reason),
     };
-    let [old, new] = counts(canary).map(|AttemptCounts { jobs, failures, p90_ms, .. }| {
-        format!("{jobs} jobs, {failures} failed{}", p90_ms.map(|ms| format!(", p90 {ms} ms")).unwrap_or_default())
-    });
+    let figures = figure_lines(canary).join("\n  ");
     format!(
-        "canary {} on {} {state}\n  new: {new}; old: {old}\n  \
+        "canary {} on {} {state}\n  {figures}\n  \
          limits: {} points more failures or {} times the p90 run time, from {} jobs on; {} s without workers",
         canary.promotion().operator(),
         canary.promotion().topic,
@@ -174,7 +245,30 @@ pub fn canary_document(canary: &Canary) -> Value {
         "grace_ms": limits.grace_ms(),
     });
     for (name, counts) in ["old", "new"].into_iter().zip(counts(canary)) {
-        document[name] = json!({ "jobs": counts.jobs, "failures": counts.failures, "p90_ms": counts.p90_ms });
+        document[name] =
+            json!({ "jobs": counts.jobs, "failures": counts.failures, "p90_ms": counts.p90_ms, "outcomes": null });
     }
+    for (name, side) in ["old", "new"].into_iter().zip(outcomes(canary).into_iter().flatten()) {
+        document[name]["outcomes"] = json!({
+            "succeeded": side.succeeded,
+            "failed": side.failed,
+            "open": side.open,
+            "unknown": side.unknown,
+            "handovers": side.handovers,
+            "scored": side.scored,
+            "unscored": canary.own_score().map_or(0, |_| side.succeeded.saturating_sub(side.scored)),
+            "mean_score": side.mean_score(),
+        });
+    }
+    document["score"] = canary.own_score().map_or(Value::Null, |score| {
+        json!({
+            "expression": score.expression,
+            "lower_is_better": score.lower_is_better,
+            "not_worse_by": limits.not_worse_by(),
+        })
+    });
+    document["old_versions"] = json!(canary.old_versions());
+    document["skipped_results"] = skipped_count(canary).into();
+    document["objection"] = json!((canary.is_running() && !canary.reason.is_empty()).then_some(&canary.reason));
     document
 }

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::{
     partition::{
         Replica,
-        canary::{add_run_time, comparable_count, gets_job, is_promoted, revocation_limit_ms, side_of},
+        canary::{add_run_time, comparable_count, compared_side, gets_job, revocation_limit_ms, side_of},
         metrics::{VersionCounters, VersionLabels},
         queue::{
             entry::Assignment,
@@ -147,7 +147,8 @@ impl<'a> RunTracker<'a> {
             let leases = shared.state.queue(group).into_iter().flat_map(|queue| queue.leases().iter());
             for (first, end, run) in leases.flat_map(|(first, end, _)| runs.within(first, end)) {
                 let Some(owner) = &run.first_owner else { continue };
-                let side = side_of(&mut counts, is_promoted(promotion, &owner.operator, &owner.operator_id));
+                let Some(is_canary) = compared_side(canary, &owner.operator, &owner.operator_id) else { continue };
+                let side = side_of(&mut counts, is_canary);
                 let count = comparable_count(canary, group, shared.state.jobs(), first..end);
                 add_run_time(side, run.started_at.unwrap_or(self.term_started_at).elapsed(), count);
             }
@@ -200,7 +201,7 @@ impl<'a> RunTracker<'a> {
             };
             let Some(owner) = &run.first_owner else { continue };
             let count = comparable_count(&canary, group, self.replica.machine.lock().state.jobs(), first..end);
-            let is_canary = is_promoted(canary.promotion(), &owner.operator, &owner.operator_id);
+            let Some(is_canary) = compared_side(&canary, &owner.operator, &owner.operator_id) else { continue };
             self.replica.canary_counters.record(&canary, is_canary, |counts| {
                 counts.jobs += count;
                 if has_failed {
