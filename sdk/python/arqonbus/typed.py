@@ -23,6 +23,8 @@ from .errors import Invalid
 from .tags import TaggedPayload
 
 CONFIG: Any = {"strict": True, "arbitrary_types_allowed": True}
+JSON_MODE_ERRORS = ("json_invalid", "needs_python_object", "dataclass_exact_type", "is_instance_of", "tuple_type")
+"""The value may still be valid. After a before-validator, pydantic no longer knows that it came from JSON."""
 
 Rules = Literal["default", "0.3", "pydantic"]
 """With `0.3`, a union takes its first member that fits, and a TypedDict any object. `pydantic` leaves unions alone."""
@@ -52,24 +54,37 @@ class Reader:
     def __init__(self, kind: Any, root: str, rules: Rules = "default") -> None:
         self._kind = kind
         self._root = root
-        self._validator = adapter_of(kind, rules).validator
+        self._adapter = adapter_of(kind, rules)
+        self._validator = self._adapter.validator
+        self._parsed_validators: dict[bool, Any] = {}
 
     def read(self, payload: bytes, *, raw: bool = False) -> Any:
         """Reads JSON in pydantic's strict mode, in which a text is no number. A model keeps its own mode."""
         if not raw and values.has_tags(payload) and (tagged := TaggedPayload(payload, self._kind)).tag_count:
-            return self.convert(tagged.value)
+            return self.read_parsed(tagged.value)
         try:
             return self._validator.validate_json(payload, by_name=True)
         except ValueError as problem:
             errors = _errors(problem)
         # Python's parser also accepts a byte order mark, UTF-16 and deeper nesting.
         value = json.loads(payload)
-        if errors[0]["type"] in ("json_invalid", "needs_python_object"):
-            return self.convert(value)
+        if errors[0]["type"] in JSON_MODE_ERRORS:
+            return self.read_parsed(value)
         raise self._invalid(errors[0], value)
 
+    def read_parsed(self, value: Any, *, is_strict: bool = True) -> Any:
+        """As `read`, for JSON whose tags are restored. Without `is_strict`, only what is declared strict is."""
+        if is_strict not in self._parsed_validators:
+            from .core_schemas import parsed_validator
+
+            self._parsed_validators[is_strict] = parsed_validator(self._adapter.core_schema, is_strict)
+        try:
+            return self._parsed_validators[is_strict].validate_python(value, by_name=True)
+        except ValueError as problem:
+            raise self._invalid(_errors(problem)[0], value) from None
+
     def convert(self, value: Any) -> Any:
-        """Converts parsed JSON in lax mode, because the strict mode accepts no text for a date here."""
+        """Converts a value that has lost its type, such as a table's cell, in lax mode."""
         try:
             return self._validator.validate_python(value, strict=False, by_name=True)
         except ValueError as problem:
@@ -116,13 +131,13 @@ def object_type(name: str, fields: dict[str, Any], required: abc.Container[str],
 
 def _supported(kind: Any, enclosing: tuple[Any, ...], rules: Rules) -> Any:
     """Adds validators for the parts of a type that pydantic does not know, at any depth outside its own models."""
-    from pydantic import AfterValidator, Field, JsonValue, PlainValidator
+    from pydantic import Field, JsonValue, PlainValidator
 
     if kind is JsonValue:
         return kind
     origin, arguments = get_origin(kind) or kind, get_args(kind)
     if origin in enclosing:
-        return Annotated[Any, PlainValidator(lambda value: _cached_reader(kind, "", rules).convert(value))]
+        return Annotated[Any, PlainValidator(lambda value: _cached_reader(kind, "", rules).read_parsed(value))]
     if (target := hints.aliased(kind)) is not None:
         return _supported(target, (*enclosing, origin), rules)
     if origin is Literal or hasattr(origin, "__pydantic_fields__") or hasattr(origin, "__get_pydantic_core_schema__"):
@@ -135,14 +150,8 @@ def _supported(kind: Any, enclosing: tuple[Any, ...], rules: Rules) -> Any:
         fields = {name: _supported(hint, (*enclosing, origin), rules) for name, hint in declared.items()}
         if hints.is_typed_dict(kind):
             return _typed_dict(origin, declared, fields)
-        if fields == declared:
-            return kind
-        if rules == "default" and _supported(kind, enclosing, "pydantic") is kind:
-            return _dataclass(origin, fields)
-        given = [field for field in dataclasses.fields(origin) if field.init]
-        required = {field.name for field in given if field.default is field.default_factory}
-        members = object_type(origin.__name__, {field.name: fields[field.name] for field in given}, required)
-        return Annotated[members, AfterValidator(lambda members: origin(**members))]
+        changed = [name for name in fields if fields[name] != declared[name]]
+        return _dataclass(origin, fields, changed) if changed else kind
     if origin is Annotated:
         inner = _supported(arguments[0], enclosing, rules)
         # 0.3.0 ignored metadata.
@@ -163,14 +172,40 @@ def _supported(kind: Any, enclosing: tuple[Any, ...], rules: Rules) -> Any:
     return kind if parts == arguments else (Union if is_union else origin)[parts]
 
 
-def _dataclass(kind: Any, fields: dict[str, Any]) -> Any:
-    """Reads a dataclass through a copy with other field types, which ranks the same in a union."""
+def _dataclass(kind: Any, fields: dict[str, Any], changed: abc.Container[str]) -> Any:
+    """Reads a dataclass through a copy with other field types. It has the same constraints, validators and rank in a union."""
     from pydantic import AfterValidator
 
-    given = [(field.name, fields[field.name], copy(field)) for field in dataclasses.fields(kind) if field.init]
-    namespace = {"__pydantic_config__": kind.__pydantic_config__} if hasattr(kind, "__pydantic_config__") else {}
+    declared = kind.__dataclass_fields__
+    init_types = {name: hint.type for name, hint in fields.items() if isinstance(hint, dataclasses.InitVar)}
+    types = {field.name: fields[field.name] for field in dataclasses.fields(kind) if field.init} | init_types
+    given = [
+        (name, *_copied_field(field, types[name], name in changed)) for name, field in declared.items() if name in types
+    ]
+    # A subclass would inherit these, but run the user's `__init_subclass__` and `__post_init__`.
+    namespace = {
+        name: member
+        for base in reversed(kind.__mro__)
+        for name, member in vars(base).items()
+        if name not in types and (name.startswith("__pydantic_") or not name.startswith("__"))
+    }
     other = dataclasses.make_dataclass(kind.__name__, given, namespace=namespace)
     return Annotated[other, AfterValidator(lambda read: kind(**values.fields_of(read)))]
+
+
+def _copied_field(field: Any, kind: Any, is_changed: bool) -> tuple[Any, Any]:
+    """The type and the field for the copy of a dataclass."""
+    from pydantic import Strict
+    from pydantic.fields import FieldInfo
+
+    field = copy(field)
+    if not is_changed or not isinstance(field.default, FieldInfo):
+        return kind, field
+    # pydantic would apply the constraints first, and a plain validator replaces what precedes it. It has no strict mode.
+    field.default = copy(field.default)
+    constraints = [it for it in field.default.metadata if not isinstance(it, Strict)]
+    field.default.metadata = []
+    return Annotated[(kind, *constraints)] if constraints else kind, field
 
 
 def _typed_dict(kind: Any, declared: dict[str, Any], fields: dict[str, Any]) -> Any:

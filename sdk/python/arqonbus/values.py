@@ -16,13 +16,14 @@ import importlib
 import json
 import math
 import re
+import sys
 from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from datetime import date, time
 from enum import Enum
-from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, get_args, get_origin
+from functools import lru_cache, partial
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, NewType, get_args, get_origin, get_type_hints
 
 from . import arrays, compat, tables
 from .arrays import class_of
@@ -71,6 +72,71 @@ def fields_of(record: Any) -> dict[str, Any]:
     if dataclasses.is_dataclass(record):
         return {field.name: getattr(record, field.name) for field in dataclasses.fields(record)}
     return {name: getattr(record, name) for name in type(record).model_fields} | (record.model_extra or {})
+
+
+class Serializer(NamedTuple):
+    """Writes the records of one class, with the serializers that they declare for JSON."""
+
+    to_python: Any
+    is_always_needed: bool
+    """Otherwise only an untyped field can hold a record that needs it."""
+
+
+@lru_cache(maxsize=1_024)
+def _serializer(kind: Any) -> Serializer | None:
+    is_model = not dataclasses.is_dataclass(kind)
+    if "pydantic" not in sys.modules or not (is_model or _declares_serializers(kind)):
+        return None
+    from pydantic import TypeAdapter
+
+    from . import core_schemas
+
+    wrapped: Any = partial(NewType, "Value")(kind)
+    adapter = TypeAdapter(kind) if is_model else TypeAdapter(wrapped, config={"arbitrary_types_allowed": True})
+    schema = dict(adapter.core_schema)
+    nodes = list(core_schemas.nodes(schema))
+    declared = filter(None, map(core_schemas.own_serializer, nodes))
+    is_needed = not is_model or any(map(core_schemas.depends_on_mode, declared))
+    if not is_needed and not any(map(core_schemas.is_untyped, nodes)):
+        return None
+    to_json = partial(_plain, form="exact", root="payload", path="")
+    return Serializer(core_schemas.json_serializer(schema, _with_serializers_applied, to_json).to_python, is_needed)
+
+
+def _declares_serializers(dataclass: Any) -> bool:
+    """Most dataclasses have nothing to do with pydantic, which may be unable to build their schemas."""
+    members = (member for base in dataclass.__mro__ for member in vars(base).values())
+    declarations = [it for it in members if type(it).__module__.startswith("pydantic._internal._decorators")]
+    with suppress(NameError, TypeError, AttributeError, SyntaxError):
+        declarations.append(get_type_hints(dataclass, include_extras=True))
+    return re.search(r"(Plain|Wrap|Field|Model)Serializer", repr(declarations)) is not None
+
+
+def has_json_serializers(value: Any) -> bool:
+    """Whether the value holds a record with serializers that `model_dump` or `fields_of` would skip."""
+    if isinstance(value, list | tuple | dict):
+        return any(map(has_json_serializers, value.values() if isinstance(value, dict) else value))
+    if type(value) in JSON_TYPES or not is_record(value):
+        return False
+    if (serializer := _serializer(value.__class__)) is not None and serializer.is_always_needed:
+        return True
+    if _is_model(value) and serializer is None:
+        return False
+    return has_json_serializers(vars(value) if _is_model(value) else fields_of(value))
+
+
+def _with_serializers_applied(value: Any) -> Any:
+    return _plain(value, "exact", "payload", "") if has_json_serializers(value) else value
+
+
+def _dumped(record: Any, exclude: Any = None) -> Any:
+    options = {"round_trip": True, "warnings": False, "exclude": exclude}
+    if (serializer := _serializer(record.__class__)) is None or not has_json_serializers(record):
+        return record.model_dump(**options)
+    if _is_model(record) and type(record).model_dump.__module__ != "pydantic.main":
+        # The override may leave fields out.
+        return record.model_dump(mode="json", **options)
+    return serializer.to_python(record, **options)
 
 
 def dumps(value: object, *, form: Form = "plain", root: str = "payload") -> bytes:
@@ -125,9 +191,9 @@ def _simplified(form: Form, value: Any) -> Any:
     if _is_model(value):
         if form == "plain":
             return _plain(value, form, "payload", "")
-        return value.model_dump(round_trip=True, warnings=False, exclude=_unset(value) if form == "sparse" else None)
+        return _dumped(value, _unset(value) if form == "sparse" else None)
     if is_record(value):
-        return fields_of(value)
+        return _dumped(value) if _serializer(value.__class__) else fields_of(value)
     if isinstance(value, date | time):
         return value.isoformat()
     if isinstance(value, Enum):

@@ -4,6 +4,7 @@ import os
 import subprocess
 import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 
@@ -277,3 +278,17 @@ def test_replayed_job_names_its_replay(bus: BusClient, local_bus: LocalBus, jobs
         assert job.complete(b"by version 2").topic == job.replay.results_topic
     presence.leave().wait()
     assert handle.result().payload == b"by version 1"
+
+
+def test_jobs_that_expire_before_they_are_due_get_one_warning(start: Callable[..., "subprocess.Popen[str]"]) -> None:
+    program = """
+from datetime import datetime, timedelta
+from arqonbus import new_event
+soon = datetime.now() + timedelta(hours=1)
+new_event(at=soon, ttl=86_400)
+new_event(delay=60, ttl=60)
+new_event(delay=60, ttl=5)
+new_event(delay=86_400, expires=soon)
+"""
+    advice = [line.rpartition("; ")[2] for line in start(program).communicate(timeout=60)[1].splitlines()]
+    assert advice == ["set ttl later than delay", "set expires later than delay"]

@@ -12,11 +12,11 @@ from .. import arrays, tables, values
 from ..errors import Invalid
 
 
-def check_equal(sent: Any, received: Any, path: str) -> None:
+def check_equal(sent: Any, received: Any, path: str, is_masked: bool = False) -> None:
     """Raises `Invalid` for the first part that differs.
 
     Plain JSON may stand for the annotated type, such as a text for a `Path` or a dict for a model. Lists, tuples and
-    arrays may stand for each other.
+    arrays may stand for each other. A serializer may mask a secret, so the error omits values that have one.
     """
     if type(sent) in values.JSON_TYPES and type(received) in values.JSON_TYPES:
         try:
@@ -38,16 +38,20 @@ def check_equal(sent: Any, received: Any, path: str) -> None:
         return
     # By name, because a notebook may have defined the class again.
     is_same_type = type(sent).__qualname__ == type(received).__qualname__
+    is_masked = is_masked or (values.is_record(sent) and values.has_json_serializers(sent))
     if values.is_record(sent) and is_same_type:
         sent, received = _state_of(sent), _state_of(received)
     is_sequence = isinstance(sent, list | tuple) and (is_same_type or not hasattr(sent, "_fields"))
     if isinstance(sent, Mapping) and isinstance(received, Mapping) and sent.keys() == received.keys():
         for name, part in sent.items():
-            check_equal(part, received[name], f"{path}.{name}".removeprefix("."))
+            check_equal(part, received[name], f"{path}.{name}".removeprefix("."), is_masked)
     elif is_sequence and isinstance(received, list | tuple) and len(sent) == len(received):
         for index, part in enumerate(sent):
-            check_equal(part, received[index], f"{path}[{index}]")
+            check_equal(part, received[index], f"{path}[{index}]", is_masked)
     elif not _is_same_scalar(sent, received):
+        if is_masked:
+            advice = "annotate its exact type, and let its serializer write what is read back as the same value"
+            raise Invalid(f"{path} would arrive as {reprlib.repr(received)}; {advice}", "INVALID", field=path)
         change = f"{reprlib.repr(sent)} ({type(sent).__name__}) would arrive as {reprlib.repr(received)}"
         advice = (
             "a validator must accept its own output unchanged"

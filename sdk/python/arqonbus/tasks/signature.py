@@ -147,14 +147,16 @@ class Signature:
 
     def decode(self, payload: bytes | None, parsed: Mapping[str, Any]) -> Arguments:
         """Validates the arguments that a job has. `payload` is their JSON, if they came in that form."""
-        arguments: Arguments = self._arguments.convert(parsed) if payload is None else self._arguments.read(payload)
+        reader = self._arguments
+        # A joined result may be plain text.
+        arguments: Arguments = reader.read_parsed(parsed, is_strict=False) if payload is None else reader.read(payload)
         if not self._known.issuperset(parsed):
             others = {name: value for name, value in parsed.items() if name not in self._known}
             if self._keywords:
                 if payload is not None and values.has_tags(payload):
                     tagged = TaggedPayload(payload, self._others_kind).value
                     others = {name: tagged[name] for name in others}
-                arguments |= self._others.convert(others)
+                arguments |= self._others.read_parsed(others)
             # Any job may have this field.
             others.pop("job_id", None)
             self._check_known(others)
@@ -218,7 +220,7 @@ class Signature:
             except (json.JSONDecodeError, UnicodeDecodeError):
                 # A worker in another language may answer with plain text.
                 pass
-        return self._result.convert(values.value_of(result))
+        return self._result.read_parsed(values.value_of(result), is_strict=False)
 
 
 def _element(field: str, kind: Any) -> Any:
