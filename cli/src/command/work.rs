@@ -7,6 +7,7 @@ mod job;
 mod lines;
 mod operator;
 mod process_group;
+mod reaper;
 mod result_artifacts;
 mod rig;
 mod stderr;
@@ -47,7 +48,7 @@ const LINGER_DEFAULT: Duration = Duration::from_millis(100);
     output is published as the job's only result (if the topic has a results topic) and the job is\n\
     acknowledged. Otherwise the job is requeued and retried later. After the topic's maximum number of\n\
     attempts, the job is dead-lettered with each attempt's exit status and last lines of standard error.\n\
-    Background processes that the command leaves behind are not waited for.\n\n\
+    Background processes that the command leaves behind are not waited for, and are terminated if it failed.\n\n\
     These environment variables are set: ARQON_JOB_ID, ARQON_JOB_TOPIC, ARQON_JOB_PARTITION,\n\
     ARQON_JOB_OFFSET, ARQON_JOB_ATTEMPT, ARQON_JOB_KEY, ARQON_JOB_SCHEMA, ARQON_JOB_ARTIFACTS,\n\
     ARQON_JOB_SUBMITTED_ID (from `publish --job-id`), ARQON_JOB_REPLAY (empty for a live job) and\n\
@@ -65,7 +66,7 @@ const LINGER_DEFAULT: Duration = Duration::from_millis(100);
     On a shutdown signal, running commands have the --drain time to finish. After that they are\n\
     terminated and their jobs are requeued immediately. A second signal kills them. When a command is\n\
     terminated, including by --timeout or `job cancel`, it and all its child processes receive SIGTERM,\n\
-    then SIGKILL 5 s later.\n\n\
+    then SIGKILL 5 s later, or 0.25 s later if the worker has died. A process started with setsid is exempt.\n\n\
     On an exclusive queue, the worker registers as an operator, which requires execute:TYPE. Each command\n\
     reserves one run and --timeout, or the time that the budget has left, and is charged the time that it\n\
     took. If it fails, its job ends with EFFECT_UNKNOWN, and is retried only if its payload has\n\
@@ -150,6 +151,9 @@ pub struct WorkArgs {
     /// Register as this operator version, so that it can be load-tested, approved and stopped
     #[arg(long, value_name = "TYPE@VERSION", conflicts_with = "operator_type")]
     operator: Option<VersionName>,
+    /// Release that operator together with this app, whose version it has
+    #[arg(long, value_name = "NAME", requires = "operator", value_parser = super::app::parse_name)]
+    app: Option<String>,
     /// Accept the jobs of replays and load tests of that version
     #[arg(long, value_name = "WHEN", value_enum, requires = "operator")]
     replays: Option<operator::ReplayMode>,
@@ -308,6 +312,7 @@ impl Run {
                 return Err(Failure::usage(format!("{flag}: {} is not an exclusive queue", args.topic)));
             }
         }
+        reaper::start();
         if topic.exclusive {
             watchdog::check_tools().await?;
         }

@@ -208,11 +208,11 @@ fn until_empty_waits_for_the_job_of_a_dead_worker() {
     let cluster = Cluster::start(1, &folder.path().join("data"));
     publish(&cluster, "a.jobs", &[]);
     let child = folder.path().join("child");
-    let exec = format!("echo $$ > {}; exec sleep 3600", child.display());
+    let exec = format!("read job; trap '' TERM; echo $$ > {}; exec sleep 3600", child.display());
     let mut dies = Worker::start(&cluster, "a.jobs", &["--lease", "8s"], &exec);
     eventually("the command runs", TIMEOUT, || pid_in(&child).is_some());
     dies.0.kill().unwrap();
-    kill_process(Pid::from_raw(pid_in(&child).unwrap()).unwrap(), Signal::KILL).unwrap();
+    eventually("the command ends with its worker", TIMEOUT, || !is_running(pid_in(&child).unwrap()));
     let mut command = cluster.arqon(&["work", "a.jobs", "--group", "g", "--exec", "cat", "--until-empty"]);
     let output = run(&mut command, b"");
     assert_eq!(String::from_utf8_lossy(&output.stdout), "0/0 attempt 2: done\n");

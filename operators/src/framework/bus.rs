@@ -10,7 +10,10 @@ use arqon_sdk::{
 use futures_util::future::BoxFuture;
 use tokio::{runtime::Handle, sync::watch};
 
-use super::{Batching, instance_of, metrics::Metrics, options::RunOptions, reporter::JobReporter};
+use super::{
+    Batching, instance_of, metrics::Metrics, options::RunOptions, reporter::JobReporter,
+    tasks::complete_through_outages,
+};
 use crate::ConfigError;
 
 /// Maximum redelivery delay of a job.
@@ -266,7 +269,7 @@ impl Lease for Job {
     }
 
     async fn complete(&self, results_topic: &str, result: NewEvent) -> Result<(), Error> {
-        Job::complete(self, results_topic, result).await.map(|_| ())
+        complete_through_outages(self, results_topic, result).await.map(|_| ())
     }
 
     async fn nack(&self, delay: Duration, reason: &str) -> Result<(), Error> {

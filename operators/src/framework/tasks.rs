@@ -2,12 +2,17 @@
 
 use std::{pin::pin, time::Duration};
 
+use arqon_sdk::{Completed, Error, Job, NewEvent, wire::ErrorCode};
 use futures_util::{Stream, StreamExt, future::BoxFuture};
 use tokio::{
     sync::watch,
     task::{JoinError, JoinSet},
     time::sleep,
 };
+use uuid::Uuid;
+
+/// The pause before a result is sent again.
+const RESEND_DELAY: Duration = Duration::from_millis(250);
 
 /// The stage of a shutdown, as seen by running jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd)]
@@ -23,6 +28,32 @@ pub enum Stop {
 /// Waits until the shutdown has reached at least the stage `least`, or the loop is gone.
 pub async fn stopped(stop: &mut watch::Receiver<Stop>, least: Stop) {
     let _ = stop.wait_for(|stop| *stop >= least).await;
+}
+
+/// Like [`Job::complete`], but waits for the bus for as long as the job is leased, so that finished work is not repeated.
+///
+/// # Errors
+/// As [`Job::complete`].
+pub async fn complete_through_outages(
+    job: &Job,
+    results_topic: &str,
+    mut result: NewEvent,
+) -> Result<Completed, Error> {
+    // The id tells an earlier try that was stored from another worker's result.
+    result.id.get_or_insert_with(|| Uuid::now_v7().into_bytes());
+    loop {
+        match job.complete(results_topic, result.clone()).await {
+            Err(error) if is_outage(&error) && !job.is_lost() => {
+                tracing::warn!(%error, "cannot publish the result; retrying");
+            }
+            completed => return completed,
+        }
+        sleep(RESEND_DELAY).await;
+    }
+}
+
+fn is_outage(error: &Error) -> bool {
+    error.is_transient() && !matches!(error.code(), Some(ErrorCode::Overloaded | ErrorCode::RateLimitExceeded))
 }
 
 /// Runs and settles one batch. It must end within a bounded time after [`Stop::End`].

@@ -207,6 +207,8 @@ class Client:
         max_runs: int = 0,
         instance: str = "",
         host: str = "",
+        app: str = "",
+        app_queues: Sequence[tuple[str, str]] = (),
     ) -> Pending[Presence]:
         """Registers the operator and sends heartbeats for the lifetime of the `Presence`."""
 
@@ -244,6 +246,7 @@ class NewEvent:
         content: str | None = None,
         tombstone: bool | None = None,
     ) -> NewEvent: ...
+    def pinned_to(self, app_version: str) -> NewEvent: ...
     def with_parent(self, job: Event) -> NewEvent: ...
     @property
     def payload(self) -> bytes: ...
@@ -459,6 +462,14 @@ class Worker:
 
     @property
     def not_approved(self) -> str | None: ...
+    @property
+    def live_jobs(self) -> str:
+        """`ALL`, `CANARY`, `DRAINING`, `NOT_PROMOTED` or `RETIRED`; `UNSPECIFIED` until a server has reported it."""
+    @property
+    def is_overdue(self) -> bool:
+        """Whether the worker is closing, and its running jobs have had their time."""
+    def add_requeue_holds(self, change: int) -> None:
+        """An overdue worker requeues its jobs once it has no holds, or after 5 s."""
     def take(self) -> Job | None:
         """Takes a job if that needs no request. Otherwise call `ready`."""
     def take_batch(self) -> list[Job]:
@@ -591,6 +602,9 @@ class JobHandle:
     def log(self, follow: bool, replay_id: str) -> Pending[JobLog]: ...
     def describe(self) -> Pending[_Fields]: ...
     def cancel(self, reason: str) -> Pending[bool]: ...
+    def pipeline(self) -> Pending[_Fields]: ...
+    def cancel_pipeline(self, reason: str) -> Pending[tuple[int, int, int, str | None]]:
+        """Returns the counts of cancelled, shared and skipped jobs, and why one was skipped."""
     def result(self) -> Pending[Event | str]:
         """Waits for the result, through any handovers. Returns `settled` or `gone` if there is none."""
     def sweep_result(self) -> Pending[tuple[Event | str, str | None]]:
@@ -604,7 +618,7 @@ class History:
 
     @staticmethod
     def open(client: Client, topic: str, partition: int, since_ms: int, until_ms: int | None) -> Pending[History]: ...
-    def next(self) -> Pending[dict[str, list[Any]] | None]:
+    def next(self, follows: bool) -> Pending[dict[str, list[Any]] | None]:
         """The next columns. An input or result is JSON text, or an `Event` that still has to be converted."""
 
 @final
@@ -617,13 +631,17 @@ _Fields: TypeAlias = dict[str, Any]
 
 def list_jobs(
     client: Client, topic: str, filter: _Fields, limit: int, cursor: str | None
-) -> Pending[tuple[list[_Fields], str | None, str | None]]: ...
+) -> Pending[tuple[list[_Fields], str | None, str | None, int]]: ...
 def job_by_id(client: Client, topic: str, job_id: str) -> Pending[JobHandle | None]: ...
 def failed_jobs(client: Client, topic: str, filter: _Fields, refire: bool) -> Pending[FailedJobs]: ...
 def may_have_fired(client: Client, topic: str, ends: list[Event]) -> Pending[list[bool]]: ...
 
 @final
 class FailedJobs:
+    @staticmethod
+    def of_pipeline(client: Client, job: JobHandle, refire: bool) -> Pending[FailedJobs]: ...
+    @property
+    def skipped(self) -> tuple[int, str | None]: ...
     @property
     def count(self) -> int: ...
     @property

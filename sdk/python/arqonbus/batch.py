@@ -4,17 +4,34 @@ from __future__ import annotations
 
 import asyncio
 import os
+from collections import deque
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
+from contextlib import suppress
 
-from . import _core, tables
+from . import _core, subprocesses, tables
 from ._effects import current_replay
 from .connection import logger
-from .job import CANCEL_DELAY, LAST_REQUEST_SECONDS, AsyncJobMessage, Execution, JobMessage, Retry, blocking, current
+from .errors import BusError
+from .job import (
+    CANCEL_DELAY,
+    LAST_REQUEST_SECONDS,
+    AsyncJobMessage,
+    Execution,
+    JobMessage,
+    Retry,
+    Stopped,
+    blocking,
+    current,
+)
 from .process import exit_child
-from .running import Routes, Run
+from .running import BlockingSemaphore, Routes, Run
 
 Ends = list[tuple[Execution, object]]
 """Jobs, each with what its handler returned or raised."""
+Slots = BlockingSemaphore | asyncio.Semaphore
+
+SLOT_SECONDS = 1.0
+"""How long a job waits while the operator's other topics fill its slots. It then returns to its queue."""
 
 
 class WorkerLoop:
@@ -25,6 +42,9 @@ class WorkerLoop:
         self._is_blocking = run.wait is blocking
         self._take_lock = run.semaphore(1)
         self._other_slots = asyncio.Semaphore(run.job_count_max - 1)
+        self._returned: deque[tuple[int, int]] = deque(maxlen=run.job_count_max * (routes.default.batch_size or 1))
+        """If one of these jobs comes back, no other worker was idle. It then waits here, or a busy topic would starve it."""
+        subprocesses.install()
 
     async def work(self) -> None:
         """Returns once the worker has stopped."""
@@ -69,14 +89,22 @@ class WorkerLoop:
         """Settles all jobs."""
         run = self._run
         batches = self._routes.split(jobs)
+        is_first = True
         while batches:
             jobs = batches.pop(0)
             singles: list[_core.Job] = []
             if run.slots is None:
                 ends = await self._attempt(jobs, singles)
             else:
-                async with run.slots:
-                    ends = await self._attempt(jobs, singles)
+                # Parts of a split batch keep their leases, or they would form the same batch again.
+                may_return = is_first and not batches and _position(jobs[0]) not in self._returned
+                if not await _acquire(run.slots, SLOT_SECONDS if may_return else None):
+                    await self._return_until_free(jobs, run.slots)
+                try:
+                    ends = await self._attempt(jobs, singles) if jobs else []
+                finally:
+                    run.slots.release()
+                is_first = False
             if singles:
                 batches += [[job] for job in singles]
             while batches and (run.is_stopping or run.shutdown.has_begun):
@@ -87,6 +115,21 @@ class WorkerLoop:
                     await execution.end(returned)
             else:
                 await asyncio.gather(*(execution.end(returned) for execution, returned in ends))
+
+    async def _return_until_free(self, jobs: list[_core.Job], slots: Slots) -> None:
+        """Leaves jobs to other workers, and acquires a slot. Those that cannot be returned stay in `jobs`."""
+        returned = []
+        try:
+            with suppress(BusError):
+                while jobs:
+                    await self._run.wait(jobs[0].postpone(0.0))
+                    returned.append(jobs.pop(0))
+            await _acquire(slots, None)
+        finally:
+            self._returned.extend(map(_position, returned))
+            # Until now, the worker has leased no others in their place.
+            for job in returned:
+                job.release()
 
     async def _attempt(self, jobs: Sequence[_core.Job], singles: list[_core.Job]) -> Ends:
         """Calls the handler once. Adds to `singles` the jobs that must run alone, under the leases that they have."""
@@ -102,6 +145,10 @@ class WorkerLoop:
         returned = await self._call(executions) if executions else []
         if os.getpid() != self._run.process:
             exit_child(returned)
+        if executions:
+            executions[0].has_returned = True
+            if (started := executions[0].subprocesses) is not None:
+                returned = await started.finish(returned)
         if isinstance(returned, list):
             return [*ends, *zip(executions, returned)]
         is_retried = subscription.attempts_max > 1 and executions[0].retries_on(returned)
@@ -144,6 +191,19 @@ class WorkerLoop:
             current_replay.reset(scope)
 
 
+def _position(job: _core.Job) -> tuple[int, int]:
+    return job.event.partition, job.event.offset
+
+
+async def _acquire(slots: Slots, timeout: float | None) -> bool:
+    if isinstance(slots, BlockingSemaphore):
+        return slots.acquire(timeout)
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout):
+            return await slots.acquire()
+    return False
+
+
 async def _within(job_timeout: float, call: Awaitable[object]) -> object:
     """Cancels a handler that has timed out. The exception becomes the job's error if the native timer is late."""
     try:
@@ -160,10 +220,6 @@ class Unstarted(Retry):
 
     def settling(self, job: _core.Job) -> _core.Pending[None]:
         return job.postpone(self.delay or 0.0)
-
-
-class Stopped(Retry):
-    """An `async` handler was cancelled by the shutdown."""
 
 
 class BatchResultError(ValueError):

@@ -24,6 +24,7 @@ from .worker import Replay
 
 if TYPE_CHECKING:
     from .running import Run, Subscription
+    from .subprocesses import Subprocesses
     from .sweep_base import SweepBase
 
 T = TypeVar("T")
@@ -56,6 +57,10 @@ class Retry(Exception):
 
     def settling(self, job: _core.Job) -> _core.Pending[None]:
         return job.fail(str(self)) if self.delay is None else job.retry(self.delay, str(self))
+
+
+class Stopped(Retry):
+    """The worker has interrupted a handler: it cancelled an `async` one, or ended its subprocesses."""
 
 
 class NoJob(BusError):
@@ -154,6 +159,10 @@ def _is_plain(job_id: str | float) -> bool:
 class Execution:
     """The state of one job while its handler runs."""
 
+    subprocesses: Subprocesses | None = None
+    has_returned = False
+    """Set on the first job of a call once the handler has ended. Tasks that it created may still have its context."""
+
     def __init__(self, run: Run, subscription: Subscription, job: _core.Job, batch_id: int = 0) -> None:
         self.run = run
         self.subscription = subscription
@@ -176,7 +185,7 @@ class Execution:
         """Whether the handler has tried to publish a result."""
         self.sweeps: list[SweepBase] = []
         """The sweeps that the handler has started."""
-        self._deadline = time.monotonic() + subscription.job_timeout
+        self.deadline = time.monotonic() + subscription.job_timeout
         run.enter(self)
         self._job_result = subscription.result_publisher.begin(job, json.dumps(self.id), batch_id != 0)
 
@@ -187,7 +196,12 @@ class Execution:
     @property
     def has_timed_out(self) -> bool:
         """Whether the handler has exceeded its timeout."""
-        return time.monotonic() > self._deadline
+        return time.monotonic() > self.deadline
+
+    @property
+    def interruption(self) -> BaseException | None:
+        """Why the worker has ended the running handler's subprocesses, if it has."""
+        return None if (started := self.subprocesses) is None else started.interruption
 
     @property
     def has_result(self) -> bool:
@@ -207,6 +221,8 @@ class Execution:
 
     async def publish(self, result: _core.NewEvent) -> _core.Receipt:
         """Publishes the result. If an earlier result's outcome is still unknown, resends that one instead."""
+        if reason := self.interruption:
+            raise JobOver(f"the job {self} has ended: {reason}", "JOB_OVER")
         self._has_published = True
         try:
             receipt: _core.Receipt = await self._wait(self._job_result.publish(result))
@@ -461,7 +477,7 @@ class MessageBase(Reporting):
     @property
     def is_lost(self) -> bool:
         """The job was cancelled, or another worker may have it. A long handler should check this and return."""
-        return self._core.is_lost
+        return self._core.is_lost or getattr(self._execution, "interruption", None) is not None
 
     def __repr__(self) -> str:
         return f"JobMessage({self._execution}, attempt={self.attempt})"

@@ -43,6 +43,8 @@ class Subscription:
     has_job_logs: bool
     """Whether the cluster stores job logs."""
     captures_logging: bool
+    app_version: str | None
+    """`APP@VERSION`, to which the jobs that the handler submits are pinned."""
     last_warning: tuple[str, float] = ("", 0.0)
     """Why jobs last had to wait, and when that was logged."""
     result_publisher: _core.ResultPublisher = field(init=False)
@@ -75,6 +77,12 @@ class BlockingSemaphore:
 
     def __init__(self, count: int) -> None:
         self._permits = threading.Lock() if count == 1 else threading.Semaphore(count)
+
+    def acquire(self, timeout: float | None) -> bool:
+        return self._permits.acquire() if timeout is None else self._permits.acquire(timeout=timeout)
+
+    def release(self) -> None:
+        self._permits.release()
 
     async def __aenter__(self) -> None:
         self._permits.acquire()

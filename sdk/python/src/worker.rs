@@ -19,6 +19,8 @@ use crate::{
 
 /// How long a worker without running jobs waits for its last requests. A reachable bus answers a request for jobs within 1 s.
 const LAST_REQUESTS_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// How long a closing worker waits for Python to end the subprocesses of its running jobs.
+const SUBPROCESSES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Leases jobs from a queue.
 #[pyclass(frozen, module = "arqonbus._core")]
@@ -35,9 +37,12 @@ pub struct Shared {
     stores_reports: bool,
     /// Has one receiver for each job that Python holds.
     running: watch::Sender<()>,
-    /// Set to end the grace period of `close` early.
+    /// Whether the grace period of `close` is over. Setting it ends that period early.
     pub is_overdue: watch::Sender<bool>,
+    /// The number of handler calls with subprocesses. Python ends those once the worker is overdue.
+    requeue_holds: watch::Sender<i32>,
     approval: arqon_sdk::Approval,
+    admission: arqon_sdk::Admission,
     pub prefetch: Prefetch,
     /// Set for an exclusive queue.
     pub gateway: Option<Arc<Gateway>>,
@@ -64,6 +69,9 @@ impl Shared {
             _ = is_overdue.wait_for(|is_overdue| *is_overdue) => deadline = Instant::now(),
             () = Process::current().gateways.exiting(), if self.gateway.is_some() => deadline = Instant::now(),
         }
+        self.is_overdue.send_replace(true);
+        let mut holds = self.requeue_holds.subscribe();
+        within(SUBPROCESSES_TIMEOUT, async move { holds.wait_for(|count| *count == 0).await.is_ok() }).await;
         let remaining = deadline.saturating_duration_since(Instant::now());
         let requeued_count = taking.worker.close_within(remaining.min(LAST_REQUESTS_TIMEOUT)).await;
         drop(taking);
@@ -124,17 +132,20 @@ impl Worker {
     ) -> Self {
         let prefetch = Prefetch::new(worker.slots().clone());
         let approval = worker.approval();
+        let admission = worker.admission();
         let taking = PreemptibleLock::new(Taking { worker, next: VecDeque::new() });
         let (results_topic, running) = (queue.results_topic.as_str().into(), watch::Sender::new(()));
         let stores_reports = queue.format >= Feature::JobReports.format();
         let shared = Arc::new(Shared {
             taking,
             is_overdue: watch::Sender::new(false),
+            requeue_holds: watch::Sender::new(0),
             results_topic,
             keeps_slots,
             stores_reports,
             running,
             approval,
+            admission,
             prefetch,
             gateway,
         });
@@ -154,6 +165,21 @@ impl Worker {
     #[getter]
     fn not_approved(&self) -> PyResult<Option<String>> {
         Ok(self.shared()?.approval.refusal())
+    }
+
+    #[getter]
+    fn is_overdue(&self) -> PyResult<bool> {
+        Ok(*self.shared()?.is_overdue.borrow())
+    }
+
+    fn add_requeue_holds(&self, change: i32) -> PyResult<()> {
+        self.shared()?.requeue_holds.send_modify(|count| *count += change);
+        Ok(())
+    }
+
+    #[getter]
+    fn live_jobs(&self) -> PyResult<&'static str> {
+        Ok(self.shared()?.admission.live_jobs().as_str_name().trim_start_matches("LIVE_JOBS_"))
     }
 
     fn take(&self, py: Python<'_>) -> PyResult<Option<Job>> {

@@ -1,14 +1,16 @@
 //! Runs the command for one job of `arqon work`, and captures its output and any failure.
 //!
-//! The command runs in its own process group, for two reasons. Ctrl-C and service managers signal the whole group of
+//! The command runs in its own session, for two reasons. Ctrl-C and service managers signal the whole group of
 //! `arqon work`, and running commands must be allowed to finish. And terminating a command must also terminate all its
-//! child processes. A command that drives hardware is *supervised*: it also has its own session and a watchdog.
+//! child processes. A command that drives hardware is *supervised*: it also has a watchdog.
 
 use std::convert::Infallible;
+use std::env;
 use std::io::{self, Write as _};
 use std::ops::RangeInclusive;
 use std::os::fd::AsFd;
 use std::process::{ExitStatus, Stdio};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use arqon_operators::tasks::{Stop, stopped};
@@ -20,6 +22,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::process_group::ProcessGroup;
+use super::reaper::Watched;
 use super::stderr::Stderr;
 use super::watchdog::{Supervision, Watchdog};
 
@@ -28,6 +31,11 @@ const READ_SIZE: usize = 16 << 10;
 /// The exit codes with which a shell reports that its child died of a signal.
 const SIGNAL_CODES: RangeInclusive<i32> = 129..=192;
 const LEFT_BEHIND: &str = "the command left processes behind";
+
+/// Without this program a command gets only a process group, which children such as `timeout` leave.
+static HAS_SETSID: LazyLock<bool> = LazyLock::new(|| {
+    env::var_os("PATH").is_some_and(|path| env::split_paths(&path).any(|folder| folder.join("setsid").is_file()))
+});
 
 /// Why a command has no result.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,10 +78,12 @@ enum End {
 
 /// The command that runs `script`, without the worker's credentials.
 pub(super) fn shell(script: &str, is_supervised: bool) -> Command {
-    let mut command = Command::new(if is_supervised { "setsid" } else { "sh" });
+    let mut command = Command::new(if is_supervised || *HAS_SETSID { "setsid" } else { "sh" });
     if is_supervised {
         // It waits for an empty line, which is sent once its watchdog runs.
         command.args(["sh", "-c", &format!("read -r _ || exit; {script}")]);
+    } else if *HAS_SETSID {
+        command.args(["sh", "-c", script]);
     } else {
         command.args(["-c", script]).process_group(0);
     }
@@ -82,7 +92,7 @@ pub(super) fn shell(script: &str, is_supervised: bool) -> Command {
 }
 
 /// Runs a `command` from [`shell`], and returns its standard output. Background processes that it leaves behind keep
-/// running, unless it has a `supervision`.
+/// running, unless it fails or has a `supervision`.
 pub(super) async fn run(
     mut command: Command,
     streams: Streams<'_>,
@@ -99,6 +109,7 @@ pub(super) async fn run(
         Ok(started) => started,
         Err(error) => return (Err(Failed::Command(format!("cannot run sh: {error}"))), Exit::NotStarted),
     };
+    let _watched = child.id().filter(|_| watchdog.is_none()).map(Watched::new);
     let ended = wait(child, streams, limit, supervision, stop, lost);
     let Some(mut watchdog) = watchdog else { return ended.await };
     let (output, exit) = tokio::select! {
@@ -164,7 +175,7 @@ async fn wait(
     (result(end, output, &stderr_tail, limit, output_size_max), exit)
 }
 
-/// Terminates the command unless it `has_exited`, and whatever a supervised one has left behind.
+/// Terminates the command unless it `has_exited`, and whatever a failed or supervised one has left behind.
 async fn end_processes(
     mut child: Child,
     group: ProcessGroup,
@@ -187,6 +198,8 @@ async fn end_processes(
     {
         group.end(&mut child, kill_now).await;
         return Exit::Unclean(LEFT_BEHIND);
+    } else if supervision.is_none() && !child.wait().await.is_ok_and(|status| status.success()) {
+        group.end(&mut child, kill_now).await;
     } else {
         group.release();
     }
@@ -370,6 +383,17 @@ mod tests {
         let shown = sh("echo $$; (while echo more; do sleep 0.001; done) & exit 0").await.unwrap();
         let group = Pid::from_raw(shown.lines().next().unwrap().parse().unwrap()).unwrap();
         rustix::process::kill_process_group(group, Signal::KILL).unwrap();
+    }
+
+    /// `timeout` moves to a process group of its own.
+    #[tokio::test]
+    async fn a_failed_command_leaves_no_process_to_run_beside_its_retry() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("pid");
+        let child = format!("timeout 3600 sh -c 'echo $$ > {}; exec sleep 3600'", file.display());
+        let failed = problem(&format!("{child} & until [ -s {} ]; do sleep 0.01; done; exit 3", file.display())).await;
+        assert_eq!(failed, "the command failed with exit code 3");
+        assert!(!runs(pid_in(&file).unwrap()));
     }
 
     #[tokio::test]

@@ -3,7 +3,7 @@
 use std::slice;
 use std::time::{Duration, Instant};
 
-use arqon_operators::tasks::{Stop, stopped};
+use arqon_operators::tasks::{Stop, complete_through_outages, stopped};
 use arqon_operators::{failed_result, is_repeatable};
 use arqon_proto::{
     ARTIFACTS_HEADER, artifacts_topic_of, code_name,
@@ -213,7 +213,7 @@ async fn complete(job: &Job, settings: &JobSettings, result: NewEvent) -> Result
     let outcome = arqon_sdk::Outcome::of(stated, &settings.args.result_schema, &result.payload);
     let result =
         result.schema(settings.args.result_schema.clone()).key(job.event.key.clone()).event_type(EventType::JobResult);
-    match job.complete(&settings.results_topic, result).await {
+    match complete_through_outages(job, &settings.results_topic, result).await {
         Err(error) if is_rejection(&error) => Ok(Err(Failed::Command(format!("the result was rejected: {error}")))),
         completed => completed
             .map(|completed| Ok(if completed.duplicate { Settled::Duplicate } else { Settled::Stored(outcome) })),
@@ -275,6 +275,7 @@ pub(super) async fn run_command(
     let mut command = execution::shell(&args.exec, pulse.is_some());
     command
         .env("ARQON_JOB_TOPIC", &*job.event.topic)
+        .env("ARQON_JOB_APP_VERSION", super::operator::app_version(args))
         .env("ARQON_JOB_REPLAY", job.replay().map_or("", |replay| &replay.id))
         .env("ARQON_JOB_EFFECTS", if job.has_effects() { "1" } else { "0" });
     if args.pass_token {

@@ -41,6 +41,10 @@ impl ProcessGroup {
     /// Sends SIGTERM, and SIGKILL after [`KILL_AFTER`] or as soon as `kill_now` completes. Returns whether SIGKILL was
     /// needed.
     pub(super) async fn end(self, leader: &mut Child, kill_now: impl Future<Output = ()>) -> bool {
+        if self.0.is_some_and(|id| test_kill_process_group(id).is_err()) {
+            // Either it has exited, or `setsid` has yet to create the group and run the command.
+            let _ = leader.start_kill();
+        }
         self.signal(Signal::TERM);
         let must_kill = tokio::select! {
             biased;

@@ -23,9 +23,10 @@ from ..running import Run
 from ..signals import stop_handlers
 from .app import THREAD_COUNT, App
 from .options import subscribe_options
+from .release import apply_when_live
 
-# A process sends these to its supervisor, which closes the socket to stop it.
-READY, RETIRING = b"R", b"X"
+# A process sends these to its supervisor, which sends `STOP` to begin the drain.
+READY, RETIRING, STOP = b"R", b"X", b"S"
 POLL_SECONDS = 0.1
 
 
@@ -61,6 +62,7 @@ def serve(arguments: Namespace, supervisor: socket.socket) -> None:
             threads.append(threading.Thread(target=operator._serve, args=(run, False, None), daemon=True))
             signals.enter_context(run.signals(True, 0))
         logger.info("running %s", ", ".join(f"{task.name}@{task.version}" for task in operators))
+        apply_when_live(operators)
         # Before any job runs, since one that crashes the process is no failure to start.
         _notify(supervisor, READY)
         for thread in threads:
@@ -76,6 +78,17 @@ def _notify(supervisor: socket.socket, message: bytes) -> None:
         supervisor.send(message)
 
 
+def _time_left(supervisor: socket.socket, drain: float) -> float:
+    """For running jobs: the drain time after a request to stop, and none once the supervisor has died."""
+    if not select.select([supervisor], [], [], 0)[0]:
+        return drain if stop_handlers.total else math.inf
+    with suppress(OSError):
+        if supervisor.recv(1) == STOP:
+            logger.info("stopping; waiting for running jobs to finish")
+            return drain
+    return 0.0
+
+
 def _watch(runs: Sequence[Run], threads: Sequence[threading.Thread], supervisor: socket.socket, drain: float) -> None:
     """Ends all runs once one ends or a stop is requested, and waits for them."""
     deadline, is_retiring = math.inf, False
@@ -85,8 +98,7 @@ def _watch(runs: Sequence[Run], threads: Sequence[threading.Thread], supervisor:
     serving.start()
     while running := next((thread for thread in threads if thread.is_alive()), None):
         running.join(POLL_SECONDS)
-        if stop_handlers.total or select.select([supervisor], [], [], 0)[0]:
-            deadline = min(deadline, time.monotonic() + drain)
+        deadline = min(deadline, time.monotonic() + _time_left(supervisor, drain))
         if deadline == math.inf and serving.is_alive() and running.is_alive():
             continue
         for run in runs:

@@ -10,7 +10,8 @@ import sys
 import time
 from contextlib import suppress
 
-from .serving import POLL_SECONDS, READY, RETIRING
+from ..process_tree import ORPHAN_GRACE, ProcessTree, Reaper
+from .serving import POLL_SECONDS, READY, RETIRING, STOP
 
 SOCKET_VARIABLE = "ARQONBUS_SUPERVISOR_FD"
 RESTART_DELAY = 1.0
@@ -19,23 +20,41 @@ EXIT_GRACE = 15.0
 
 
 class Child:
-    """A new interpreter rather than a fork, which CUDA and threads do not survive."""
+    """A new interpreter rather than a fork, which CUDA and threads do not survive.
 
-    def __init__(self, index: int) -> None:
+    It leads a session, which is ended with it. Ctrl-C reaches only the supervisor, so subprocesses can finish their jobs.
+    """
+
+    def __init__(self, index: int, reaper: Reaper) -> None:
         self.socket, theirs = socket.socketpair()
         self.socket.setblocking(False)
         self.messages, self.started = b"", time.monotonic()
         with theirs:
             environment = os.environ | {SOCKET_VARIABLE: str(theirs.fileno()), "ARQONBUS_PROCESS_INDEX": str(index)}
             self.process = subprocess.Popen(
-                [sys.executable, *sys.orig_argv[1:]], env=environment, pass_fds=[theirs.fileno()]
+                [sys.executable, *sys.orig_argv[1:]],
+                env=environment,
+                pass_fds=[theirs.fileno()],
+                start_new_session=True,
             )
+        self._session = ProcessTree(self.process.pid)
+        with suppress(BrokenPipeError):
+            reaper.watch(self.process.pid)
 
     def poll(self) -> int | None:
         code = self.process.poll()
         with suppress(OSError):
             self.messages += self.socket.recv(16)
+        if code is not None:
+            self._session.end(ORPHAN_GRACE)
         return code
+
+    def stop(self) -> None:
+        with suppress(OSError):
+            self.socket.send(STOP)
+        if self.poll() is None and READY not in self.messages:
+            # It has no jobs yet, and its import may take minutes.
+            self.process.terminate()
 
 
 def supervise(process_count: int, drain: float) -> int:
@@ -43,7 +62,11 @@ def supervise(process_count: int, drain: float) -> int:
     signals: list[int] = []
     for number in signal.SIGINT, signal.SIGTERM:
         signal.signal(number, lambda number, _: signals.append(number))
-    children, has_run, has_failed = [Child(index) for index in range(process_count)], False, False
+    if signal.getsignal(signal.SIGHUP) == signal.SIG_DFL:
+        # A closing terminal may send it twice, which must not cut the drain short.
+        signal.signal(signal.SIGHUP, lambda number, _: None if signals else signals.append(number))
+    reaper = Reaper(EXIT_GRACE)
+    children, has_run, has_failed = [Child(index, reaper) for index in range(process_count)], False, False
     retired: list[Child] = []
     while not signals and not has_failed:
         for index, child in enumerate(children):
@@ -60,8 +83,9 @@ def supervise(process_count: int, drain: float) -> int:
                     print(
                         f"arqonbus: process {child.process.pid} ended with code {code}; restarting it", file=sys.stderr
                     )
-                retired = [other for other in (*retired, child) if other.poll() is None]
-                children[index] = Child(index)
+                retired.append(child)
+                children[index] = Child(index, reaper)
+        retired = [child for child in retired if child.poll() is None]
         time.sleep(POLL_SECONDS)
     is_drained = _stop(children + retired, time.monotonic() + drain + EXIT_GRACE, signals)
     return int(has_failed or not is_drained)
@@ -70,7 +94,7 @@ def supervise(process_count: int, drain: float) -> int:
 def _stop(children: list[Child], deadline: float, signals: list[int]) -> bool:
     """Returns whether all processes ended before the deadline and a second signal. The others are killed."""
     for child in children:
-        child.socket.close()
+        child.stop()
     while (
         (running := [it for it in children if it.poll() is None]) and len(signals) < 2 and time.monotonic() < deadline
     ):
@@ -78,4 +102,5 @@ def _stop(children: list[Child], deadline: float, signals: list[int]) -> bool:
     for child in running:
         child.process.kill()
         child.process.wait()
+        child.poll()
     return not running

@@ -1,0 +1,75 @@
+//! A process that ends the running commands if their worker dies, so that none runs beside its job's next attempt.
+//!
+//! ```text
+//!   arqon work ── "add 4711\n" ... "remove 4711\n" ... end of file ──► reaper ── SIGTERM, SIGKILL ──► the other sessions
+//! ```
+//!
+//! A worker has one reaper. A command that drives hardware has a watchdog instead, which also acts if the worker freezes.
+
+use std::io::Write;
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, Stdio};
+use std::sync::{LazyLock, Once};
+
+/// The set of sessions is kept in variable names. The grace period ends before the shortest lease can expire.
+const SCRIPT: &str = r#"
+trap '' HUP INT TERM
+while read -r action id; do
+    if [ "$action" = add ]; then eval "arqon_session_$id=1"; else unset "arqon_session_$id"; fi
+done
+for id in $(set | sed -nE 's/^arqon_session_([0-9]+)=.*/\1/p'); do ids=${ids:+$ids|}$id; done
+[ "$ids" ] || exit 0
+groups() {
+    cat /proc/[0-9]*/stat | sed -nE "s/^.*\) . [0-9]+ (($ids) [0-9]+|([0-9]+) ($ids)) [-0-9 ]{30,}\$/-\2\3/p" | sort -u
+}
+kill -TERM $(groups)
+sleep 0.25
+kill -KILL $(groups)
+"#;
+
+/// Its input closes when this process exits, however that happens.
+static REAPER: LazyLock<Option<Child>> = LazyLock::new(|| {
+    Command::new("sh")
+        .args(["-c", SCRIPT, "arqon-reaper"])
+        .env_clear()
+        .envs(std::env::var_os("PATH").map(|path| ("PATH", path)))
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .process_group(0)
+        .spawn()
+        .ok()
+});
+
+/// Starts the reaper ahead of the first command.
+pub(super) fn start() {
+    LazyLock::force(&REAPER);
+}
+
+/// A command that the reaper knows of until this is dropped.
+pub(super) struct Watched(u32);
+
+impl Watched {
+    /// Watches the session or process group that the process `leader` leads.
+    pub(super) fn new(leader: u32) -> Self {
+        send("add", leader);
+        Self(leader)
+    }
+}
+
+impl Drop for Watched {
+    fn drop(&mut self) {
+        send("remove", self.0);
+    }
+}
+
+fn send(action: &str, leader: u32) {
+    static WARNING: Once = Once::new();
+    let input = REAPER.as_ref().and_then(|reaper| reaper.stdin.as_ref());
+    // A short write to a pipe is atomic.
+    if input.is_none_or(|mut input| input.write_all(format!("{action} {leader}\n").as_bytes()).is_err()) {
+        WARNING.call_once(|| {
+            tracing::warn!("arqon-reaper is not running, so commands would survive a crash of this worker; restart it");
+        });
+    }
+}

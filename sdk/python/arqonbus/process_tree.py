@@ -1,0 +1,151 @@
+"""Finds and ends processes together with those that they have started.
+
+Run as a script, this is the *reaper*, which does that once its parent has died. It must not import the package.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import NamedTuple
+
+POLL_SECONDS = 0.05
+PRUNE_SECONDS = 1.0
+"""The id of an ended process is forgotten within this time, before the kernel reuses it."""
+KILL_SECONDS = 1.0
+"""A process that is blocked in a driver, or belongs to another user, may outlast SIGKILL."""
+ORPHAN_GRACE = 0.25
+"""Seconds between SIGTERM and SIGKILL once the worker has died. They end before the shortest lease can expire."""
+
+
+class Status(NamedTuple):
+    parent: int
+    group: int
+    session: int
+
+
+def _status(pid: int) -> Status | None:
+    """`None` if the process has ended, even if it is still a zombie."""
+    with suppress(OSError, ValueError), open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
+        # The name in parentheses may contain any character.
+        state, *ids = file.read(512).rpartition(b") ")[2].split()[:4]
+        return None if state == b"Z" else Status(*map(int, ids))
+    return None
+
+
+def _processes() -> dict[int, Status]:
+    names = os.listdir("/proc") if sys.platform == "linux" else []
+    return {pid: status for pid in map(int, filter(str.isdigit, names)) if (status := _status(pid))}
+
+
+def _wait(condition: Callable[[], object], seconds: float) -> None:
+    deadline = time.monotonic() + seconds
+    while not condition() and time.monotonic() < deadline:
+        time.sleep(POLL_SECONDS)
+
+
+def _send(number: int, pids: Iterable[int]) -> None:
+    for pid in pids:
+        with suppress(OSError):
+            os.kill(pid, number)
+
+
+class ProcessTree:
+    """Some processes, the groups and sessions that they lead, and their descendants except in other sessions."""
+
+    def __init__(self, *roots: int) -> None:
+        self.roots = set(roots)
+        """Other threads may add to it."""
+        self._pruned_at = time.monotonic()
+
+    def members(self) -> list[int]:
+        """The running processes. They become roots, so that they are still found once their parents have ended."""
+        roots = self.roots.copy()
+        every = _processes() if roots else {}
+        found: dict[int, Status] = {}
+        new = {pid: it for pid, it in every.items() if roots & {pid, it.group, it.session}}
+        while new:
+            found |= new
+            children = ((pid, it) for pid, it in every.items() if it.parent in new and pid not in found)
+            new = {pid: it for pid, it in children if it.session == found[it.parent].session}
+        self.roots -= roots - {used for pid, it in found.items() for used in (pid, it.group, it.session)}
+        self.roots.update(found)
+        # Parents first, or a shell would go on to its next command.
+        return sorted(found, key=lambda pid: (found[pid].parent in found, pid))
+
+    def prune(self) -> None:
+        if time.monotonic() >= self._pruned_at + PRUNE_SECONDS:
+            self._pruned_at = time.monotonic()
+            if not all(map(_status, self.roots.copy())):
+                self.members()
+
+    def end(self, grace: float) -> None:
+        """Sends SIGTERM, and SIGKILL after `grace` seconds. Returns when the processes have ended."""
+
+        def kill() -> bool:
+            _send(signal.SIGKILL, members := self.members())
+            return not members
+
+        _send(signal.SIGTERM, self.members())
+        _wait(lambda: not self.members(), grace)
+        _wait(kill, KILL_SECONDS)
+
+
+class Reaper:
+    """Starts a reaper. When this process has ended, the watched ones have `delay` seconds to exit by themselves."""
+
+    def __init__(self, delay: float = 0.0) -> None:
+        if getattr(sys, "frozen", False):
+            raise OSError("a frozen application cannot run Python scripts")
+        reader, self._writer = os.pipe()
+        try:
+            self._process = subprocess.Popen(
+                [sys.executable, "-I", "-S", __file__, str(delay)],
+                stdin=reader,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
+                start_new_session=True,
+            )
+        except OSError:
+            self.close()
+            raise
+        finally:
+            os.close(reader)
+        # It outlives this process on purpose, so `Popen` must not warn of that.
+        self._process.returncode = 0
+
+    def watch(self, pid: int) -> None:
+        os.write(self._writer, pid.to_bytes(4))
+
+    def close(self) -> None:
+        os.close(self._writer)
+
+
+def _reap(delay: float) -> None:
+    for number in signal.SIGHUP, signal.SIGINT, signal.SIGTERM:
+        signal.signal(number, signal.SIG_IGN)
+    tree = ProcessTree()
+    watched: set[int] = set()
+    while True:
+        if select.select([0], [], [], PRUNE_SECONDS if tree.roots else None)[0]:
+            if not (message := os.read(0, 4)):
+                break
+            tree.roots.add(pid := int.from_bytes(message))
+            watched.add(pid)
+        tree.prune()
+        watched &= tree.roots
+    if delay:
+        # A worker that saw its subprocesses die would store that as its jobs' results.
+        _wait(lambda: not any(map(_status, watched)), delay)
+        _send(signal.SIGKILL, filter(_status, watched))
+    tree.end(ORPHAN_GRACE)
+
+
+if __name__ == "__main__":
+    _reap(float(sys.argv[1]))

@@ -1,0 +1,210 @@
+"""Ends the processes that a handler has started, when its job times out, is lost, is requeued or will be retried.
+
+Handlers share a process, so only the call that starts a subprocess shows which job it belongs to. Python has no hook that
+reports the new process, so `install` wraps `subprocess.Popen` (which asyncio uses), `os.system` and `multiprocessing`.
+Outside a handler the wrappers change nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import cache, wraps
+from typing import Any
+
+from ._core import NewEvent
+from .connection import logger
+from .handles import HANDOVER_SCHEMA
+from .job import CANCEL_DELAY, LAST_REQUEST_SECONDS, Execution, Retry, Stopped, blocking, current
+from .process_tree import POLL_SECONDS, ProcessTree, Reaper
+
+GRACE, BATCH_GRACE = 2.0, 0.5
+"""Seconds between SIGTERM and SIGKILL. A batch is requeued 1 s after its timeout."""
+CLEANUP_SECONDS = 5.0
+"""For the commands that a handler starts after its interruption, such as `docker rm`. It counts from the first."""
+POOL_PACKAGES = ("multiprocessing", "concurrent", "joblib", "loky")
+"""A pool starts processes during one job, and may use them for others."""
+
+_lock = threading.Lock()
+_reaper: Reaper | None = None
+
+
+class Subprocesses:
+    """The processes of one call of a handler, and the thread that watches its jobs."""
+
+    def __init__(self, executions: Sequence[Execution]) -> None:
+        self.interruption: BaseException | None = None
+        """Set before a process is signalled. It replaces the handler's outcome, which may rest on partial output."""
+        self._executions = executions
+        first = executions[0]
+        self._worker = next(worker for routes, worker in first.run.workers if routes.topic == first.subscription.topic)
+        self._work = ProcessTree()
+        self._cleanup = ProcessTree()
+        self._cleanup_deadline = math.inf
+        self._is_retried = False
+        self._returned = threading.Event()
+        self._ended: Future[None] = Future()
+        self._ended.set_running_or_notify_cancel()
+        self._worker.add_requeue_holds(1)
+        threading.Thread(target=self._watch, name="arqonbus-subprocesses", daemon=True).start()
+
+    def add(self, pid: int) -> None:
+        """The caller holds `_lock`."""
+        if self._reason() is None:
+            self._work.roots.add(pid)
+        else:
+            self._cleanup_deadline = min(self._cleanup_deadline, time.monotonic() + CLEANUP_SECONDS)
+            self._cleanup.roots.add(pid)
+
+    async def finish(self, returned: list[object] | BaseException) -> list[object] | BaseException:
+        """Takes what the handler returned or raised, and gives the call's outcome once its jobs may run again."""
+        ends = returned if isinstance(returned, list) else [returned]
+        # The jobs of a batch that has raised run again singly.
+        self._is_retried = len(ends) < len(self._executions) or any(
+            isinstance(end, Retry) or (isinstance(end, BaseException) and execution.retries_on(end))
+            for execution, end in zip(self._executions, ends)
+        )
+        self._returned.set()
+        if self._is_retried or self.interruption or self._reason():
+            if self._executions[0].run.wait is blocking:
+                self._ended.result()
+            else:
+                await asyncio.wrap_future(self._ended)
+        for execution in self._executions:
+            execution.subprocesses = None
+        # A task hands over only while it is uninterrupted. Its next step is cancelled only if the bus refuses that result.
+        return returned if self.interruption is None or any(map(_is_handover, ends)) else self.interruption
+
+    def _reason(self) -> BaseException | None:
+        """Why the handler must stop, if it must. A batch goes on while any of its jobs needs it."""
+        first = self._executions[0]
+        if time.monotonic() > first.deadline + CANCEL_DELAY:
+            return TimeoutError(f"the handler did not end within {first.subscription.job_timeout:g} s")
+        if self._worker.is_overdue:
+            return Stopped(LAST_REQUEST_SECONDS, "its operator stopped")
+        if {execution.job.is_lost for execution in self._executions if not execution.has_result} == {True}:
+            return Stopped(0.0, "the job was cancelled, or its lease was lost")
+        return None
+
+    def _watch(self) -> None:
+        try:
+            try:
+                while not self._returned.wait(POLL_SECONDS) and self._reason() is None:
+                    self._work.prune()
+                with _lock:
+                    must_end = self._is_retried or self._reason()
+                if must_end:
+                    self._end(self._work, GRACE if len(self._executions) == 1 else BATCH_GRACE)
+            finally:
+                self._worker.add_requeue_holds(-1)
+            while not self._returned.wait(POLL_SECONDS):
+                if time.monotonic() > self._cleanup_deadline:
+                    self._end(self._cleanup, 0.0)
+            self._end(self._cleanup, 0.0)
+        finally:
+            self._ended.set_result(None)
+
+    def _end(self, tree: ProcessTree, grace: float) -> None:
+        if members := tree.members():
+            reason = self._reason()
+            if not self._returned.is_set():
+                self.interruption = reason
+            logger.warning("%s: terminating processes %s: %s", self._executions[0], members, reason or "it is retried")
+            tree.end(grace)
+
+
+def _is_handover(end: object) -> bool:
+    return isinstance(end, NewEvent) and end.as_event("").schema == HANDOVER_SCHEMA
+
+
+def _owners() -> Sequence[Execution]:
+    """The jobs whose handler is the caller. A gateway's commands are left alone, since one may switch hardware off."""
+    executions = current.get()
+    if not executions or executions[0].has_returned or executions[0].subscription.is_exclusive:
+        return ()
+    return executions if executions[0].run.process == os.getpid() else ()
+
+
+def _adopt(pid: int, executions: Sequence[Execution]) -> None:
+    """Makes a process end with this one, and with these jobs if there are any."""
+    global _reaper
+    with _lock:
+        try:
+            _reaper = _reaper or Reaper()
+            _reaper.watch(pid)
+        except OSError as problem:
+            _warn_unwatched(str(problem))
+        if executions and not executions[0].has_returned:
+            subprocesses = executions[0].subprocesses or Subprocesses(executions)
+            for execution in executions:
+                execution.subprocesses = subprocesses
+            subprocesses.add(pid)
+
+
+@cache
+def _warn_unwatched(problem: str) -> None:
+    logger.warning("subprocesses would survive a crash of this worker, because its reaper is not running: %s", problem)
+
+
+def _after_fork_in_child() -> None:
+    global _lock, _reaper
+    if _reaper is not None:
+        # The reaper acts when the last copy of its pipe is closed.
+        _reaper.close()
+    _reaper = None
+    _lock = threading.Lock()
+
+
+@cache
+def install() -> None:
+    if sys.platform != "linux":
+        return
+    from multiprocessing.process import BaseProcess
+
+    plain_popen: Any = subprocess.Popen.__init__
+    plain_system = os.system
+    plain_start = BaseProcess.start
+
+    @wraps(plain_popen)
+    def popen(process: Any, *arguments: Any, **options: Any) -> None:
+        executions = () if options.get("start_new_session") else _owners()
+        # `preexec_fn` is the seventh parameter. The leader of a session could not change its group.
+        has_own_setup = len(arguments) > 6 or options.get("preexec_fn") or options.get("process_group") is not None
+        if executions and not has_own_setup:
+            # A session keeps orphans together, and Ctrl-C from them. In a mere group, reading the terminal would stop them.
+            options["start_new_session"] = True
+        plain_popen(process, *arguments, **options)
+        with suppress(ProcessLookupError):
+            if executions and not (has_own_setup and os.getsid(process.pid) == process.pid):
+                _adopt(process.pid, executions)
+
+    @wraps(plain_system)
+    def system(command: Any) -> int:
+        if not _owners():
+            return plain_system(command)
+        code = subprocess.call(os.fspath(command), shell=True, close_fds=False)
+        return -code if code < 0 else code << 8
+
+    @wraps(plain_start)
+    def start(process: Any) -> None:
+        module = getattr(getattr(process, "_target", None), "__module__", None) or ""
+        plain_start(process)
+        if executions := _owners():
+            _adopt(process.pid, () if module.partition(".")[0] in POOL_PACKAGES else executions)
+
+    system.__module__ = "os"  # For pickle, which finds a function by its name.
+    for owner, name, wrapper in (
+        (subprocess.Popen, "__init__", popen),
+        (os, "system", system),
+        (BaseProcess, "start", start),
+    ):
+        setattr(owner, name, wrapper)
+    os.register_at_fork(after_in_child=_after_fork_in_child)
