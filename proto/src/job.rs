@@ -13,6 +13,7 @@
 //!   arqonbus-after        deliver once other jobs have ended: see join.rs
 //!   arqonbus-after-timeout-ms  deliver after this long even if they have not; default: a year
 //!   arqonbus-retry-of     TOPIC/PARTITION/OFFSET of the run that this job retries
+//!   arqonbus-app-version  APP@VERSION that gets the job, while that version is live, a canary or draining
 //! ```
 //!
 //! Durations are in milliseconds, times in milliseconds since 1970. The leader converts the options to a [`JobStamp`].
@@ -58,6 +59,8 @@ pub const AFTER_HEADER: &str = "arqonbus-after";
 pub const AFTER_TIMEOUT_HEADER: &str = "arqonbus-after-timeout-ms";
 /// See the table above.
 pub const RETRY_OF_HEADER: &str = "arqonbus-retry-of";
+/// See the table above.
+pub const APP_VERSION_HEADER: &str = "arqonbus-app-version";
 /// Starts the names of the headers that list the jobs of a join.
 pub(crate) const AFTER_JOBS_PREFIX: &str = "arqonbus-after-jobs-";
 /// The name of the schedule that submitted a job.
@@ -84,6 +87,7 @@ pub enum JobOption {
     After,
     AfterTimeout,
     RetryOf,
+    AppVersion,
 }
 
 /// How the other features treat a job option.
@@ -120,6 +124,8 @@ pub const JOB_OPTIONS: &[JobOptionSpec] = &[
     spec(JobOption::After,        AFTER_HEADER,         Feature::Joins,      false,    true,   None),
     spec(JobOption::AfterTimeout, AFTER_TIMEOUT_HEADER, Feature::Joins,      false,    true,   None),
     spec(JobOption::RetryOf,      RETRY_OF_HEADER,      Feature::JobOptions, false,    false,  None),
+    // A cluster without apps has nothing to pin a job to, so it may ignore the header.
+    spec(JobOption::AppVersion,   APP_VERSION_HEADER,   Feature::JobOptions, false,    true,   None),
 ];
 
 const fn spec(
@@ -236,6 +242,12 @@ pub fn share_of(fairness_key: &str) -> u32 {
     (xxhash_rust::xxh3::xxh3_64(fairness_key.as_bytes()) as u32).max(1)
 }
 
+/// The hash that represents a version of an app. Never 0.
+#[must_use]
+pub fn pin_of(app: &str, version: &str) -> u64 {
+    xxhash_rust::xxh3::xxh3_64_with_seed(version.as_bytes(), xxhash_rust::xxh3::xxh3_64(app.as_bytes())).max(1)
+}
+
 /// The digest that represents a producer-assigned job id.
 #[must_use]
 pub fn job_id_stamp(id: &str) -> [u8; 16] {
@@ -309,6 +321,11 @@ pub fn job_stamp_of<'a>(
             JobOption::AfterTimeout => join_timeout_ms = Some(ms()?),
             // Only the leader can check the link.
             JobOption::RetryOf => {}
+            JobOption::AppVersion => {
+                let parts = value.split_once('@').filter(|(app, version)| !app.is_empty() && !version.is_empty());
+                let (app, version) = parts.ok_or_else(|| bad(format!("is {value:?}; expected APP@VERSION")))?;
+                stamp.pin = pin_of(app, version);
+            }
             JobOption::InOrder => {
                 if value != "key" {
                     return Err(bad(format!("is {value:?}; the only supported value is \"key\"")));
@@ -401,6 +418,7 @@ mod tests {
             (JOB_ID_HEADER, ""),
             (JOB_ID_HEADER, &long),
             (IN_ORDER_HEADER, "yes"),
+            (APP_VERSION_HEADER, "search"),
         ] {
             let error = stamp_of("k", &[(header, value)]).unwrap_err();
             assert_eq!(error.header, header);

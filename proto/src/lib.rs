@@ -22,6 +22,7 @@
 //!   verdicts.rs          aggregates policy verdicts for reporting
 //!   lifecycle.rs         rules derived from the records of operator versions
 //!   replay.rs            rules derived from replay and promotion settings
+//!   app.rs               look-ups in the record of an app
 //!   limits.rs            all limits of the protocol, the log and the broker
 //!   ids.rs               typed identifiers and positions
 //!   partitioner.rs       the hashes that map a key to a partition
@@ -41,6 +42,8 @@
 //! Nothing here does I/O. The fixtures in `proto/fixtures` freeze the byte layouts;
 //! `docs/reference/format.md` and `docs/reference/protocol.md` describe them for other languages.
 
+#[cfg(feature = "control")]
+mod app;
 mod artifact;
 mod batch;
 mod batch_slice;
@@ -110,11 +113,11 @@ pub use frame_buffer::FrameBuffer;
 pub use gather::Gather;
 pub use ids::{GroupId, NodeId, Offset, PartitionId, RaftIndex, ReplicaId, Term, partition_of};
 pub use job::{
-    AFTER_HEADER, AFTER_TIMEOUT_HEADER, BadJobHeader, DEAD_SCHEMA, DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER,
-    FAIRNESS_KEY_HEADER, IN_ORDER_HEADER, JOB_ID_HEADER, JOB_OPTIONS, JobOption, JobOptionSpec, LARGE_PAYLOAD_HEADER,
-    NEEDS_HEADER, PRIORITY_HEADER, RESTORED_ID_PREFIX, RETRY_OF_HEADER, SCHEDULE_HEADER, SCHEDULE_TIME_HEADER,
-    TTL_HEADER, is_job_header, is_kept_by_retries, job_id_stamp, job_stamp, job_stamp_of, key_hash, parse_retry_id,
-    previous_sweep_id, retried_run, retry_headers, share_of,
+    AFTER_HEADER, AFTER_TIMEOUT_HEADER, APP_VERSION_HEADER, BadJobHeader, DEAD_SCHEMA, DELAY_HEADER, DUE_HEADER,
+    EXPIRES_HEADER, FAIRNESS_KEY_HEADER, IN_ORDER_HEADER, JOB_ID_HEADER, JOB_OPTIONS, JobOption, JobOptionSpec,
+    LARGE_PAYLOAD_HEADER, NEEDS_HEADER, PRIORITY_HEADER, RESTORED_ID_PREFIX, RETRY_OF_HEADER, SCHEDULE_HEADER,
+    SCHEDULE_TIME_HEADER, TTL_HEADER, is_job_header, is_kept_by_retries, job_id_stamp, job_stamp, job_stamp_of,
+    key_hash, parse_retry_id, pin_of, previous_sweep_id, retried_run, retry_headers, share_of,
 };
 pub use join::JoinedJobs;
 pub use labels::{LARGE_PAYLOAD_LABEL, SCHEMA_LABEL_PREFIX, check_label, declared_schemas, handles_schema, labels_in};

@@ -136,8 +136,11 @@ needs! {
     // The handler requires `admin` on the promotion's topic.
     PromoteOperatorRequest(_request) => Need::Token,
     ChangeCanaryRequest(_request) => Need::Token,
+    // The handler requires `admin` on each queue of the app.
+    ChangeAppRequest(_request) => Need::Token,
     // The handler lists only promotions of topics on which the token has `AnyOfTopic`.
     ListPromotionsRequest(_request) => Need::Token,
+    ListAppsRequest(_request) => Need::Token,
     // The handlers of these two filter the response by the token's permissions.
     ListTopicsRequest(_request) => Need::Token,
     ClusterStatusRequest(_request) => Need::Token,
@@ -429,7 +432,7 @@ mod tests {
     fn every_call_of_the_control_plane_is_in_the_table() {
         let calls = CONTROL.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split(['(', ')']).nth(1));
         let calls: BTreeSet<_> = calls.map(|call| call.trim_start_matches(".arqonbus.v1.")).collect();
-        assert_eq!(calls.len(), 54);
+        assert_eq!(calls.len(), 56);
         for call in calls {
             assert!(MESSAGES.contains(&call), "{call}");
         }

@@ -8,6 +8,7 @@ const METHODS: &[&str] = &[
     "AlterTopic",
     "ApplyCircuit",
     "BindPolicy",
+    "ChangeApp",
     "ChangeCanary",
     "ChangeOperatorVersion",
     "ChangeReplay",

@@ -22,7 +22,7 @@ use std::{
 
 use arqon_proto::{
     Session,
-    wire::{Canary, frame::Body},
+    wire::{Canary, EndDrainCommand, frame::Body},
 };
 use futures_util::future::{BoxFuture, join, join_all};
 use prometheus_client::registry::Registry;
@@ -187,6 +187,11 @@ impl AuditLog {
     /// Records that the cluster itself has rolled back a canary.
     pub(crate) async fn record_rollback(&self, canary: &Canary, reason: &str) {
         self.store(AuditRecord::of_rollback(canary, reason), STORE_TIMEOUT).await;
+    }
+
+    /// Records that the cluster itself has retired a draining version of an app.
+    pub(crate) async fn record_drain_end(&self, end: &EndDrainCommand) {
+        self.store(AuditRecord::of_drain_end(end), STORE_TIMEOUT).await;
     }
 
     async fn store_summaries(&self) {

@@ -9,6 +9,7 @@
 //!   dry_run     tries metadata commands on a copy of the state, for `arqon apply`
 //!   api         every client operation, implemented and authorized once
 //!   backup      continuous backups, and the upkeep of the archive
+//!   apps        the workers and jobs of apps' versions; retires those that have drained
 //!   canaries    watches running canaries, and rolls back bad ones
 //!   audit       records who changed what
 //!   identity    token authentication, keys of identity providers
@@ -34,6 +35,7 @@
 //! `arqon_raft` hides openraft from this crate, and `arqon_storage` hides the log files.
 
 mod api;
+mod apps;
 mod archive;
 mod audit;
 mod backup;

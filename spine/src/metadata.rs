@@ -3,6 +3,7 @@
 //! ```text
 //!   state.rs      MetadataState: a pure state machine, command -> outcome
 //!   admission.rs  checks that the leader runs before it proposes a command
+//!   apps.rs       commands that release a version on all queues of an app
 //!   artifacts.rs  topics that store the artifacts of other topics
 //!   canaries.rs   commands that start, change and end canaries
 //!   circuits.rs   commands that change circuits
@@ -17,6 +18,7 @@
 //! ```
 
 mod admission;
+mod apps;
 mod artifacts;
 mod canaries;
 mod circuits;

@@ -95,7 +95,12 @@ fn with_option(call: &Call, job: NewEvent, option: JobOption) -> Result<NewEvent
         JobOption::FairnessKey => call.get("fairness_key").into_iter().fold(job, NewEvent::fairness_key),
         JobOption::InOrder if call.flag("in_order")? => job.in_order(),
         JobOption::Needs if call.get("needs").is_some() => job.needs(call.all("needs")),
-        JobOption::InOrder | JobOption::Needs | JobOption::After | JobOption::AfterTimeout | JobOption::RetryOf => job,
+        JobOption::InOrder
+        | JobOption::Needs
+        | JobOption::After
+        | JobOption::AfterTimeout
+        | JobOption::RetryOf
+        | JobOption::AppVersion => job,
     })
 }
 

@@ -121,14 +121,17 @@ impl Approvals {
                 }
             }
             let poll = wire::Work { wait_ms, ..request.clone() };
-            let operator = operator.clone().or_else(|| refusal.is_some().then(Operator::default));
-            let operator = operator.map(|operator| Operator { is_approved: refusal.is_none(), ..operator });
+            let polling = operator.clone().or_else(|| refusal.is_some().then(Operator::default));
+            let polling = polling.map(|operator| Operator { is_approved: refusal.is_none(), ..operator });
             let changed = async { metadata.wait_for(|now| is_approved(&now.state) != was_approved).await.is_ok() };
             tokio::select! {
                 biased;
                 true = changed => {}
-                reply = partition.poll_jobs(poll, operator, kind) => {
-                    let (leased, batches, receipt) = reply?;
+                reply = partition.poll_jobs(poll, polling, kind) => {
+                    let (mut leased, batches, receipt) = reply?;
+                    if let Some(operator) = &operator {
+                        partition.report_live_jobs(&request, operator, &mut leased);
+                    }
                     return Ok((wire::Leased { not_approved: refusal.unwrap_or_default(), ..leased }, batches, receipt));
                 }
             }

@@ -75,10 +75,17 @@ impl LifecycleApi {
         let last: BTreeMap<_, _> = of_type.map(|(_, promotion)| (&*promotion.topic, &promotion.version)).collect();
         let queues: Vec<_> =
             last.into_iter().filter(|(_, promoted)| *promoted == version).map(|(queue, _)| queue).collect();
+        let mut released = published.state.app_queues(wire::AppPhase::Live);
+        let undo = match released
+            .find(|(of, it)| *of == tenant && it.operator_type == operator_type && it.version == version)
+        {
+            Some((_, queue)) => format!("app undo {}", queue.app),
+            None => "replay promote REPLAY --undo".to_owned(),
+        };
         (self.approvals.is_required() && !queues.is_empty()).then(|| {
             format!(
                 "this version is promoted on {}, so the versions that it retired get no jobs either; undo that with \
-                 `arqon replay promote REPLAY --undo`, or promote another version",
+                 `arqon {undo}`, or promote another version",
                 truncated(&queues.join(", "), limits::NAME_SIZE_MAX)
             )
         })

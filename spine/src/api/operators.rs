@@ -7,6 +7,7 @@ use wire::metadata_command::Command;
 
 use super::{Listing, approvals::Approvals, authorize};
 use crate::{
+    apps::DrainMonitor,
     canaries::CanaryMonitor,
     cluster::Health,
     error::{Error, ErrorKind, error, invalid},
@@ -19,6 +20,7 @@ use crate::{
 /// Serves client requests for operators and their promotions.
 pub(crate) struct OperatorApi {
     pub canaries: Arc<CanaryMonitor>,
+    pub drains: Arc<DrainMonitor>,
     pub(super) stops: Arc<Stops>,
     pub(super) router: Arc<Router>,
     pub(super) statuses: PartitionStatuses,
@@ -56,6 +58,7 @@ impl OperatorApi {
         let mut promotion = promotion.ok_or_else(|| invalid("promotion", "the promotion is missing"))?;
         authorize(session, &Need::Topic(Verb::Admin, &promotion.topic))?;
         self.router.current_topic(&session.tenant, &promotion.topic)?;
+        self.require_single_queue(session, &mut promotion)?;
         let published = self.router.metadata.published();
         let of_tenant =
             published.state.promotions().filter(|(tenant, _)| *tenant == session.tenant).map(|(_, known)| known);
@@ -95,6 +98,13 @@ impl OperatorApi {
         Ok(wire::PromoteOperatorResponse { promotion: Some(promotion) })
     }
 
+    /// Refuses to change a queue alone that an app has released.
+    pub(super) fn require_single_queue(&self, session: &Session, promotion: &mut wire::Promotion) -> Result<(), Error> {
+        promotion.app.clear();
+        promotion.groups.clear();
+        self.router.metadata.published().state.check_queue_owner(&session.tenant, promotion)
+    }
+
     /// Checks that the promoted version has live and approved workers, and sets `matches_id`.
     pub(super) fn check_workers(&self, session: &Session, promotion: &mut wire::Promotion) -> Result<(), Error> {
         let (name, version) = (&promotion.operator_type, &promotion.version);
@@ -110,6 +120,17 @@ impl OperatorApi {
         promotion.matches_id = matches_id(&self.router, &self.operators, &session.tenant, name, version)?;
         let workers = workers.into_iter().filter_map(|worker| worker.registration);
         for worker in workers.filter(|worker| promotion.names(&worker.operator_type, &worker.operator_id)) {
+            if !worker.app.is_empty() && worker.app_queues.iter().any(|queue| queue.topic == promotion.topic) {
+                let app = &worker.app;
+                let message = format!(
+                    "{name}@{version} belongs to the app {app}, whose queues are released together; use \
+                     `arqon app promote {app}@{version}`"
+                );
+                return Err(invalid("promotion", message));
+            }
+            // The promotion may name the operator by its id.
+            let by_type = wire::Promotion { operator_type: worker.operator_type.clone(), ..promotion.clone() };
+            self.router.metadata.published().state.check_queue_owner(&session.tenant, &by_type)?;
             let approved = self.approvals.check_version(&session.tenant, &worker.operator_type, version);
             approved.map_err(|refusal| invalid("promotion", refusal.message))?;
         }
@@ -139,7 +160,7 @@ impl OperatorApi {
     }
 
     /// Whether heartbeats can be written. Otherwise live operators look expired.
-    async fn receives_heartbeats(&self) -> bool {
+    pub(super) async fn receives_heartbeats(&self) -> bool {
         let Ok(topic) = self.router.current_topic(SYSTEM_TENANT, OPERATOR_TOPIC) else { return false };
         self.statuses.leader_statuses(&topic).await.len() == topic.partitions.len()
     }

@@ -93,6 +93,17 @@ impl AuditRecord {
         Self { tenant: canary.tenant.clone(), document }
     }
 
+    pub(super) fn of_drain_end(end: &wire::EndDrainCommand) -> Self {
+        let document = json!({
+            "subject": "(cluster)",
+            "operation": "RetireAppVersion",
+            "object": short_name(&format!("{}/{}", end.app, end.version)),
+            "parameters": { "reason": end.reason },
+            "outcome": Outcome::Succeeded,
+        });
+        Self { tenant: end.tenant.clone(), document }
+    }
+
     pub(super) fn of_summary(Summary { tenant, subject, outcome, count }: Summary) -> Self {
         let document = json!({
             "subject": subject,

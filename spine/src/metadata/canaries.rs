@@ -24,6 +24,7 @@ pub(crate) const CANARY_LIMITS_DEFAULT: CanaryLimits = CanaryLimits {
     latency_percent: Some(200),
     min_jobs: Some(10),
     grace_ms: Some(30_000),
+    score_loss: None,
 };
 
 /// The `given` limits, with the absent ones from `known`.
@@ -34,11 +35,14 @@ pub(crate) fn complete_limits(given: Option<CanaryLimits>, known: Option<CanaryL
         latency_percent: given.latency_percent.or(known.latency_percent),
         min_jobs: given.min_jobs.or(known.min_jobs),
         grace_ms: given.grace_ms.or(known.grace_ms),
+        score_loss: given.score_loss.or(known.score_loss),
     };
     if limits.extra_failures() > Canary::SHARE_ALL {
         Err(invalid("extra_failures", "the limit of extra failures must be at most 100%"))
     } else if limits.latency_percent() < 100 {
         Err(invalid("latency_percent", "the latency ratio must be at least 1"))
+    } else if limits.not_worse_by() > 1.0 {
+        Err(invalid("score_loss", "scores are from 0 to 1, so the limit must be at most 1"))
     } else if limits.grace_ms() < 1_000 {
         Err(invalid("grace_ms", "the grace period must be at least 1s"))
     } else {
@@ -106,6 +110,7 @@ impl MetadataState {
             return Err(invalid("share", "the share must be above 0% and below 100%"));
         }
         let (tenant, promotion) = (&new.tenant, new.promotion());
+        self.check_queue_owner(tenant, promotion)?;
         if let Some(running) = self.canary(tenant, promotion).filter(|known| known.is_running()) {
             let (id, limits) = (running.id, complete_limits(new.limits, running.limits)?);
             self.change_canary(id, |canary| (canary.share, canary.limits) = (new.share, Some(limits)));
@@ -144,6 +149,7 @@ impl MetadataState {
                 (canary.hung, canary.ended_ms) = (hung, time_ms);
             }
         });
+        self.roll_back_app_of(id);
         Ok(())
     }
 

@@ -605,7 +605,7 @@ fn format_14_matches_its_fixture() {
                 labels: vec!["gpu".into()],
                 labels_unknown: false,
             }],
-            counts: Some(wire::CanaryCounts { old: Some(counts.clone()), canary: Some(counts) }),
+            counts: Some(wire::CanaryCounts { old: Some(counts.clone()), canary: Some(counts), outcomes: None }),
             phase: wire::CanaryPhase::RolledBack.into(),
             reason: "it hung".into(),
             hung: true,
@@ -798,4 +798,44 @@ fn the_queue_placement_of_format_18_matches_its_fixture() {
         state.apply(wire::MetadataCommand { command: Some(command) }).unwrap();
     }
     assert_eq!(state_fixture("metadata-state-v18-queues.bin", &state.encode()), state.encode());
+}
+
+#[test]
+fn the_apps_of_format_18_match_their_fixture() {
+    let promote = |version: &str, replaces: &str| {
+        let queues = vec![wire::Promotion {
+            topic: "a.jobs".into(),
+            operator_type: "a".into(),
+            version: version.into(),
+            app: "search".into(),
+            groups: vec!["g".into()],
+            ..Default::default()
+        }];
+        Command::ChangeApp(wire::ChangeAppCommand {
+            tenant: "acme".into(),
+            app: "search".into(),
+            change: wire::AppChange::Promote.into(),
+            version: Some(wire::AppVersion {
+                version: version.into(),
+                replaces: replaces.into(),
+                queues,
+                ..Default::default()
+            }),
+            drain_ms: 9,
+            drain_grace_ms: 3,
+            time_ms: 5,
+            ..Default::default()
+        })
+    };
+    let mut state = MetadataState::default();
+    for command in [
+        Command::FormCluster(wire::FormClusterCommand { nodes: vec![info(1)] }),
+        Command::RaiseFormat(wire::RaiseFormatCommand { format: 18 }),
+        topic(wire::TopicConfig { name: "a.jobs".into(), retention_ms: 1, ..Default::default() }, b""),
+        promote("1", ""),
+        promote("2", "1"),
+    ] {
+        state.apply(wire::MetadataCommand { command: Some(command) }).unwrap();
+    }
+    assert_eq!(state_fixture("metadata-state-v18-apps.bin", &state.encode()), state.encode());
 }

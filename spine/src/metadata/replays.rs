@@ -125,8 +125,12 @@ impl MetadataState {
         known.ok_or_else(|| not_found("replay", name))
     }
 
-    /// The promotions of all tenants, oldest first.
+    /// The promotions of all tenants: those of single queues, oldest first, and then those of the apps' live versions.
     pub(crate) fn promotions(&self) -> impl Iterator<Item = (&str, &Promotion)> {
+        self.queue_promotions().chain(self.app_queues(wire::AppPhase::Live))
+    }
+
+    fn queue_promotions(&self) -> impl Iterator<Item = (&str, &Promotion)> {
         let promotions = self.replays.promotions.iter();
         promotions.filter_map(|command| Some((&*command.tenant, command.promotion.as_ref()?)))
     }
@@ -151,7 +155,8 @@ impl MetadataState {
     /// # Errors
     /// VALIDATION_ERROR if every stored promotion is the only one of its operator.
     pub(crate) fn promotions_to_resubmit(&self, tenant: &str) -> Result<Vec<Promotion>, Error> {
-        let all: Vec<_> = self.promotions().filter(|(owner, _)| *owner == tenant).map(|(_, known)| known).collect();
+        let all: Vec<_> =
+            self.queue_promotions().filter(|(owner, _)| *owner == tenant).map(|(_, known)| known).collect();
         if all.len() < PROMOTION_COUNT_MAX {
             return Ok(Vec::new());
         }
@@ -340,6 +345,7 @@ impl MetadataState {
         let promotion = command.promotion.as_ref().ok_or_else(|| invalid("promotion", "the promotion is missing"))?;
         // A promotion that is only submitted again, to escape eviction, changes nothing for a canary.
         if !self.replays.promotions.contains(&command) {
+            self.check_queue_owner(&command.tenant, promotion)?;
             self.check_canaries(&command.tenant, promotion, command.undo)?;
         }
         let is_same_operator = |known: &PromoteCommand| {

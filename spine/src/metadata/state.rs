@@ -134,6 +134,8 @@ pub struct MetadataState {
     pub(super) circuits: Circuits,
     pub(super) replays: Replays,
     pub(super) canaries: Vec<Arc<wire::Canary>>,
+    /// By tenant and name.
+    pub(super) apps: Vec<Arc<wire::App>>,
     pub(super) policies: Policies,
     pub(super) identity: Identity,
     pub(super) quotas: Quotas,
@@ -231,6 +233,8 @@ impl MetadataState {
             Some(Command::Promote(command)) => self.promote(command).map(|()| None),
             Some(Command::SetCanary(command)) => self.set_canary(command).map(|()| None),
             Some(Command::UpdateCanary(command)) => self.update_canary(command).map(|()| None),
+            Some(Command::ChangeApp(command)) => self.change_app(&command).map(|()| None),
+            Some(Command::EndDrain(command)) => self.end_drain(&command).map(|()| None),
             Some(Command::AddPolicy(command)) => self.add_policy(command).map(|()| None),
             Some(Command::RemovePolicy(command)) => self.remove_policy(&command).map(|()| None),
             Some(Command::BindPolicy(command)) => self.bind_policy(command).map(|()| None),
@@ -482,6 +486,7 @@ impl MetadataState {
         }
         self.check_unused_by_policies(tenant, name)?;
         self.replays.forget_topic(tenant, name);
+        self.forget_app_queue(tenant, name);
         self.canaries.retain(|canary| canary.tenant != *tenant || canary.promotion().topic != *name);
         if let Some(topics) = self.topics.get_mut(tenant) {
             topics.remove(name);
@@ -572,6 +577,7 @@ impl MetadataState {
             replays,
             next_replay,
             promotions,
+            apps: self.apps.iter().map(|app| (**app).clone()).collect(),
             canaries: self.canaries.iter().map(|canary| (**canary).clone()).collect(),
             policies,
             policy_bindings,
@@ -609,6 +615,7 @@ impl MetadataState {
             unsafe_recoveries: state.unsafe_recoveries,
             circuits: Circuits::new(state.circuits, state.next_circuit, state.next_edge),
             replays: Replays::new(state.replays, state.next_replay, state.promotions),
+            apps: state.apps.into_iter().map(Arc::new).collect(),
             canaries: state.canaries.into_iter().map(Arc::new).collect(),
             policies: Policies::new(state.policies, state.policy_bindings),
             identity: Identity::new(state.issuer_keys, state.revocations),

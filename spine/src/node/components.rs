@@ -258,6 +258,7 @@ impl Components {
             supervisor.spawn("identity providers", key_fetcher.run()),
             supervisor.spawn("operator registry", tracker.clone().follow()),
             supervisor.spawn("canary monitor", canaries.clone().run()),
+            supervisor.spawn("drain monitor", self.api.operators.drains.clone().run()),
             supervisor.spawn("operator expiry", tracker.expire()),
         ];
         tasks.extend(self.backups.clone().map(|backups| supervisor.spawn("backups", backups.run())));

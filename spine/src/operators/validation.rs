@@ -151,6 +151,19 @@ impl From<DecodeError> for Rejection {
     }
 }
 
+fn check_app(registration: &wire::OperatorRegistration) -> Result<(), Error> {
+    check_tenant("app", &registration.app)?;
+    arqon_proto::lifecycle::check_version(&registration.version)?;
+    if registration.app_queues.is_empty() {
+        return Err(invalid("app_queues", "an operator of an app must list the queues from which it takes jobs"));
+    }
+    for queue in &registration.app_queues {
+        arqon_proto::check_topic(&queue.topic)?;
+        check_tenant("group", &queue.group)?;
+    }
+    Ok(())
+}
+
 fn check_registration(registration: &wire::OperatorRegistration, size: usize) -> Result<(), Error> {
     check_tenant("operator_id", &registration.operator_id)?;
     check_tenant("operator_type", &registration.operator_type)?;
@@ -159,6 +172,9 @@ fn check_registration(registration: &wire::OperatorRegistration, size: usize) ->
     }
     if registration.version.is_empty() || registration.version.len() > limits::NAME_SIZE_MAX {
         return Err(invalid("version", "the version is empty or too long"));
+    }
+    if !registration.app.is_empty() {
+        check_app(registration)?;
     }
     if size > REGISTRATION_SIZE_MAX {
         return Err(invalid(

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use arqon_proto::wire;
 
-use super::canary;
+use super::{canary, live_jobs::WorkerVersion};
 use crate::state::{LeaseOwner, REPLAY_GROUP};
 
 /// Default replay rate in jobs per second while live jobs are being published or delivered. It barely affects live
@@ -27,6 +27,10 @@ pub struct Replays {
     pub promotions: Vec<wire::Promotion>,
     /// Running and aborted canaries. A results topic has those of its jobs topics.
     pub canaries: Vec<Arc<wire::Canary>>,
+    /// The tenant's apps, without their queues.
+    pub apps: Arc<Vec<wire::App>>,
+    /// The live, canary and draining app versions that have this queue.
+    pub app_queues: Vec<(wire::AppPhase, wire::Promotion)>,
     /// Operator types that get no jobs.
     pub stopped: Vec<String>,
     /// The name of a stop that holds this exclusive queue for all workers.
@@ -34,6 +38,15 @@ pub struct Replays {
 }
 
 impl Replays {
+    /// The app versions that get jobs in `group`.
+    pub(super) fn app_queues_of<'a>(
+        &'a self,
+        group: &'a str,
+    ) -> impl Iterator<Item = (wire::AppPhase, &'a wire::Promotion)> {
+        let queues = self.app_queues.iter().map(|(phase, queue)| (*phase, queue));
+        queues.filter(move |(_, queue)| queue.groups.iter().any(|own| own == group))
+    }
+
     /// The running canary that splits the jobs of `group`.
     pub(super) fn running_canary(&self, topic: &str, group: &str) -> Option<&Arc<wire::Canary>> {
         self.canaries.iter().find(|it| it.is_running() && it.promotion().topic == topic && canary::splits(it, group))
@@ -45,10 +58,10 @@ impl Replays {
         self.canaries.iter().rfind(|it| is_own(it) && canary::splits(it, group))
     }
 
-    /// Whether workers of a version of an operator get live jobs; `waits`: they wait until their version is promoted.
-    pub(super) fn accepts_live_jobs(&self, operator_type: &str, operator_id: &str, version: &str, waits: bool) -> bool {
-        wire::Promotion::admit(&self.promotions, operator_type, operator_id, version, !waits)
-            && self.stopped.iter().all(|stopped| stopped != operator_type)
+    /// Whether a worker gets any live jobs, provided that it is approved.
+    pub(super) fn accepts_live_jobs(&self, worker: &WorkerVersion<'_>) -> bool {
+        !matches!(worker.live_jobs(self), wire::LiveJobs::NotPromoted | wire::LiveJobs::Retired)
+            && self.stopped.iter().all(|stopped| stopped != worker.operator_type)
     }
 }
 

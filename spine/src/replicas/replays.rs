@@ -1,4 +1,4 @@
-//! Derives from the metadata which replays, promotions, canaries and operator stops apply to each jobs topic.
+//! Derives from the metadata which replays, promotions, canaries, apps and operator stops apply to each jobs topic.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -45,6 +45,7 @@ pub(super) fn replays_by_topic(state: &MetadataState) -> HashMap<u64, Arc<Replay
             by_topic.entry(topic.id).or_default().canaries.push(canary.clone());
         }
     }
+    add_apps(state, &mut by_topic);
     for stop in state.operator_stops() {
         for topic in state.topics_of(&stop.tenant).filter(|topic| topic.config.class == TopicClass::Jobs.name()) {
             let of_topic = by_topic.entry(topic.id).or_default();
@@ -55,4 +56,24 @@ pub(super) fn replays_by_topic(state: &MetadataState) -> HashMap<u64, Arc<Replay
         }
     }
     by_topic.into_iter().map(|(topic, replays)| (topic, Arc::new(Replays { next_number, ..replays }))).collect()
+}
+
+/// Every queue of a tenant learns of its apps, because a version that is not promoted may ask any of them for jobs.
+fn add_apps(state: &MetadataState, by_topic: &mut HashMap<u64, Replays>) {
+    for of_tenant in state.apps().chunk_by(|one, next| one.tenant == next.tenant) {
+        let mut apps = Vec::from_iter(of_tenant.iter().map(|app| (**app).clone()));
+        apps.iter_mut().flat_map(|app| &mut app.versions).for_each(|version| version.queues = Vec::new());
+        let apps = Arc::new(apps);
+        for topic in state.topics_of(&of_tenant[0].tenant).filter(|topic| topic.config.class == TopicClass::Jobs.name())
+        {
+            by_topic.entry(topic.id).or_default().apps = apps.clone();
+        }
+    }
+    for phase in [wire::AppPhase::Live, wire::AppPhase::Canary, wire::AppPhase::Draining] {
+        for (tenant, queue) in state.app_queues(phase) {
+            if let Some(topic) = state.topic(tenant, &queue.topic) {
+                by_topic.entry(topic.id).or_default().app_queues.push((phase, queue.clone()));
+            }
+        }
+    }
 }

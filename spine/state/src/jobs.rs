@@ -14,7 +14,7 @@
 //!
 //! A *parked* offset is never delivered, whatever record it holds: the leader skips it when granting leases.
 
-use super::{firings::Firings, lanes::Lanes};
+use super::{firings::Firings, lanes::Lanes, pins::Pins};
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     ops::Range,
@@ -52,6 +52,7 @@ pub struct Jobs {
     /// Jobs with a cancelled result, by both their last and their original offset.
     cancelled: RoaringTreemap,
     lanes: Lanes,
+    pins: Pins,
     /// The scheduled jobs that are joins.
     joins: RoaringTreemap,
     firings: Firings,
@@ -176,6 +177,7 @@ impl Jobs {
         } else if let Some(run) = job.retry_of.filter(|run| *run < offset) {
             self.retries.put(run, offset);
         }
+        self.pins.record(offset, job.pin);
         if job.due_ms > 0 {
             self.joins.extend(job.join.then_some(offset));
             self.scheduled.insert((job.due_ms, offset));
@@ -240,6 +242,7 @@ impl Jobs {
         self.by_priority.retain(|_, offsets| !offsets.is_empty());
         self.moved.trim(offset);
         self.lanes.trim(offset);
+        self.pins.trim(offset);
         self.retries.trim(offset);
         self.expiring.remove_range(..offset);
     }
@@ -387,6 +390,11 @@ impl Jobs {
         &self.lanes
     }
 
+    /// The retained jobs that are pinned to the app version with this hash.
+    pub fn pinned_to(&self, pin: u64) -> Option<&RoaringTreemap> {
+        self.pins.get(pin)
+    }
+
     /// The offsets of all scheduled jobs.
     pub fn scheduled(&self) -> &RoaringTreemap {
         &self.scheduled_offsets
@@ -439,6 +447,7 @@ impl Jobs {
             paused: self.paused.iter().cloned().collect(),
             cancelled: to_bytes(&self.cancelled),
             lanes: self.lanes.encode(),
+            pins: self.pins.encode(),
             joins: to_bytes(&self.joins),
             schedules: self.firings.encode(),
             retried: self.retries.to_current.keys().copied().collect(),
@@ -480,6 +489,7 @@ impl Jobs {
         jobs.paused = state.paused.into_iter().collect();
         jobs.cancelled = to_offsets(&state.cancelled, "offsets of jobs")?;
         jobs.lanes = Lanes::decode(state.lanes)?;
+        jobs.pins = Pins::decode(&state.pins)?;
         jobs.joins = to_offsets(&state.joins, "offsets of jobs")?;
         jobs.firings = Firings::decode(state.schedules);
         for (run, retry) in state.retried.into_iter().zip(state.retries) {

@@ -244,6 +244,8 @@ pub fn calls() -> Vec<Call> {
         change_replay(ChangeReplayRequest, name: "r", change: wire::ReplayChange::Pause) => ADMIN,
         promote_operator(PromoteOperatorRequest, promotion: request!(Promotion, topic: "a.jobs")) => ADMIN,
         change_canary(ChangeCanaryRequest, promotion: request!(Promotion, topic: "a.jobs")) => ADMIN,
+        change_app(ChangeAppRequest, queues: vec![request!(Promotion, topic: "a.jobs")]) => ADMIN,
+        list_apps(ListAppsRequest) => ANYONE,
         list_promotions(ListPromotionsRequest) => ANYONE,
         add_policy(AddPolicyRequest) => ADMIN_POLICIES,
         remove_policy(RemovePolicyRequest) => ADMIN_POLICIES,

@@ -1,4 +1,4 @@
-//! Chooses jobs where log order is not enough: with routing, fairness, limits (ADR 37) or a canary (ADR 45).
+//! Chooses jobs where log order is not enough: with routing, fairness, limits (ADR 37) or several versions.
 //!
 //! ```text
 //!   retries, and jobs that their key allows again       first, oldest first
@@ -6,8 +6,8 @@
 //!      '-- a job whose key is at its limit --> throttled, and its lane moves on
 //! ```
 //!
-//! With a canary, each version has its own cursor in every lane and passes over the other's jobs. A job whose schema is
-//! for other workers is set aside, in a lane for that schema (`dispatch/routing.rs`).
+//! Each version (`dispatch/split.rs`) has its own cursor in every lane and passes over the others' jobs. A job whose
+//! schema is for other workers is set aside, in a lane for that schema (`dispatch/routing.rs`).
 //!
 //! The grants say `any_order`, so skipping a job changes no replicated state. Everything here is the leader's own, and
 //! a new leader finds its place in each lane by passing over the jobs that are settled or outstanding.
@@ -19,6 +19,7 @@ mod classes;
 mod cursors;
 pub(super) mod limits;
 mod routing;
+pub(super) mod split;
 #[cfg(test)]
 mod tests;
 mod throttled;
@@ -38,6 +39,7 @@ use self::{
     classes::Class,
     cursors::{Cursors, Turn},
     limits::{KeyLimiter, Limits},
+    split::{Side, Split},
     throttled::Throttled,
     urgent::Urgent,
 };
@@ -51,13 +53,13 @@ use super::{
     requests::Labels,
 };
 use crate::{
-    partition::{Replica, canary},
+    partition::Replica,
     state::{Jobs, LaneKey, PartitionState, Queue, REPLAY_GROUP, iter_from},
 };
 
 /// A round ends after throttling this many jobs, because acknowledgements wait in the meantime.
 const THROTTLED_PER_ROUND_MAX: usize = 10_000;
-/// The same for the jobs that are for other workers, for each version of a canary.
+/// The same for the jobs that are for other workers, for each side.
 const DIVERTED_PER_ROUND_MAX: usize = 2_000;
 /// How soon to look again when the limiter can track no more keys, or jobs wait for the workers of a schema.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
@@ -96,9 +98,9 @@ pub(crate) fn would_pass_over(replica: &Replica, group: &str, jobs: &VecDeque<Ca
 #[derive(Debug, Default)]
 pub(crate) struct Dispatcher {
     cursors: Cursors,
-    canary: Option<Arc<Canary>>,
-    /// Urgent jobs that are known to be for the old version, and for the canary, on their first attempt.
-    assigned: [RoaringTreemap; 2],
+    split: Split,
+    /// Urgent jobs whose side is known, on their first attempt.
+    assigned: BTreeMap<Side, RoaringTreemap>,
     /// Urgent jobs that were not for some worker, by schema.
     urgent_schemas: BTreeMap<Arc<str>, RoaringTreemap>,
     /// When the last lease was due under the queue's rate limit.
@@ -108,7 +110,7 @@ pub(crate) struct Dispatcher {
 
 impl Dispatcher {
     pub(crate) fn canary(&self) -> Option<&Canary> {
-        self.canary.as_deref()
+        self.split.canary.as_deref()
     }
 
     /// Whether jobs are waiting for the workers of their schemas.
@@ -116,16 +118,15 @@ impl Dispatcher {
         !self.cursors.set_aside().is_empty() || !self.urgent_schemas.is_empty()
     }
 
-    /// Marks the canary's workers. If the canary has changed, the jobs that were passed over are looked at again.
-    pub(crate) fn set_canary(&mut self, canary: Option<&Arc<Canary>>, workers: &mut WorkerQueue) {
-        if self.canary.as_ref() != canary {
-            (self.canary, self.assigned) = (canary.cloned(), Default::default());
+    /// Marks each worker's side. If the split has changed, the jobs that were passed over are looked at again.
+    pub(crate) fn set_split(&mut self, split: Split, workers: &mut WorkerQueue) {
+        if self.split != split {
+            self.split = split;
+            self.assigned.clear();
             self.rewind();
         }
         for worker in workers.values_mut() {
-            let owner = &worker.owner;
-            worker.labels.is_canary =
-                canary.is_some_and(|it| canary::is_promoted(it.promotion(), &owner.operator, &owner.operator_id));
+            worker.labels.side = self.split.side_of_worker(&worker.owner);
         }
     }
 
@@ -232,8 +233,8 @@ pub(crate) struct Round<'a> {
     current_key: Option<u64>,
     /// Jobs that this round has throttled.
     throttled_count: usize,
-    /// Jobs that the old version and the canary have passed over in this round.
-    diverted_counts: [usize; 2],
+    /// Jobs that each side has passed over in this round.
+    diverted_counts: BTreeMap<Side, usize>,
     wake_at: Option<Instant>,
     /// The offset after the last job that was taken from a lane.
     pub(crate) position: Option<u64>,
@@ -272,7 +273,7 @@ impl<'a> Round<'a> {
             current: None,
             current_key: None,
             throttled_count: 0,
-            diverted_counts: [0; 2],
+            diverted_counts: BTreeMap::new(),
             wake_at: None,
             position: None,
             dispatcher,
@@ -291,8 +292,8 @@ impl<'a> Round<'a> {
             self.dispatcher.rewind();
         }
         let ready = self.ready;
-        let Dispatcher { cursors, canary, keys, .. } = &mut *self.dispatcher;
-        cursors.refresh(view, offsets, canary.is_some());
+        let Dispatcher { cursors, split, keys, .. } = &mut *self.dispatcher;
+        cursors.refresh(view, offsets, &split.other_sides());
         keys.throttled.sweep(|offset| view.candidate(offset, ready).is_none());
         keys.refresh(&self.limits.key, self.now);
         self.wake_at = keys.throttled.first_due();
@@ -359,7 +360,7 @@ impl Selector for Round<'_> {
 
     fn first(&mut self) -> Option<Candidate> {
         let may_skip = self.throttled_count < THROTTLED_PER_ROUND_MAX
-            && self.diverted_counts[usize::from(self.labels.is_canary)] < DIVERTED_PER_ROUND_MAX;
+            && self.diverted_counts.get(&self.labels.side).is_none_or(|count| *count < DIVERTED_PER_ROUND_MAX);
         if self.current.is_none() && self.allowed_count > 0 && may_skip {
             (self.current, self.current_key) = (self.choose(), None);
         }
@@ -367,14 +368,14 @@ impl Selector for Round<'_> {
     }
 
     fn route_first(&mut self, batch: &JobBatch, is_ordered: bool) -> Route {
-        let route = match self.route_by_canary(batch, is_ordered) {
+        let route = match self.route_by_version(batch, is_ordered) {
             Route::Here => self.route_by_schema(batch, is_ordered),
             route => route,
         };
         if route == Route::Elsewhere {
             // This round may end before the worker has found its next job.
             self.wake_at = Some(self.now);
-            self.diverted_counts[usize::from(self.labels.is_canary)] += 1;
+            *self.diverted_counts.entry(self.labels.side).or_default() += 1;
         }
         route
     }
@@ -387,7 +388,7 @@ impl Selector for Round<'_> {
         let Some(key) = self.current_key else { return Admission::Now };
         let offset = job.offset;
         let class = match source {
-            Source::Urgent => self.urgent[&offset].class(self.labels.is_canary),
+            Source::Urgent => self.urgent[&offset].class(self.labels.side),
             // A throttled job has a schema only if `urgent_schemas` lists it.
             Source::Lane((.., lane)) => Class { schema: Arc::default(), ..lane.class() },
         };

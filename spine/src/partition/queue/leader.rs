@@ -1,6 +1,7 @@
 //! The queue leader's event loop: takes requests, builds one control entry from all pending work, proposes it and
 //! handles its outcome. While that entry has only acks, one more with only grants may follow it (ADR 51).
 
+mod apps;
 mod build;
 mod outcomes;
 
@@ -214,6 +215,7 @@ impl<'a> QueueLeader<'a> {
                 let running = Some(self.runs.running(&promotion));
                 let _ = reply.send(wire::CanaryObservation { pools, running, finished: None });
             }
+            Request::ObserveApp(queue, reply) => _ = reply.send(self.observe_app(&queue)),
             Request::Rig(request, reply) => {
                 if let Some(rig) = &mut self.rig {
                     rig.push(*request, reply);

@@ -12,6 +12,7 @@ use arqon_proto::{
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
+    dispatch::split::Side,
     ending::notices::Recipient,
     inspection::{explain::WaitingJob, reports::ReportReply},
     leases::receipts::Receipt,
@@ -20,7 +21,7 @@ use super::{
 use crate::{
     error::Error,
     operators::DeadInstance,
-    partition::{Replays, Replica},
+    partition::{Replays, Replica, live_jobs::WorkerVersion},
     state::{LeaseOwner, PartitionState, Queue, ranges_of},
 };
 
@@ -34,14 +35,14 @@ pub(crate) type WorkReply = Result<(wire::Leased, Vec<Batch>, Receipt), Error>;
 pub(crate) struct Labels {
     /// What it offers, sorted.
     pub(crate) offered: Arc<[String]>,
-    /// Whether it runs the version of the group's canary. Set before each round of dispatching.
-    pub(crate) is_canary: bool,
+    /// Which part of the group's jobs its version gets. Set before each round of dispatching.
+    pub(crate) side: Side,
 }
 
 impl Labels {
     pub(crate) fn new(mut labels: Vec<String>) -> Self {
         labels.sort_unstable();
-        Self { offered: labels.into(), is_canary: false }
+        Self { offered: labels.into(), side: Side::Live }
     }
 
     /// Whether they include all of `needs`, as in a job's stamp.
@@ -103,6 +104,8 @@ pub(crate) struct WorkRequest {
     pub(crate) deadline: Instant,
     /// Type and version of the worker's operator.
     pub(crate) operator: Option<(String, String)>,
+    /// The operator's app; empty if it has none.
+    pub(crate) app: String,
     /// Whether it may get live jobs and replays with effects.
     pub(crate) is_approved: bool,
     pub(crate) replays: WorkReplays,
@@ -124,14 +127,25 @@ impl WorkRequest {
         !self.reply.is_closed()
     }
 
-    /// Whether it gets live jobs.
-    pub(crate) fn accepts_live_jobs(&self, group: &str, replays: &Replays) -> bool {
+    /// `None` unless it acts as an operator.
+    pub(crate) fn version<'a>(&'a self, group: &'a str) -> Option<WorkerVersion<'a>> {
+        let (operator_type, version) = self.operator.as_ref()?;
         let waits = self.replays == WorkReplays::Only;
-        let accepts = |(kind, version): &(String, String)| match replays.canary_of(group, &self.owner) {
-            Some(canary) => canary.is_running() && !replays.stopped.contains(kind),
-            None => replays.accepts_live_jobs(kind, &self.owner.operator_id, version, waits),
-        };
-        self.is_approved && replays.rig_stop.is_none() && self.operator.as_ref().is_none_or(accepts)
+        Some(WorkerVersion {
+            group,
+            operator_type,
+            operator_id: &self.owner.operator_id,
+            version,
+            app: &self.app,
+            waits,
+        })
+    }
+
+    /// Whether it gets live jobs, or those that are pinned to its version.
+    pub(crate) fn accepts_live_jobs(&self, group: &str, replays: &Replays) -> bool {
+        self.is_approved
+            && replays.rig_stop.is_none()
+            && self.version(group).is_none_or(|worker| replays.accepts_live_jobs(&worker))
     }
 
     /// Whether it gets the jobs of a replay.
@@ -206,6 +220,8 @@ pub(crate) enum Request {
     Rig(Box<RigRequest>, RigReply),
     /// Answered with the workers and running jobs of both versions. Dropped when this replica does not lead.
     ObserveCanary(Box<wire::Promotion>, oneshot::Sender<wire::CanaryObservation>),
+    /// Answered with the jobs of an app's version. Dropped when this replica does not lead.
+    ObserveApp(Box<wire::Promotion>, oneshot::Sender<wire::AppObservation>),
     /// Answered with the worker's leases that were cancelled. Dropped when this replica does not lead.
     PollNotices(Recipient, oneshot::Sender<Vec<wire::LeaseRef>>),
     ExpireOperator(DeadInstance),
@@ -287,6 +303,7 @@ impl Request {
             Self::PollNotices(..)
             | Self::Explain(..)
             | Self::ObserveCanary(..)
+            | Self::ObserveApp(..)
             | Self::AddGroup(_)
             | Self::ExpireOperator(_)
             | Self::Disconnected(_)

@@ -97,8 +97,13 @@ async fn the_ready_jobs_are_those_that_a_worker_would_get() {
 }
 
 async fn lease(jobs: &Partition, version: &str, count: u32) -> Vec<Lease> {
-    let operator =
-        Operator { id: "op".into(), version: version.into(), operator_type: "embed".into(), is_approved: true };
+    let operator = Operator {
+        id: "op".into(),
+        version: version.into(),
+        operator_type: "embed".into(),
+        is_approved: true,
+        app: String::new(),
+    };
     let leases = timeout(TIMEOUT, jobs.work(work(count, 20_000), Some(operator))).await.unwrap().unwrap().0.leases;
     assert_eq!(leases.len(), count as usize);
     leases

@@ -19,7 +19,13 @@ async fn lease(jobs: &Partition, wait_ms: u32) -> Vec<Lease> {
 }
 
 async fn lease_with(jobs: &Partition, request: wire::Work) -> Vec<Lease> {
-    let operator = Operator { id: "op".into(), version: "1".into(), operator_type: "t".into(), is_approved: true };
+    let operator = Operator {
+        id: "op".into(),
+        version: "1".into(),
+        operator_type: "t".into(),
+        is_approved: true,
+        app: String::new(),
+    };
     timeout(TIMEOUT, jobs.work(request, Some(operator))).await.unwrap().unwrap().0.leases
 }
 

@@ -99,6 +99,7 @@ async fn many_workers_share_the_jobs_and_each_has_one_result() {
                 version: "1.2".into(),
                 operator_type: "t".into(),
                 is_approved: true,
+                app: String::new(),
             };
             while jobs.status().queues.first().is_none_or(|queue| queue.floor < 300) {
                 let request = wire::Work { worker: format!("w-{at}"), ..work(7, 100) };
@@ -179,7 +180,13 @@ async fn a_lease_expires_without_renewal_or_with_its_operator() {
     let (silent, _) = jobs.work(short("silent"), None).await.unwrap();
     let (busy, _) = jobs.work(short("busy"), None).await.unwrap();
     let granted = Instant::now();
-    let op = Operator { id: "op".into(), version: "1".into(), operator_type: "t".into(), is_approved: true };
+    let op = Operator {
+        id: "op".into(),
+        version: "1".into(),
+        operator_type: "t".into(),
+        is_approved: true,
+        app: String::new(),
+    };
     let (owned, _) = jobs.work(work(1, 0), Some(op)).await.unwrap();
     assert_eq!(offsets(&[silent.leases.clone(), busy.leases.clone(), owned.leases].concat()), [(0, 1), (1, 1), (2, 1)]);
 
@@ -268,7 +275,13 @@ async fn only_started_deliveries_count_as_attempts() {
     let cluster = Cluster::start(1).await;
     let jobs = cluster.leader(JOBS).await;
     put_jobs(&jobs, 3).await;
-    let op = Operator { id: "op".into(), version: "1".into(), operator_type: "t".into(), is_approved: true };
+    let op = Operator {
+        id: "op".into(),
+        version: "1".into(),
+        operator_type: "t".into(),
+        is_approved: true,
+        app: String::new(),
+    };
     let renew = |leases: &[Lease], unstarted: &[Lease]| {
         let (wire::Ack { topic, group, leases, .. }, unstarted) = (ack(leases), ack(unstarted).leases);
         wire::Renew { topic, group, leases, unstarted, only_tells: true, ..Default::default() }

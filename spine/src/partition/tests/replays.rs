@@ -50,8 +50,13 @@ async fn ask(
     count: u32,
     wait_ms: u32,
 ) -> (wire::Leased, Vec<String>) {
-    let operator =
-        Operator { id: "op".into(), version: version.into(), operator_type: "genesis".into(), is_approved: true };
+    let operator = Operator {
+        id: "op".into(),
+        version: version.into(),
+        operator_type: "genesis".into(),
+        is_approved: true,
+        app: String::new(),
+    };
     let request = wire::Work { replays: replays.into(), ..work(count, wait_ms) };
     let (leased, batches) = timeout(TIMEOUT, jobs.work(request, Some(operator))).await.unwrap().unwrap();
     let of_lease = |offset: &u64| leased.leases.iter().any(|lease| lease.offset == *offset);

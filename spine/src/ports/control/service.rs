@@ -200,6 +200,8 @@ service! {
         change_replay(ChangeReplayRequest) -> Replay = replays.change.await;
         promote_operator(PromoteOperatorRequest) -> PromoteOperatorResponse = operators.promote.await;
         change_canary(ChangeCanaryRequest) -> Canary = operators.change_canary.await;
+        change_app(ChangeAppRequest) -> ChangeAppResponse = operators.change_app.await;
+        list_apps(ListAppsRequest) -> ListAppsResponse = operators.list_apps.await;
         list_promotions(ListPromotionsRequest) -> ListPromotionsResponse = operators.list_promotions;
         add_policy(AddPolicyRequest) -> AddPolicyResponse = policies.add.await;
         remove_policy(RemovePolicyRequest) -> ListPoliciesResponse = policies.remove.await;

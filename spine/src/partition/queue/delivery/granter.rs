@@ -25,7 +25,7 @@ use crate::{
         Replica,
         error::overloaded,
         queue::{
-            dispatch::{Dispatcher, earlier},
+            dispatch::{Dispatcher, earlier, split::Split},
             entry::{Assignment, Entry, Waiter},
             inspection::explain::{self, GroupFacts, WaitingJob},
             leases::{
@@ -164,6 +164,11 @@ impl<'a> Granter<'a> {
         self.known_workers.pools(self.replica, &self.workers, promotion)
     }
 
+    /// See [`KnownWorkers::admits`].
+    pub(crate) fn admits(&self, operator: &str) -> Option<bool> {
+        self.known_workers.admits(operator)
+    }
+
     /// Why each group that may run the job is not running it. Without any group, the only answer has an empty name.
     pub(crate) fn explain(
         &self,
@@ -178,9 +183,11 @@ impl<'a> Granter<'a> {
         let explain_for = |name: &str| {
             let routing = SchemaRouting::new(self.replica, name, &self.known_workers);
             routing.load();
+            let split = Split::of(&self.replica.replays.borrow(), &self.replica.topic.name, name);
             let state = &self.replica.machine.lock().state;
             let facts = GroupFacts {
                 routing: &routing,
+                split: &split,
                 name,
                 workers: &self.known_workers,
                 timers: timers.by_group.get(name),

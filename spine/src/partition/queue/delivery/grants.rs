@@ -33,7 +33,7 @@ use crate::{
         error::overloaded,
         job_offer::OFFER_COUNT_MAX,
         queue::{
-            dispatch::{self, Dispatcher, limits::Limits},
+            dispatch::{self, Dispatcher, limits::Limits, split::Split},
             leases::timers::GroupTimers,
             replays::{scan_budget::ScanBudget, selection::ReplayJobs},
             requests::WorkRequest,
@@ -232,10 +232,10 @@ impl<'a> Grants<'a> {
             self.start_queue(group, target);
             return Vec::new();
         }
-        let canary = replays.running_canary(&self.replica.topic.name, group);
+        let split = Split::of(&replays, &self.replica.topic.name, group);
         let routes_schemas = dispatchers.get(group).is_some_and(Dispatcher::routes_schemas);
         let limits = self.dispatch_limits(group, target);
-        if limits.is_none() && canary.is_none() && !routes_schemas {
+        if limits.is_none() && !split.is_active() && !routes_schemas {
             dispatchers.remove(group);
             let workers = (&mut *worker_queue, accepts_live_jobs);
             if let Some(served) = self.grant_in_log_order((group, target), is_known, routing, workers, group_timers) {
@@ -243,7 +243,7 @@ impl<'a> Grants<'a> {
             }
         }
         let dispatcher = dispatchers.entry(group.to_owned()).or_default();
-        dispatcher.set_canary(canary, worker_queue);
+        dispatcher.set_split(split, worker_queue);
         let workers = (worker_queue, accepts_live_jobs);
         self.grant_dispatched((group, target, limits.unwrap_or_default()), dispatcher, routing, workers, group_timers)
     }

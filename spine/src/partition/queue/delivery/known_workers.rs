@@ -17,6 +17,7 @@ use crate::{
     operators::BusyOperator,
     partition::{
         Replays, Replica, canary,
+        live_jobs::WorkerVersion,
         queue::requests::{Labels, PollKind, Presence, REPOLL_TIME, WorkRequest},
     },
     state::{LeaseOwner, Queue},
@@ -59,7 +60,7 @@ struct KnownWorker {
     labels: Labels,
     /// It counts as gone after this time, unless it has a lease.
     presence: Presence,
-    /// Why it gets no live jobs.
+    /// Why it gets no live jobs, or only pinned ones.
     obstacle: Option<String>,
 }
 
@@ -70,7 +71,7 @@ impl KnownWorkers {
             // It only withdraws an earlier request.
             0 if request.not_ready.is_empty() => return,
             0 => Some(format!("the worker {} is not ready: {}", request.owner.worker, request.not_ready)),
-            _ => (!is_admitted).then(|| refusal(group, request, replays)),
+            _ => Some(refusal(group, request, replays)).filter(|reason| !reason.is_empty()),
         };
         let worker = KnownWorker {
             owner: request.owner.clone(),
@@ -136,8 +137,10 @@ impl KnownWorkers {
         let types: BTreeSet<_> =
             workers().filter_map(|worker| Some(worker.owner.operator.split_once('@')?.0)).collect();
         operators.retain(|it| {
+            let BusyOperator { operator_type, operator_id, version, .. } = it;
+            let worker = WorkerVersion { group, operator_type, operator_id, version, app: "", waits: false };
             types.contains(&*it.operator_type)
-                && replays.accepts_live_jobs(&it.operator_type, &it.operator_id, &it.version, false)
+                && replays.accepts_live_jobs(&worker)
                 && !self.by_group.values().flat_map(BTreeMap::values).any(|worker| is_of(worker, it))
         });
         names.extend(operators.into_iter().flat_map(|operator| operator.schemas));
@@ -159,7 +162,7 @@ impl KnownWorkers {
         };
         for (group, requests) in &waiting.by_group {
             for it in requests.values().filter(|request| request.is_wanted()) {
-                add(group, &it.owner, Some(&it.labels), it.is_approved, it.accepts_live_jobs(group, &replays));
+                add(group, &it.owner, Some(&it.labels), it.is_approved, refusal(group, it, &replays).is_empty());
             }
         }
         let state = &replica.machine.lock().state;
@@ -185,6 +188,12 @@ impl KnownWorkers {
             labels: labels.unwrap_or_default().to_vec(),
         });
         pools.collect()
+    }
+
+    /// Whether some worker of `TYPE@VERSION` got live jobs when it last asked. `None` if none has asked.
+    pub(crate) fn admits(&self, operator: &str) -> Option<bool> {
+        let workers = self.by_group.values().flat_map(BTreeMap::values);
+        workers.filter(|known| &*known.owner.operator == operator).map(|known| known.is_admitted).max()
     }
 
     /// The groups with a worker that is asking for jobs.
@@ -214,23 +223,21 @@ impl KnownWorkers {
     }
 }
 
-/// Why the cluster withholds live jobs from a worker.
+/// Why the cluster withholds live jobs from a worker. Empty if it does not.
 fn refusal(group: &str, request: &WorkRequest, replays: &Replays) -> String {
-    let (kind, version) = request.operator.clone().unwrap_or_default();
+    let (kind, version) =
+        request.operator.as_ref().map_or(("", ""), |(kind, version)| (kind.as_str(), version.as_str()));
     match request.is_approved {
         false if kind.is_empty() => "the cluster requires approval, and the worker is not a registered operator".into(),
         false => format!(
             "the worker awaits approval: {kind}@{version} must be approved for production, and named in its token"
         ),
-        true if replays.stopped.contains(&kind) => {
+        true if replays.stopped.iter().any(|stopped| stopped == kind) => {
             format!("the operator is stopped; run `arqon operator resume {kind}`")
         }
         true if let Some(name) = &replays.rig_stop => {
             format!("the rig is stopped; run `{}`", OperatorStop::resume_command(name))
         }
-        true => match replays.canary_of(group, &request.owner) {
-            Some(aborted) => aborted.refusal(),
-            None => format!("{kind}@{version} is not promoted, so it takes only replays"),
-        },
+        true => request.version(group).map(|worker| worker.reason(replays)).unwrap_or_default(),
     }
 }

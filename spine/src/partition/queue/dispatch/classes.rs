@@ -6,12 +6,13 @@ use std::{
     sync::Arc,
 };
 
+use super::split::Side;
 use crate::partition::queue::{delivery::schema_routing::SchemaRouting, requests::Labels};
 
 /// What decides which workers can take a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Class {
-    pub is_canary: bool,
+    pub side: Side,
     pub needs: Arc<str>,
     /// Empty until it has kept the job from a worker.
     pub schema: Arc<str>,
@@ -20,7 +21,7 @@ pub(super) struct Class {
 impl Class {
     /// May take the lock of the partition's state.
     pub(super) fn is_for(&self, labels: &Labels, routing: &SchemaRouting<'_>) -> bool {
-        self.is_canary == labels.is_canary && labels.meet(&self.needs) && routing.allows(labels, &self.schema)
+        self.side == labels.side && labels.meet(&self.needs) && routing.allows(labels, &self.schema)
     }
 }
 

@@ -15,14 +15,15 @@ use roaring::RoaringTreemap;
 use super::{
     View,
     classes::{Class, ClassQueue},
+    split::Side,
 };
 use crate::state::{LaneKey, iter_from};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Lane {
     pub key: LaneKey,
-    /// Whether this is the canary's part of the lane.
-    pub is_canary: bool,
+    /// Whose part of the lane this is.
+    pub side: Side,
     /// For the part that is set aside: the schema of its jobs.
     pub schema: Option<Arc<str>>,
 }
@@ -33,7 +34,7 @@ pub(super) type Turn = (Reverse<i32>, u64, Lane);
 impl Lane {
     pub(super) fn class(&self) -> Class {
         let schema = self.schema.clone().unwrap_or_default();
-        Class { is_canary: self.is_canary, needs: self.key.needs.clone(), schema }
+        Class { side: self.side, needs: self.key.needs.clone(), schema }
     }
 
     fn at(&self, turn: u64) -> Turn {
@@ -79,7 +80,7 @@ impl Cursors {
     }
 
     /// Starts a round: queues the lanes that have new jobs, and forgets those that the floor has passed.
-    pub(super) fn refresh(&mut self, view: &View<'_>, offsets: Range<u64>, has_canary: bool) {
+    pub(super) fn refresh(&mut self, view: &View<'_>, offsets: Range<u64>, other_sides: &[Side]) {
         let floor = offsets.start;
         let listed = view.jobs.lanes().with_jobs_from(self.offsets.end.max(floor));
         self.offsets = offsets;
@@ -89,11 +90,11 @@ impl Cursors {
         let plain = priorities.chain([(0, u64::MAX)]);
         let plain = plain.map(|(priority, end)| (LaneKey { priority, ..LaneKey::default() }, end));
         for (key, end) in plain.chain(listed.map(|(key, end)| (key.clone(), end))) {
-            if has_canary {
-                self.open(view, &Lane { key: key.clone(), is_canary: true, schema: None }, end, self.turn_count);
+            for &side in other_sides {
+                self.open(view, &Lane { key: key.clone(), side, schema: None }, end, self.turn_count);
             }
             // A new lane queues behind those that are waiting. Otherwise a stream of new keys would starve them.
-            self.open(view, &Lane { key, is_canary: false, schema: None }, end, self.turn_count);
+            self.open(view, &Lane { key, side: Side::Live, schema: None }, end, self.turn_count);
         }
         while let Some((_, lane)) = self.by_end.first().filter(|(end, _)| *end <= floor).cloned() {
             self.remove(&lane);

@@ -1,4 +1,4 @@
-//! Passes over the jobs that are for other workers: those of a canary's other version, and those of another schema.
+//! Passes over the jobs that are for other workers: those of another version, and those of another schema.
 
 use arqon_proto::limits;
 
@@ -9,30 +9,37 @@ use crate::partition::{
 };
 
 impl Round<'_> {
-    pub(super) fn route_by_canary(&mut self, batch: &JobBatch, is_ordered: bool) -> Route {
-        let (Some(canary), Some((job, source))) = (&self.dispatcher.canary, &self.current) else { return Route::Here };
+    pub(super) fn route_by_version(&mut self, batch: &JobBatch, is_ordered: bool) -> Route {
+        let split = &self.dispatcher.split;
+        let Some((job, source)) = self.current.as_ref().filter(|_| split.is_active()) else { return Route::Here };
         let needs = match source {
             Source::Urgent => &self.urgent[&job.offset].needs,
             // It was assigned before it was set aside.
             Source::Lane((.., Lane { schema: Some(_), .. })) => return Route::Here,
             Source::Lane((.., lane)) => &lane.key.needs,
         };
-        let by_schema = canary::changes_schemas(canary, self.group);
+        let running = split.canary.as_deref();
+        let by_schema = running.is_some_and(|it| canary::changes_schemas(it, self.group));
         let routing = self.routing;
         let schema = if by_schema { routing.resolve(batch.schema(job.offset)) } else { "" };
-        let is_preferred = job.started == 1
-            && canary::is_in_share(canary, batch.key_hash(job.offset), self.replica.partition.0, job.offset);
-        let is_for_canary = canary::gets_job(canary, self.group, needs, schema, is_preferred);
-        if is_for_canary == self.labels.is_canary {
+        let pinned = split.target_of(self.replica.machine.lock().state.jobs(), job.offset).map(|target| target.side);
+        let side = pinned.unwrap_or_else(|| {
+            let is_in_share = job.started == 1
+                && running.is_some_and(|it| {
+                    canary::is_in_share(it, batch.key_hash(job.offset), self.replica.partition.0, job.offset)
+                });
+            split.side_of_unpinned(self.group, needs, schema, is_in_share)
+        });
+        if side == self.labels.side {
             return Route::Here;
         }
         // Otherwise all jobs of a key go to the same version.
-        if is_ordered && by_schema {
+        if is_ordered && (by_schema || split.has_pins()) {
             return Route::Hold;
         }
         if let (Source::Urgent, Some(urgent)) = (source, self.urgent.get_mut(&job.offset)) {
-            urgent.is_for_canary = Some(is_for_canary);
-            self.dispatcher.assigned[usize::from(is_for_canary)].insert(job.offset);
+            urgent.side = Some(side);
+            self.dispatcher.assigned.entry(side).or_default().insert(job.offset);
         }
         self.pass_over(schema);
         Route::Elsewhere
@@ -89,7 +96,7 @@ impl Round<'_> {
             // Its class has changed.
             let throttled = &mut self.dispatcher.keys.throttled;
             throttled.remove(key, job.offset);
-            throttled.insert(key, urgent.class(self.labels.is_canary), job.offset);
+            throttled.insert(key, urgent.class(self.labels.side), job.offset);
         }
     }
 }

@@ -19,6 +19,7 @@ use super::{
     classes::Class,
     cursors::{Cursors, Lane},
     limits::{KeyLimiter, Limit},
+    split::Side,
 };
 use crate::state::{LaneKey, PartitionState, Queue, ranges_of};
 
@@ -93,7 +94,7 @@ struct Scan {
 }
 
 impl Scan {
-    fn refresh(&mut self, log: &Log, sides: &[bool]) {
+    fn refresh(&mut self, log: &Log, sides: &[Side]) {
         let jobs = log.state.jobs();
         let plain =
             jobs.by_priority().iter().map(|(&priority, jobs)| (LaneKey { priority, ..LaneKey::default() }, jobs));
@@ -101,8 +102,8 @@ impl Scan {
         let open = all.filter(|(_, jobs)| jobs.max() >= Some(log.queue().floor())).map(|(key, _)| key);
         let known = std::mem::take(&mut self.lanes);
         for key in open.chain([LaneKey::default()]) {
-            for &is_canary in sides {
-                let lane = Lane { key: key.clone(), is_canary, schema: None };
+            for &side in sides {
+                let lane = Lane { key: key.clone(), side, schema: None };
                 self.lanes.insert(lane.clone(), known.get(&lane).copied().unwrap_or((0, self.turn_count)));
             }
         }
@@ -136,13 +137,14 @@ fn lanes_are_served_in_the_order_of_a_full_scan() {
                 log.put(2 * random.random_range(0..4u32), random_needs(&mut random), random.random_range(0..2));
             }
             let end = random.random_range(end..=log.end);
-            cursors.refresh(&log.view(), log.queue().floor()..end, has_canary);
-            scan.refresh(&log, if has_canary { &[false, true] } else { &[false] });
+            cursors.refresh(&log.view(), log.queue().floor()..end, if has_canary { &[Side::Canary] } else { &[] });
+            scan.refresh(&log, if has_canary { &[Side::Live, Side::Canary] } else { &[Side::Live] });
             let mut taken = Vec::new();
             for _ in 0..random.random_range(0..6) {
                 let label = random_needs(&mut random);
                 let is_canary = has_canary && random.random_bool(0.5);
-                let accepts = |class: &Class| class.is_canary == is_canary && ["", label].contains(&&*class.needs);
+                let accepts =
+                    |class: &Class| (class.side == Side::Canary) == is_canary && ["", label].contains(&&*class.needs);
                 let job = first_job(&mut cursors, &log.view(), accepts);
                 assert_eq!(job, scan.first_job(&log, end, accepts), "seed {seed}, round {round}");
                 // Some jobs are offered and not taken.
@@ -175,7 +177,7 @@ fn lanes_are_served_in_the_order_of_a_full_scan() {
 /// Runs a round for a one-slot worker without labels. Returns its job, and how many lanes and classes were visited.
 fn serve_lane(log: &mut Log, cursors: &mut Cursors) -> (Option<u64>, usize) {
     cursors.visit_count = 0;
-    cursors.refresh(&log.view(), log.queue().floor()..log.end, false);
+    cursors.refresh(&log.view(), log.queue().floor()..log.end, &[]);
     let class_count = Cell::new(0);
     let job = first_job(cursors, &log.view(), |class| {
         class_count.set(class_count.get() + 1);
@@ -209,7 +211,7 @@ fn a_merge_outdates_only_the_cursors_of_a_group_without_a_queue() {
     (2..2_000).for_each(|share| log.put(share, "", 0));
     for (offset, group) in [(0, "g"), (1, "new")] {
         let mut cursors = Cursors::default();
-        cursors.refresh(&View::new(&log.state, group), 0..log.end, false);
+        cursors.refresh(&View::new(&log.state, group), 0..log.end, &[]);
         assert!(!cursors.is_outdated(&View::new(&log.state, group), 0));
         log.finish(offset);
         assert_eq!(cursors.is_outdated(&View::new(&log.state, group), 0), group == "new");
@@ -229,7 +231,7 @@ fn ended_jobs_are_forgotten_even_if_no_worker_asks_for_them() {
     }
     (1..10).for_each(|offset| log.finish(offset));
     for _ in 0..2 {
-        cursors.refresh(&log.view(), 0..log.end, false);
+        cursors.refresh(&log.view(), 0..log.end, &[]);
         keys.throttled.sweep(|offset| !log.view().is_fresh(offset));
     }
     assert_eq!((cursors.set_aside().len(), keys.throttled.offsets().len()), (1, 1));

@@ -2,13 +2,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{Dispatcher, Round, View, classes::Class};
-use crate::partition::{
-    canary,
-    queue::{
-        delivery::{candidates::Candidate, schema_routing::SchemaRouting},
-        requests::Labels,
-    },
+use super::{Dispatcher, Round, View, classes::Class, split::Side};
+use crate::partition::queue::{
+    delivery::{candidates::Candidate, schema_routing::SchemaRouting},
+    requests::Labels,
 };
 
 /// Extra urgent jobs that a round considers once some have turned out to be for another schema.
@@ -21,28 +18,28 @@ pub(super) struct Urgent {
     pub schema: Arc<str>,
     /// Its key, if it is throttled.
     pub throttled_key: Option<u64>,
-    /// Whether it is for the canary; `None` until its key has been read.
-    pub is_for_canary: Option<bool>,
+    /// `None` until its key has been read.
+    pub side: Option<Side>,
 }
 
 impl Urgent {
     fn is_for(&self, labels: &Labels, routing: &SchemaRouting<'_>) -> bool {
-        self.is_for_canary.is_none_or(|is_for_canary| is_for_canary == labels.is_canary)
+        self.side.is_none_or(|side| side == labels.side)
             && labels.meet(&self.needs)
             && routing.allows(labels, &self.schema)
     }
 
-    /// Its class, after it was routed for a worker of the version that `is_canary` names.
-    pub(super) fn class(&self, is_canary: bool) -> Class {
-        let is_canary = self.is_for_canary.unwrap_or(is_canary);
-        Class { is_canary, needs: self.needs.clone(), schema: self.schema.clone() }
+    /// Its class, after it was routed for a worker of `side`.
+    pub(super) fn class(&self, side: Side) -> Class {
+        let side = self.side.unwrap_or(side);
+        Class { side, needs: self.needs.clone(), schema: self.schema.clone() }
     }
 }
 
 impl Dispatcher {
     /// Forgets the versions and schemas of urgent jobs that are settled.
     pub(super) fn forget_settled(&mut self, view: &View<'_>, floor: u64) {
-        self.assigned.iter_mut().for_each(|jobs| _ = jobs.remove_range(..floor));
+        self.assigned.values_mut().for_each(|jobs| _ = jobs.remove_range(..floor));
         self.urgent_schemas.retain(|_, jobs| {
             // The floor may stay behind for long, and the leader sets a timer for as long as any job is listed.
             let is_open = |job: &u64| *job >= floor && !view.queue.is_some_and(|queue| queue.is_settled(*job));
@@ -56,18 +53,20 @@ impl Dispatcher {
 impl Round<'_> {
     /// The first retries and unblocked jobs that are not throttled, and that a waiting worker can take.
     pub(super) fn find_returning(&self, view: &View<'_>) -> BTreeMap<u64, Urgent> {
-        let Dispatcher { keys, canary, assigned, urgent_schemas, .. } = &*self.dispatcher;
+        let Dispatcher { keys, split, assigned, urgent_schemas, .. } = &*self.dispatcher;
         let wanted = |job: Candidate| {
             let needs = view.jobs.lanes().needs_of(job.offset);
             let known = urgent_schemas.iter().find(|(_, jobs)| jobs.contains(job.offset));
             let schema = known.map(|(schema, _)| schema.clone()).unwrap_or_default();
-            let is_for_canary = match canary.as_deref() {
-                None => Some(false),
+            let side = match split.target_of(view.jobs, job.offset) {
+                Some(target) => Some(target.side),
                 // A job that has failed gets its other attempts from the old version.
-                Some(canary) if job.started > 1 => Some(canary::gets_job(canary, self.group, &needs, &schema, false)),
-                Some(_) => assigned.iter().position(|jobs| jobs.contains(job.offset)).map(|side| side == 1),
+                None if split.canary.is_none() || job.started > 1 => {
+                    Some(split.side_of_unpinned(self.group, &needs, &schema, false))
+                }
+                None => assigned.iter().find(|(_, jobs)| jobs.contains(job.offset)).map(|(side, _)| *side),
             };
-            let urgent = Urgent { job, needs, schema, throttled_key: None, is_for_canary };
+            let urgent = Urgent { job, needs, schema, throttled_key: None, side };
             self.workers.iter().any(|labels| urgent.is_for(labels, self.routing)).then_some((job.offset, urgent))
         };
         let throttled = keys.throttled.offsets();
@@ -106,8 +105,8 @@ impl Round<'_> {
         let count_max = keys.allowance(&self.limits.key, key, self.now).min(self.wanted_count);
         let is_wanted = |class: &Class| workers.iter().any(|labels| class.is_for(labels, routing));
         let candidate = |offset: u64| View::new(&replica.machine.lock().state, group).candidate(offset, ready);
-        for (job, Class { is_canary, needs, schema }) in keys.throttled.offer(key, count_max, is_wanted, candidate) {
-            let urgent = Urgent { job, needs, schema, throttled_key: Some(key), is_for_canary: Some(is_canary) };
+        for (job, Class { side, needs, schema }) in keys.throttled.offer(key, count_max, is_wanted, candidate) {
+            let urgent = Urgent { job, needs, schema, throttled_key: Some(key), side: Some(side) };
             self.urgent.insert(job.offset, urgent);
         }
     }

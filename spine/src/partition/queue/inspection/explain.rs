@@ -11,7 +11,12 @@ use crate::{
         Replica, canary,
         queue::{
             delivery::{known_workers::KnownWorkers, schema_routing::SchemaRouting},
-            dispatch::{Dispatcher, limits::Limits, replayed_count},
+            dispatch::{
+                Dispatcher,
+                limits::Limits,
+                replayed_count,
+                split::{Side, Split},
+            },
             leases::timers::GroupTimers,
             requests::Labels,
             rig::RigKeeper,
@@ -34,6 +39,7 @@ pub(crate) struct GroupFacts<'a> {
     pub name: &'a str,
     pub workers: &'a KnownWorkers,
     pub routing: &'a SchemaRouting<'a>,
+    pub split: &'a Split,
     pub timers: Option<&'a GroupTimers>,
     pub dispatcher: Option<&'a Dispatcher>,
     /// Whether the tenant's quota kept a job from a worker in the last entry.
@@ -54,6 +60,7 @@ pub(crate) fn explain(replica: &Replica, state: &PartitionState, group: &GroupFa
     let has_match = workers.iter().any(|labels| labels.is_none_or(|labels| labels.meet(&job.needs)));
     let schema = group.routing.resolve(&job.schema);
     let fits = |labels: &Labels| labels.meet(&job.needs) && group.routing.allows(labels, schema);
+    let pinned = group.split.target_of(state.jobs(), job.offset);
     let (reason, message) = if state.jobs().is_paused(group.name) {
         (WaitReason::Paused, format!("the queue is paused; run `arqon queue resume {}`", replica.topic.name))
     } else if let Some(obstacle) = group.rig.and_then(|rig| rig.obstacle(state)) {
@@ -65,6 +72,8 @@ pub(crate) fn explain(replica: &Replica, state: &PartitionState, group: &GroupFa
         (WaitReason::RetryDelay, format!("its next attempt is due in {seconds:.1} s"))
     } else if queue.is_some_and(|queue| queue.order().is_held(job.offset) && !queue.order().is_free(job.offset)) {
         (WaitReason::KeyOrder, "an earlier job with the same key has not ended".to_owned())
+    } else if let Some(target) = pinned.filter(|target| matches!(target.side, Side::Draining(_))) {
+        (WaitReason::WorkersBusy, format!("its pipeline stays on {} while that version drains", target.operator))
     } else if let Some(obstacle) = group.workers.obstacle(group.name, &job.needs, now).filter(|_| !has_match) {
         (WaitReason::NoWorkers, obstacle)
     } else if workers.is_empty() {
@@ -86,6 +95,11 @@ pub(crate) fn explain(replica: &Replica, state: &PartitionState, group: &GroupFa
         (WaitReason::WorkersBusy, format!("the rig is held by {}, for job {}", holder.worker, holder.offset))
     } else if group.lacks_slots {
         (WaitReason::Quota, "the tenant is at its quota of running jobs".to_owned())
+    } else if let Some(target) = pinned {
+        (
+            WaitReason::WorkersBusy,
+            format!("its pipeline stays on {}, whose workers are busy or absent", target.operator),
+        )
     } else if let Some(running) = group.dispatcher.and_then(Dispatcher::canary) {
         let is_retry = queue.and_then(|queue| queue.pending().get(&job.offset)).is_some_and(|it| it.started() > 0);
         let is_preferred = !is_retry && canary::is_in_share(running, job.key, replica.partition.0, job.offset);

@@ -48,6 +48,14 @@ pub(super) fn encode(out: &mut MetricWriter<'_>, router: &Router) -> fmt::Result
     let rollbacks = canaries.map(|(labels, it)| (labels, u64::from(it.phase() == wire::CanaryPhase::RolledBack)));
     out.gauges("canary_rolled_back", "1 if the cluster has rolled back the version's last canary", rollbacks)?;
 
+    let phases = published.state.apps().iter().filter(|_| leads).flat_map(|app| {
+        app.versions.iter().map(move |it| {
+            let names = [("tenant", &app.tenant), ("app", &app.name), ("version", &it.version)];
+            ((names, [("phase", it.phase().name())]), 1_u64)
+        })
+    });
+    out.gauges("app_phase", "1 for the phase of an app's version: live, canary, draining or retired", phases)?;
+
     let versions = || published.state.operator_versions().filter(|_| leads);
     let stages = versions().map(|version| ((labels(version), [("stage", version.stage().name())]), 1_u64));
     out.gauges("operator_stage", "1 for the stage of the version: prototype, staging or production", stages)?;

@@ -1,0 +1,72 @@
+//! What a version of an app still has to do in this partition.
+
+use arqon_proto::{
+    pin_of,
+    wire::{AppObservation, Promotion, queue_command::Command},
+};
+use roaring::RoaringTreemap;
+
+use super::QueueLeader;
+use crate::state::{PartitionState, Queue, REPLAY_GROUP};
+
+impl QueueLeader<'_> {
+    /// Every grant is either counted here, or chosen later and so by metadata that is no older than the reported phase.
+    pub(super) fn observe_app(&self, queue: &Promotion) -> AppObservation {
+        let replays = self.replica.replays.borrow().clone();
+        let record = replays.apps.iter().find(|app| app.name == queue.app).and_then(|app| app.version(&queue.version));
+        let operator = queue.operator();
+        let start = self.replica.queue_start().0;
+        let end = self.replica.group.readable().borrow().next_offset.0;
+        let shared = self.replica.machine.lock();
+        let state = &shared.state;
+        let pinned = state.jobs().pinned_to(pin_of(&queue.app, &queue.version));
+        let running_jobs = self.jobs_held_by(state, &operator).len();
+        let has_open_jobs = |group: &String| {
+            let of_group = state.queue(group);
+            let mut offsets = of_group.map_or(start, Queue::floor)..end;
+            offsets.any(|job| !state.jobs().is_parked(job) && !of_group.is_some_and(|it| it.is_settled(job)))
+        };
+        AppObservation {
+            phase: record.map_or(0, |record| record.phase),
+            since_ms: record.map_or(0, |record| record.since_ms),
+            pinned_jobs: pinned.map_or(0, |pinned| open_count(state, pinned, &queue.groups, start)),
+            pinned_end: pinned.and_then(RoaringTreemap::max).map_or(0, |last| last + 1),
+            running_jobs,
+            has_open_jobs: state.jobs().scheduled_count() > 0 || queue.groups.iter().any(has_open_jobs),
+            gets_live_jobs: if running_jobs > 0 { Some(true) } else { self.granter.admits(&operator) },
+        }
+    }
+
+    /// The live jobs that are leased to `TYPE@VERSION`, or about to be.
+    fn jobs_held_by(&self, state: &PartitionState, operator: &str) -> RoaringTreemap {
+        let mut jobs = RoaringTreemap::new();
+        for (first, end, lease) in state.live_queues().flat_map(|(_, queue)| queue.leases().iter()) {
+            if &*lease.owner.operator == operator {
+                jobs.insert_range(first..end);
+            }
+        }
+        for command in self.in_flight.iter().flat_map(|entry| &entry.record.queue) {
+            if let Some(Command::Grant(grant)) = &command.command
+                && grant.operator == operator
+                && !command.group.starts_with(REPLAY_GROUP)
+            {
+                jobs.extend(grant.ranges.iter().flat_map(|range| range.first..range.first + u64::from(range.count)));
+            }
+        }
+        jobs
+    }
+}
+
+/// How many of `jobs` are scheduled, or unsettled in one of `groups`. A new group begins at `start`.
+fn open_count(state: &PartitionState, jobs: &RoaringTreemap, groups: &[String], start: u64) -> u64 {
+    let mut open = jobs & state.jobs().scheduled();
+    for queue in groups.iter().map(|group| state.queue(group)) {
+        let mut unsettled = jobs - state.jobs().parked();
+        unsettled.remove_range(..queue.map_or(start, Queue::floor));
+        if let Some(queue) = queue {
+            unsettled -= queue.settled_above_floor();
+        }
+        open |= unsettled;
+    }
+    open.len()
+}
