@@ -1,7 +1,7 @@
 //! The name and meaning of every anomaly.
 
 /// Names and meanings, as shown by `list` and on the results page.
-pub const ANOMALIES: [(&str, &str); 85] = [
+pub const ANOMALIES: [(&str, &str); 87] = [
     ("lost-write", "an acknowledged or previously read value, at or below the highest offset read, is missing"),
     ("unseen", "an acknowledged value lies past the end of the final read"),
     ("lost-on-node-prefix", "one replica is missing a value at the start of its log"),
@@ -52,6 +52,8 @@ pub const ANOMALIES: [(&str, &str); 85] = [
     ("join-early", "a join was leased before all of its jobs had ended"),
     ("firing-repeated", "a schedule submitted two jobs for one firing"),
     ("firing-missed", "a schedule that catches up left out a firing"),
+    ("firings-overlap", "a schedule that skips overlaps fired while the pipeline of its last job was open"),
+    ("pipeline-outcome", "the broker reported a final outcome other than that of a pipeline's last step"),
     ("log-differs", "the stored log of an attempt is not the one that was acknowledged"),
     ("log-after-lease", "a job's log was accepted from a lease that had ended"),
     ("job-starved", "a ready job kept waiting while newer jobs were leased"),

@@ -8,6 +8,7 @@ mod ids;
 mod one_result;
 mod order;
 mod paused;
+mod pipelines;
 mod replays;
 mod restored;
 mod rig;
@@ -47,7 +48,7 @@ impl Violation {
 }
 
 /// Name and meaning of each rule.
-pub const RULES: [(&str, &str); 44] = [
+pub const RULES: [(&str, &str); 46] = [
     ("lost-write", "an acknowledged job is not in the log"),
     ("duplicate", "a job is stored twice, as two separate jobs"),
     ("phantom-read", "a worker received a different job than the one stored at its offset"),
@@ -82,6 +83,8 @@ pub const RULES: [(&str, &str); 44] = [
     ("join-early", "a join was leased before all of its jobs had ended"),
     ("firing-repeated", "a schedule submitted two jobs for one firing"),
     ("firing-missed", "a schedule that catches up left out a firing"),
+    ("firings-overlap", "a schedule that skips overlaps fired while the pipeline of its last job was open"),
+    ("pipeline-outcome", "the broker reported a final outcome other than that of a pipeline's last step"),
     ("log-differs", "the stored log of an attempt is not the one that was acknowledged"),
     ("log-after-lease", "a job's log was accepted from a lease that had ended"),
     ("job-starved", "a ready job kept waiting while newer jobs were leased"),
@@ -130,6 +133,9 @@ pub fn check_with_clock_jump(events: &[Event], clock_jump_ns: u64) -> Vec<Violat
     }
     if settings::has_changes(events) {
         return settings::check(events).into_iter().chain(timeout).collect();
+    }
+    if events.iter().any(|event| matches!(event.fact, Fact::StepStarts { .. })) {
+        return pipelines::check(events).into_iter().chain(timeout).collect();
     }
     if let Some(timeout) = timeout {
         return vec![timeout];

@@ -12,6 +12,7 @@
 //! | `rig_admin` | raise the budget, stop and resume the gateways, and acknowledge open pulses |
 //! | `compaction` | write and read a compacted topic, instead of all the others |
 //! | `settings` | change retention, tokens, policies and approvals, instead of all the others |
+//! | `pipelines` | submit, run and follow jobs that hand over, instead of all the others |
 //! | `registration` | keep the operators registered |
 //! | `restore` | continue on a restored cluster |
 //! | `final_read` | wait until every job has finished, then read all jobs and results |
@@ -22,6 +23,7 @@ mod compaction;
 mod compose;
 mod final_read;
 mod gateway;
+mod pipelines;
 mod registration;
 mod replay;
 mod restore;
@@ -85,6 +87,8 @@ pub enum Kind {
     Compaction,
     /// No jobs, but changes of retention, tokens, policies and approvals.
     Settings,
+    /// Jobs that hand over between two queues, with joins and a schedule that skips overlaps.
+    Pipelines,
 }
 
 /// Configuration of one topic's clients.
@@ -179,6 +183,8 @@ struct Shared {
     leased: Mutex<BTreeSet<u64>>,
     /// Partition and original offset of recent jobs that a join may wait for.
     to_join: Mutex<Vec<(u32, u64)>>,
+    /// The time of the newest firing whose pipeline has started.
+    last_firing_ms: AtomicU64,
     /// A replay was started, so its results topic exists.
     has_replays: AtomicBool,
     /// How many replays a restored cluster may have already.
@@ -260,7 +266,7 @@ pub async fn set_up(setup: &Setup) {
         partitions: setup.partitions,
         replication: setup.replication,
         retention_ms: RETENTION_MS,
-        attempts_max: ATTEMPT_COUNT_MAX,
+        attempts_max: if setup.kind == Kind::Pipelines { pipelines::ATTEMPT_COUNT_MAX } else { ATTEMPT_COUNT_MAX },
         exclusive: setup.kind == Kind::Rig,
         ..Default::default()
     };
@@ -281,6 +287,7 @@ pub async fn set_up(setup: &Setup) {
         Kind::Composed => compose::set_schedule(&shared).await,
         Kind::Compaction => compaction::fill(Arc::new(shared), &mut random).await,
         Kind::Settings => settings::set_up(&shared, &mut random).await,
+        Kind::Pipelines => pipelines::set_up(&shared, config).await,
         Kind::Jobs | Kind::Replay | Kind::Backlog => {}
     }
 }
@@ -306,6 +313,7 @@ async fn run_clients(shared: Arc<Shared>, mut random: StdRng) {
     match shared.setup.kind {
         Kind::Compaction => return compaction::run(shared, random).await,
         Kind::Settings => return settings::run(shared, random).await,
+        Kind::Pipelines => return pipelines::run(shared, random).await,
         _ => {}
     }
     let mut fork = || StdRng::seed_from_u64(random.random());
@@ -321,7 +329,7 @@ async fn run_clients(shared: Arc<Shared>, mut random: StdRng) {
             }
         }
         match shared.setup.kind {
-            Kind::Rig | Kind::Compaction | Kind::Settings => {}
+            Kind::Rig | Kind::Compaction | Kind::Settings | Kind::Pipelines => {}
             Kind::Backlog => {
                 producers.spawn(backlog::submit(shared.clone(), partition, fork()));
                 workers.spawn(work::work(shared.clone(), partition, work::Role::PLAIN, fork()));
@@ -349,7 +357,7 @@ async fn run_clients(shared: Arc<Shared>, mut random: StdRng) {
         }
     }
     match shared.setup.kind {
-        Kind::Backlog | Kind::Compaction | Kind::Settings => {}
+        Kind::Backlog | Kind::Compaction | Kind::Settings | Kind::Pipelines => {}
         Kind::Jobs | Kind::Composed => {
             if shared.setup.kind == Kind::Composed {
                 producers.spawn(compose::change_limits(shared.clone(), fork()));
@@ -403,6 +411,7 @@ impl Shared {
             to_cancel,
             acked_without_result: Mutex::default(),
             to_join: Mutex::default(),
+            last_firing_ms: AtomicU64::new(0),
             has_replays: AtomicBool::new(false),
             leased: Mutex::default(),
             earlier_replay_count: 0,

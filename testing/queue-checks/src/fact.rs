@@ -61,6 +61,18 @@ pub enum PulseEnd {
     Disconnected,
 }
 
+/// How a worker ended a step of a pipeline.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum StepEnd {
+    /// With a successful result.
+    Succeeded,
+    /// With a failed result.
+    Failed,
+    /// With a reference to the job of this name.
+    HandedOver(String),
+}
+
 /// A budget, or an amount that was used. The rig draws 1 W.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
@@ -157,6 +169,12 @@ pub enum Fact {
     Changed { setting: Setting, unconfirmed: Vec<u64> },
     /// The same client tried the old setting afterwards, at `node` if that is known.
     Probed { setting: Setting, node: Option<u64>, is_in_effect: bool },
+    /// A worker starts an attempt of a job of a pipeline. The follow-up of a join has `members`.
+    StepStarts { step: String, members: Vec<String>, is_scheduled: bool },
+    /// The worker starts to write that job's result.
+    StepEnds { step: String, end: StepEnd },
+    /// The broker reported that the pipeline of `first` ended at `last`. `None` is any outcome that no worker causes.
+    PipelineEnded { first: String, last: String, end: Option<StepEnd>, reason: String },
     /// The cluster was lost, and restored with everything that was acknowledged before `complete_ns`.
     Restored { complete_ns: u64 },
     /// The final read found a job. `first` is its original offset, and `letter` the dead letter that it retries.

@@ -80,6 +80,9 @@ struct RunOptions {
     /// Run a compacted topic with frequent passes, with little other load.
     #[arg(long)]
     compaction: bool,
+    /// Run jobs that hand over, with joins and a schedule, and with little other load.
+    #[arg(long)]
+    pipelines: bool,
     /// Always change retention, tokens, policies and approvals, with little other load.
     #[arg(long, conflicts_with = "restore")]
     settings: bool,
@@ -243,6 +246,7 @@ fn run_one(one: &OneArgs) -> ExitCode {
         queues: one.options.queues,
         rigs: one.options.rigs,
         compaction: one.options.compaction,
+        pipelines: one.options.pipelines,
         changes_settings: one.options.settings,
         archive: one.options.archive || one.options.store_faults.is_some(),
         store_fault_percent: one.options.store_faults,
@@ -268,6 +272,7 @@ fn option_arguments(options: &RunOptions) -> Vec<String> {
         ("--queues", options.queues),
         ("--rigs", options.rigs),
         ("--compaction", options.compaction),
+        ("--pipelines", options.pipelines),
         ("--settings", options.settings),
         ("--archive", options.archive),
         ("--restore", options.restore),

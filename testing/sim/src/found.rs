@@ -30,6 +30,9 @@ pub struct Found {
     /// Whether `--compaction` was given.
     #[serde(default)]
     pub compaction: bool,
+    /// Whether `--pipelines` was given.
+    #[serde(default)]
+    pub pipelines: bool,
     /// Whether `--restore` was given.
     #[serde(default)]
     pub restore: bool,
@@ -53,6 +56,7 @@ impl Found {
             ("--queues", self.queues),
             ("--rigs", self.rigs),
             ("--compaction", self.compaction),
+            ("--pipelines", self.pipelines),
             ("--restore", self.restore),
         ];
         out.extend(flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_owned()));

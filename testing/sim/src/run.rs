@@ -13,7 +13,7 @@ use std::{
 };
 
 use arqon_proto::wire;
-use arqon_queue_checks::Kind as QueueKind;
+use arqon_queue_checks::{Fact as QueueFact, Kind as QueueKind};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -94,6 +94,8 @@ pub struct Settings {
     pub rigs: bool,
     /// Runs the compacted topic, with little other load.
     pub compaction: bool,
+    /// Runs jobs that hand over, with little other load.
+    pub pipelines: bool,
     /// Always change retention, tokens, policies and approvals.
     pub changes_settings: bool,
     /// Gives the cluster an archive in a faulty object store, and a short local retention.
@@ -126,6 +128,9 @@ pub struct Report {
     pub acked_count: u64,
     /// Number of completed jobs.
     pub completed_count: u64,
+    /// Number of attempts at joins within pipelines.
+    #[serde(default)]
+    pub pipeline_join_count: u64,
     /// Number of pulses of the exclusive queue.
     pub pulse_count: u64,
     /// Number of those that were interrupted or orphaned.
@@ -235,9 +240,11 @@ pub fn run(settings: &Settings) -> Report {
     if !settings.basic {
         queues.iter_mut().for_each(queue_checks::Queue::draw_mix);
     }
-    for (kind, is_on) in
-        [(QueueKind::Compaction, settings.compaction), (QueueKind::Settings, features.changes_settings)]
-    {
+    for (kind, is_on) in [
+        (QueueKind::Compaction, settings.compaction),
+        (QueueKind::Settings, features.changes_settings),
+        (QueueKind::Pipelines, settings.pipelines),
+    ] {
         queues.extend(is_on.then(|| queue_checks::Queue::new(kind, &cluster.access, &mut random)));
     }
     faults.skew_one_clock_only = !queues.is_empty();
@@ -264,7 +271,7 @@ pub fn run(settings: &Settings) -> Report {
         remote_count: 0,
         first_client: 0,
     };
-    if settings.queues || settings.rigs || settings.compaction || settings.changes_settings {
+    if settings.queues || settings.rigs || settings.compaction || settings.pipelines || settings.changes_settings {
         (run.has_circuit, run.seen, run.load) = (false, None, LoadLevel::Light);
     }
     run.has_circuit |= features.restore;
@@ -738,7 +745,11 @@ impl Run {
             self.observations.history.iter().filter(|event| is_it(&event.fact)).count() as u64
         };
         let queues = self.observations.queues.iter().map(|(_, events)| events);
-        let pulses = queues.clone().flatten().filter(|event| event.fact == arqon_queue_checks::Fact::PulseStarts);
+        let pulses = queues.clone().flatten().filter(|event| event.fact == QueueFact::PulseStarts);
+        let joins = queues
+            .clone()
+            .flatten()
+            .filter(|event| matches!(&event.fact, QueueFact::StepStarts { members, .. } if !members.is_empty()));
         let (hash, event_count) = trace::summary();
         Report {
             seed,
@@ -750,6 +761,7 @@ impl Run {
             faults,
             acked_count: count(|fact| matches!(fact, Fact::Acked(_))),
             completed_count: count(|fact| matches!(fact, Fact::Completed(_))),
+            pipeline_join_count: joins.count() as u64,
             pulse_count: pulses.count() as u64,
             stop_delays_ms: queues.clone().flat_map(|events| arqon_queue_checks::stop_delays_ms(events)).collect(),
             cut_pulse_count: queues.map(|events| arqon_queue_checks::cut_pulse_count(events)).sum(),

@@ -35,7 +35,7 @@ impl Shared {
     }
 }
 
-async fn until_answered(connection: &Client, request: Body) -> Body {
+pub(super) async fn until_answered(connection: &Client, request: Body) -> Body {
     loop {
         match connection.request(request.clone(), Vec::new()).await {
             Ok((answer, _)) => return answer,
@@ -50,7 +50,7 @@ fn configure(shared: &Shared, settings: Settings) -> Body {
     Body::ConfigureQueue(wire::ConfigureQueue { topic: shared.jobs.clone(), change: Some(change) })
 }
 
-fn change_schedule(shared: &Shared, change: Change) -> Body {
+pub(super) fn change_schedule(shared: &Shared, change: Change) -> Body {
     Body::ChangeSchedule(Box::new(wire::ChangeSchedule { name: shared.setup.name.clone(), change: Some(change) }))
 }
 

@@ -45,7 +45,7 @@ pub(super) async fn resume(shared: &Shared, random: &mut StdRng) {
             sleep(RETRY_DELAY).await;
         }
     }
-    if shared.setup.kind == Kind::Composed {
+    if matches!(shared.setup.kind, Kind::Composed | Kind::Pipelines) {
         compose::resume_schedule(shared, &connection).await;
     }
 }

@@ -54,6 +54,7 @@ impl Queue {
             Kind::Replay => ("sim.replayed", random.range(1..3) as u32, PACE),
             Kind::Rig => ("sim.rig", 1, RIG_PACE),
             Kind::Settings => ("sim.settings", 1, PACE),
+            Kind::Pipelines => ("sim.pipelines", random.range(1..3) as u32, PACE),
             Kind::Backlog => ("sim.backlog", 1, PACE),
             Kind::Compaction => ("sim.compacted", random.range(1..3) as u32, PACE),
         };
