@@ -10,6 +10,7 @@ from datetime import UTC, datetime, timedelta
 
 import numpy as np
 from arqonbus import App, new_event
+from pipelines import ends_its_pipeline, submit_step
 from workers import LARGE_SIZE
 
 DELAY_MS = 1_500
@@ -125,6 +126,12 @@ def can_attach(run, job):
     return task_of(run).attach("matrix").results() == [job.result.json()]
 
 
+def is_pinned(run, job):
+    """The output of an edge starts a pipeline of its own."""
+    is_derived = job.event.cause is not None and job.event.cause.circuit
+    return job.event.headers.get("arqonbus-app-version") == (None if is_derived else "matrix@1")
+
+
 KINDS = {
     "scheduled": Kind(fire_schedule, is_scheduled),
     "large payload": Kind(jobs({"payload": b'{"text":"%s"}' % (b"x" * LARGE_SIZE)})),
@@ -156,6 +163,8 @@ KINDS = {
         ("fairness-key",),
     ),
     "task map": Kind(submit_map, can_attach),
+    "pipeline step": Kind(submit_step, ends_its_pipeline),
+    "app version": Kind(jobs({"headers": {"arqonbus-app-version": "matrix@1"}}), is_pinned, ("app-version",)),
     "join member": Kind(submit_join),
     "follow-up": Kind(jobs(), follows_its_jobs, ("after", "after-timeout-ms")),
     "delay": Kind(jobs({"delay": DELAY_MS / 1_000}), was_delayed, ("delay-ms",), first_run_only=True),

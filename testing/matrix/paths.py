@@ -6,6 +6,7 @@ from functools import partial
 from pathlib import Path
 
 import kafka_paths
+import pipelines
 import requests
 import workers
 from arqonbus import BusError
@@ -226,6 +227,7 @@ def topic_backup(run):
     run.submit_all()
     run.arqon("topic", "backup", run.jobs, "--out", run.directory / "backup")
     run.use(run.clusters.other)
+    run.is_copy = True
     run.arqon("topic", "restore", run.directory / "backup", "--refire")
     if run.queue_kind == "exclusive":
         run.admin.resume_queue(run.jobs)
@@ -260,6 +262,7 @@ PATHS = {
     "edge that maps": partial(edge, mapped=b'{"mapped":true}'),
     "retry": retry,
     "dead-letter retry": partial(retry, dead=True),
+    "handover": pipelines.handover,
     "second group": second_group,
     "replay": replay,
     "canary": canary,

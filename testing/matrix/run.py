@@ -29,6 +29,8 @@ class Run:
         self.payload_of = lambda event: event.payload
         self.group, self.first_offset, self.schedule_needs = "workers", 0, ["gpu"]
         self.replaced_payload, self.is_retry, self.is_replay = None, False, False
+        self.is_copy = False
+        self.first_step = None
 
     def use(self, cluster, url=None):
         self.cluster = cluster
@@ -131,7 +133,8 @@ class Run:
             assert json.loads(workers.answer(payload)).items() <= result.items(), "the result differs"
             job.sent, job.status = sent, self.bus.job_at(self.jobs, 0, job.event.offset).status()
             [row] = [row for row in self.history if row["offset"] == job.event.offset]
-            assert row["outcome"] == "succeeded", row["error"]
+            outcome = "handed-over" if "arqonbus-handover" in job.result.headers else "succeeded"
+            assert row["outcome"] == outcome, row["error"]
             assert row["input"].encode() == payload or "arqonbus-dtype" in job.event.headers, "its history differs"
             jobs.append(job)
         assert jobs, "nothing was submitted"

@@ -41,29 +41,32 @@ MATRIX = """
                      | | | | | | | | | | | | | | | | | exclusive
                      | | | | | | | | | | | | | | | | | | compressed
                      | | | | | | | | | | | | | | | | | | | task map
-policy               + P P + + + + + + + + + + + + + + + + +
-schemas              + S S + J + + + + + + + + + + + + + + +
-Shield               + + + + + + + + + + + + + + + + + + + +
-console API          + + + + + + + + + + + + + + + + + + + +
-Python operator      + + + + + + + + + + + + + + + + + + + +
-Python task          + + + + + + + + + + + + + + + + + T + +
-arqon work           + + + + + + + + + + + + + + + + + + + +
-HTTP shim            + + + + + + + + + + + + + + + + B + + +
-gRPC shim            + + + + + + + + + + + + + + + + B + + +
-Kafka producer       + K + + + + + + + + + + + + + + + + + +
-share consumer       + N K + + + + + + + N + + + + + + X + +
-edge that copies     + + + + + + + + + + + + + + + + + + + +
-edge that maps       + + + + + + + + + + + + + + + + + + + +
-retry                + + + + + + + + + + + + + + + + + + + +
-dead-letter retry    + + + + + + + + + + + + + + + + + + + +
-second group         + + + + + + + + + + + + + + + + + + + +
-replay               + + + + + + + + + + + + + + + + + + + +
-canary               + + + + + + + + + + + + + + + + + C + +
-quota                + + + + + + + + + + + + + + + + + + + +
-only in the archive  + + + + + + + + + + + + + + + + + + + +
-cluster restore      + + + + + + + + + + + + + + + + + + + +
-topic backup         + + + + + + + + + + + + + + + + + + + +
-export and apply     + + + + + + + + + + + + + + + + + + + +
+                     | | | | | | | | | | | | | | | | | | | | pipeline step
+                     | | | | | | | | | | | | | | | | | | | | | app version
+policy               + P P + + + + + + + + + + + + + + + + + + +
+schemas              + S S + J + + + + + + + + + + + + + + + + +
+Shield               + + + + + + + + + + + + + + + + + + + + + +
+console API          + + + + + + + + + + + + + + + + + + + + + +
+Python operator      + + + + + + + + + + + + + + + + + + + + + +
+Python task          + + + + + + + + + + + + + + + + + T + + + +
+arqon work           + + + + + + + + + + + + + + + + + + + + + +
+HTTP shim            + + + + + + + + + + + + + + + + B + + + + +
+gRPC shim            + + + + + + + + + + + + + + + + B + + + + +
+Kafka producer       + K + + + + + + + + + + + + + + + + + + + +
+share consumer       + N K + + + + + + + N + + + + + + X + + + +
+edge that copies     + + + + + + + + + + + + + + + + + + + + + +
+edge that maps       + + + + + + + + + + + + + + + + + + + + + +
+retry                + + + + + + + + + + + + + + + + + + + + + +
+dead-letter retry    + + + + + + + + + + + + + + + + + + + + + +
+handover             + + + + + + + + + + + + + + + + + + + + + +
+second group         + + + + + + + + + + + + + + + + + + + + + +
+replay               + + + + + + + + + + + + + + + + + + + + + +
+canary               + + + + + + + + + + + + + + + + + C + + + +
+quota                + + + + + + + + + + + + + + + + + + + + + +
+only in the archive  + + + + + + + + + + + + + + + + + + + + + +
+cluster restore      + + + + + + + + + + + + + + + + + + + + + +
+topic backup         + + + + + + + + + + + + + + + + + + + + + +
+export and apply     + + + + + + + + + + + + + + + + + + + + + +
 """
 
 # A part of the error, and the explanation for the manual.

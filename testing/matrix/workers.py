@@ -13,7 +13,7 @@ def answer(payload):
     return json.dumps({"digest": digest, "padding": "x" * LARGE_SIZE * (b"answer at length" in payload)}).encode()
 
 
-def operator(run, group="workers", version="1", **options):
+def operator(run, group="workers", version="1", respond=lambda event: answer(event.payload), **options):
     client = run.stack.enter_context(run.connect())
     client.register_operator(
         f"{run.name}-{group}-{version}", run.name, version=version, resource_limits={"max_parallel_jobs": 1}
@@ -23,10 +23,10 @@ def operator(run, group="workers", version="1", **options):
         if run.queue_kind == "exclusive":
             with job.fire(seconds=60):
                 pass
-        return answer(job.event.payload)
+        return respond(job.event)
 
     def many(_, jobs):
-        return [answer(job.event.payload) for job in jobs]
+        return [respond(job.event) for job in jobs]
 
     if run.queue_kind == "batched":
         options["batch_size"] = 3
