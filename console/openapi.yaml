@@ -55,6 +55,7 @@ paths:
           description: A timestamp (RFC 3339 or Unix milliseconds), or a duration ago such as 2h.
         - { name: until, in: query, schema: { type: string }, description: As since. }
         - { name: where, in: query, schema: { type: string }, description: A CEL expression over `event` and its JSON payload `data`. }
+        - { name: pipeline, in: query, schema: { type: boolean }, description: "Follows handovers, and applies state to the last step." }
         - { name: limit, in: query, schema: { type: integer }, description: "1 to 1,000. The default is 50." }
         - { name: payload_size, in: query, schema: { type: integer }, description: "Adds this many bytes of each input and result, up to 4,096." }
         - { $ref: "#/components/parameters/cursor" }
@@ -134,6 +135,33 @@ paths:
       summary: Cancel a job
       requestBody: { content: { application/json: { schema: { type: object, properties: { reason: { type: string } } } } } }
       responses: { "200": { $ref: "#/components/responses/Done" }, default: { $ref: "#/components/responses/Error" } }
+  /queues/{topic}/jobs/{partition}/{offset}/pipeline:
+    parameters: [{ $ref: "#/components/parameters/topic" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
+    get:
+      operationId: getPipeline
+      summary: List the steps that a job has handed over to, and the members of their joins
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Timeline" } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /queues/{topic}/jobs/{partition}/{offset}/pipeline/retry:
+    parameters: [{ $ref: "#/components/parameters/topic" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
+    post:
+      operationId: retryPipeline
+      summary: Resume a failed pipeline at its failed steps
+      requestBody:
+        content: { application/json: { schema: { type: object, properties: { refire: { type: boolean, description: Required if a step may have fired. } } } } }
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/ChangedSteps" } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /queues/{topic}/jobs/{partition}/{offset}/pipeline/cancel:
+    parameters: [{ $ref: "#/components/parameters/topic" }, { $ref: "#/components/parameters/partition" }, { $ref: "#/components/parameters/offset" }]
+    post:
+      operationId: cancelPipeline
+      summary: Cancel the open steps and members of a pipeline, except jobs that other callers share
+      requestBody: { content: { application/json: { schema: { type: object, properties: { reason: { type: string } } } } } }
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/ChangedSteps" } } } }
+        default: { $ref: "#/components/responses/Error" }
   /queues/{topic}:
     parameters: [{ $ref: "#/components/parameters/topic" }]
     post:
@@ -526,6 +554,68 @@ paths:
       operationId: resumeOperator
       summary: Lift a stop
       responses: { "200": { $ref: "#/components/responses/Done" }, default: { $ref: "#/components/responses/Error" } }
+  /apps:
+    get:
+      operationId: listApps
+      summary: List apps with their versions and canaries
+      responses:
+        "200":
+          description: OK
+          content:
+            application/json:
+              schema: { type: object, required: [apps], properties: { apps: { type: array, items: { $ref: "#/components/schemas/AppReport" } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /apps/{name}/promote:
+    parameters: [{ $ref: "#/components/parameters/name" }]
+    post:
+      operationId: promoteApp
+      summary: Promote a version, or run it as a canary, on all queues of an app
+      description: The newest replay of each queue is compared again. The rules, condition and score apply to all of them.
+      requestBody:
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [version]
+              properties:
+                version: { type: string }
+                without_replay: { type: array, items: { type: string }, description: The queues to release without evidence. }
+                remove: { type: array, items: { type: string }, description: The queues that the new version may leave without a worker. }
+                replaces: { type: string, description: "For the first release: the version that has served so far." }
+                drain: { type: string, description: How long the replaced version may finish its pipelines. The default is 24h. }
+                drain_grace: { type: string, description: How long their jobs may be without workers. The default is 30s. }
+                rules: { type: string, description: "Comparison rules in TOML. Without them, every difference counts." }
+                group: { type: string, description: The worker group of the original results. }
+                condition:
+                  type: string
+                  description: What the figures must satisfy, such as `data.changed_rate < 0.01`. By default, the verdict must be pass.
+                min_jobs: { $ref: "#/components/schemas/Int64", description: How many jobs must have succeeded in both versions. }
+                score: { type: string, description: A CEL expression over `input` and `result` that scores each result. }
+                score_by: { type: string, description: The input field that the score is broken down by. }
+                not_worse_by: { type: string, description: The largest acceptable loss in the mean score. }
+                lower_is_better: { type: boolean, description: Whether a lower score is better. }
+                canary_percent: { type: string, description: Starts or changes a canary with this share of live jobs. 100 completes it. }
+                max_extra_failures_percent: { type: string, description: How far the canary's failure rate may exceed the old version's. }
+                max_latency_ratio: { type: string, description: How many times slower the canary may be. }
+                canary_min_jobs: { type: string, description: The number of jobs from which these limits apply. }
+                canary_grace: { type: string, description: How long the canary may be without workers. }
+                canary_score: { type: string, description: "A CEL expression over the final `result`: a bool, or a number from 0 to 1." }
+                canary_not_worse_by: { type: string, description: How much worse the canary's mean score may be. }
+                canary_lower_is_better: { type: boolean }
+                retry: { type: boolean, description: Starts a canary again that was rolled back. }
+                canary_score_queue: { type: string, description: The queue whose jobs canary_score applies to. }
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/AppRelease" } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /apps/{name}/undo:
+    parameters: [{ $ref: "#/components/parameters/name" }]
+    post:
+      operationId: undoApp
+      summary: Undo the canary or promotion of a version on all queues of an app
+      requestBody: { content: { application/json: { schema: { type: object, required: [version], properties: { version: { type: string } } } } } }
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/AppRelease" } } } }
+        default: { $ref: "#/components/responses/Error" }
   /replays:
     get:
       operationId: listReplays
@@ -583,6 +673,7 @@ paths:
                 type: object
                 required: [replay, promotions, canary]
                 properties:
+                  app: { type: [string, "null"], description: "The app of the replayed version, which only promoteApp releases." }
                   canary: { oneOf: [{ $ref: "#/components/schemas/CanaryStatus" }, { type: "null" }] }
                   replay: { $ref: "#/components/schemas/ReplayStatus" }
                   promotions: { type: array, items: { $ref: "#/components/schemas/Promotion" } }
@@ -676,6 +767,9 @@ paths:
                 max_latency_ratio: { type: string, description: How many times slower the canary may be. }
                 canary_min_jobs: { type: string, description: The number of jobs from which these limits apply. }
                 canary_grace: { type: string, description: How long the canary may be without workers. }
+                canary_score: { type: string, description: "A CEL expression over the final `result`: a bool, or a number from 0 to 1." }
+                canary_not_worse_by: { type: string, description: How much worse the canary's mean score may be. }
+                canary_lower_is_better: { type: boolean }
                 retry: { type: boolean, description: Starts a canary again that was rolled back. }
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Promotion" } } } }
@@ -814,6 +908,7 @@ components:
         retried_as: { type: [string, "null"], description: The position of its latest retry. }
         retry_of: { type: [string, "null"], description: The position of the run that it retries. }
         run_us: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }], description: How long its last attempt ran. }
+        pipeline: { oneOf: [{ $ref: "#/components/schemas/PipelineSummary" }, { type: "null" }], description: "Null unless it has handed over." }
         joined:
           type: [object, "null"]
           description: For the follow-up of a join, the jobs that it waits for. Only the first 200 are listed.
@@ -839,6 +934,86 @@ components:
         run_us: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }], description: How long its last attempt ran. }
         input: { oneOf: [{ $ref: "#/components/schemas/EventSummary" }, { type: "null" }] }
         result: { oneOf: [{ $ref: "#/components/schemas/EventSummary" }, { type: "null" }] }
+        pipeline: { oneOf: [{ $ref: "#/components/schemas/PipelineSummary" }, { type: "null" }], description: "If it was asked for, and the job has handed over." }
+    PipelineSummary:
+      type: object
+      description: The final outcome of a job that has handed over. The job's own state, ended and result describe only its first step.
+      required: [state, reason, step_count, last_step]
+      properties:
+        state: { enum: [open, succeeded, failed, cancelled, unknown] }
+        reason: { type: [string, "null"], description: Why the state is unknown. }
+        step_count: { type: integer }
+        last_step: { oneOf: [{ $ref: "#/components/schemas/Step" }, { type: "null" }] }
+    Step:
+      type: object
+      description: The latest run of one job of a pipeline.
+      required: [position, state, handover, retried, shared, members, time_ms, ended_ms, run_us, version, error]
+      properties:
+        position: { $ref: "#/components/schemas/Position" }
+        state: { type: string }
+        handover: { type: boolean, description: Its result refers to the next step. }
+        retried: { type: boolean }
+        shared: { type: boolean, description: "Other callers may wait for it, so cancelling the pipeline spares it." }
+        members: { type: [integer, "null"], description: "For the follow-up of a join, the number of its jobs." }
+        time_ms: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }] }
+        ended_ms: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }] }
+        run_us: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }] }
+        version: { type: [string, "null"] }
+        error: { type: [string, "null"] }
+    Timeline:
+      type: object
+      required: [rows, partial]
+      properties:
+        rows:
+          type: array
+          description: The members of a join come after its follow-up, one level deeper.
+          items:
+            type: object
+            required: [step, depth, continues]
+            properties:
+              step: { $ref: "#/components/schemas/Step" }
+              depth: { type: integer }
+              continues: { type: boolean, description: An earlier step at this depth has handed over to it. }
+        partial: { type: boolean, description: "Steps are left out, such as those beyond 100 of a chain or 20 members of a join." }
+    ChangedSteps: { type: object, required: [changed], properties: { changed: { type: integer } } }
+    AppReport:
+      type: object
+      description: The output of `arqon app status --json`, whose integers are numbers. These are its main members.
+      required: [name, live, canary, unserved, canaries, versions]
+      properties:
+        name: { type: string }
+        live: { type: [string, "null"] }
+        canary: { type: [string, "null"] }
+        unserved: { type: array, items: { type: string }, description: The queues without a worker. }
+        canaries: { type: array, items: { $ref: "#/components/schemas/CanaryStatus" } }
+        versions:
+          type: array
+          items:
+            type: object
+            required: [version, phase, summary, since_ms, replaces, rolled_back, can_stop, queues]
+            properties:
+              version: { type: string }
+              phase: { enum: [live, canary, draining, retired, not promoted] }
+              summary: { type: string }
+              since_ms: { type: [integer, "null"] }
+              replaces: { type: [string, "null"] }
+              rolled_back: { type: boolean }
+              can_stop: { type: [boolean, "null"], description: Whether its workers can stop. Null if that is unknown. }
+              queues:
+                type: array
+                items:
+                  type: object
+                  required: [topic, workers, pinned_jobs, running_jobs, replay]
+                  properties:
+                    topic: { type: string }
+                    workers: { type: integer }
+                    pinned_jobs: { type: [integer, "null"] }
+                    running_jobs: { type: [integer, "null"] }
+                    replay: { type: [string, "null"] }
+    AppRelease:
+      allOf:
+        - { $ref: "#/components/schemas/AppReport" }
+        - { type: object, required: [changed, message], properties: { changed: { type: boolean }, message: { type: string } } }
     Selection:
       type: object
       properties:
@@ -852,6 +1027,7 @@ components:
         since: { type: string, description: "A timestamp (RFC 3339 or Unix milliseconds), or a duration ago such as 2h." }
         until: { type: string, description: As since. }
         where: { type: string, description: A CEL expression over `event` and its JSON payload `data`. }
+        pipeline: { type: boolean, description: "Applies state to the last step. Retries and counts failed steps, or cancels whole pipelines." }
         reason: { type: string, description: For a cancellation. }
         refire: { type: boolean, description: Also retry the jobs of an exclusive queue that may have fired. }
         confirm: { type: boolean, description: "Without it, the jobs are only counted." }
@@ -1043,11 +1219,12 @@ components:
     CanaryStatus:
       type: object
       description: The `canary` of `arqon replay status --json`, whose integers are numbers. These are its main members.
-      required: [topic, operator, retires, phase, share, reason, time_ms, ended_ms, limits, old, new]
+      required: [topic, operator, retires, old_versions, phase, share, reason, time_ms, ended_ms, limits, score, objection, skipped_results, old, new]
       properties:
         topic: { type: string }
         operator: { type: string }
         retires: { type: array, items: { type: string } }
+        old_versions: { type: array, items: { type: string }, description: The versions that it is compared with. }
         phase: { enum: [running, completed, rolled_back, undone] }
         share: { type: number, description: From 0 to 1. }
         reason: { type: [string, "null"], description: Why it was rolled back. }
@@ -1061,12 +1238,32 @@ components:
             max_latency_ratio: { type: number }
             min_jobs: { type: integer }
             grace_ms: { type: integer }
+        score:
+          type: [object, "null"]
+          required: [expression, lower_is_better, not_worse_by]
+          properties: { expression: { type: string }, lower_is_better: { type: boolean }, not_worse_by: { type: number } }
+        objection: { type: [string, "null"], description: Why it cannot be raised or completed now. }
+        skipped_results: { type: integer, description: Left out of the outcomes under load. }
         old: { $ref: "#/components/schemas/CanaryVersion" }
         new: { $ref: "#/components/schemas/CanaryVersion" }
     CanaryVersion:
       type: object
-      required: [jobs, failures, p90_ms]
-      properties: { jobs: { type: integer }, failures: { type: integer }, p90_ms: { type: [number, "null"] } }
+      required: [jobs, failures, p90_ms, outcomes]
+      properties:
+        jobs: { type: integer, description: First attempts on this queue. }
+        failures: { type: integer }
+        p90_ms: { type: [number, "null"] }
+        outcomes:
+          type: [object, "null"]
+          description: How the pipelines of its jobs have ended.
+          required: [succeeded, failed, open, unknown, handovers, mean_score]
+          properties:
+            succeeded: { type: integer }
+            failed: { type: integer }
+            open: { type: integer }
+            unknown: { type: integer }
+            handovers: { type: integer }
+            mean_score: { type: [number, "null"] }
     PathDifference:
       type: object
       required: [schema, path, jobs]

@@ -1,5 +1,6 @@
 //! The handlers. `openapi.yaml` documents each under the name that it has here.
 
+mod apps;
 mod circuits;
 mod cluster;
 mod dead_letters;
@@ -7,6 +8,7 @@ mod documents;
 mod events;
 mod jobs;
 mod operators;
+mod pipelines;
 mod queues;
 mod replays;
 mod scan;
@@ -68,6 +70,9 @@ pub(crate) fn dispatch(operation_id: &str, call: Call) -> BoxFuture<'static, Res
         "getJobLog" => jobs::log,
         "retryJob" => jobs::retry,
         "cancelJob" => jobs::cancel,
+        "getPipeline" => pipelines::timeline,
+        "retryPipeline" => pipelines::retry,
+        "cancelPipeline" => pipelines::cancel,
         "changeQueue" => queues::change,
         "getBudget" => queues::budget,
         "changeBudget" => queues::change_budget,
@@ -83,6 +88,9 @@ pub(crate) fn dispatch(operation_id: &str, call: Call) -> BoxFuture<'static, Res
         "listOperatorVersions" => operators::versions,
         "stopOperator" => operators::stop,
         "resumeOperator" => operators::resume,
+        "listApps" => apps::list,
+        "promoteApp" => apps::promote,
+        "undoApp" => apps::undo,
         "listReplays" => replays::list,
         "startReplay" => replays::start,
         "getReplay" => replays::describe,

@@ -6,7 +6,16 @@ use axum::response::{IntoResponse, Response};
 use serde_json::json;
 
 /// The operations of `arqon_admin` name their options as CLI flags. These are the API's names for them.
-const OPTION_NAMES: [(&str, &str); 18] = [
+const OPTION_NAMES: [(&str, &str); 27] = [
+    ("--without-replay", "without_replay"),
+    ("--remove", "remove"),
+    ("--replaces", "replaces"),
+    ("--drain-grace", "drain_grace"),
+    ("--drain", "drain"),
+    ("--canary-score-queue", "canary_score_queue"),
+    ("--canary-score", "canary_score"),
+    ("--canary-not-worse-by", "canary_not_worse_by"),
+    ("--canary-lower-is-better", "canary_lower_is_better"),
     ("--canary-min-jobs", "canary_min_jobs"),
     ("--canary-grace", "canary_grace"),
     ("--canary", "canary_percent"),

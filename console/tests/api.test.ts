@@ -1,12 +1,13 @@
 /** The JSON API and its guards, as a script uses them. */
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { readdirSync, readFileSync, writeFileSync } from "node:fs";
+import { readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { request as http, type IncomingMessage } from "node:http";
 import { request as https } from "node:https";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import { after, before, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import type { Output, Schemas } from "../ui/api";
 import { Cluster, lines } from "./cluster";
 import { Contract } from "./contract";
@@ -42,6 +43,39 @@ async function raw(url: string, method: string, headers: Record<string, string>,
   const request = (ca ? https : http)(url, { method, headers, ca, servername: "localhost" }).end(body);
   const [response] = (await once(request, "response")) as [IncomingMessage];
   return { status: response.statusCode, headers: response.headers, body: await text(response) };
+}
+
+/** Repeats a request until its response is as expected. */
+async function until<T>(path: string, isExpected: (response: T) => unknown): Promise<T> {
+  const deadline = Date.now() + 120_000;
+  for (;;) {
+    const response = await call<T>("GET", path);
+    if (response.http === 200 && isExpected(response)) return response;
+    assert.ok(Date.now() < deadline, `${path}: ${JSON.stringify(response)}`);
+    await sleep(100);
+  }
+}
+
+async function untilVersion(
+  name: string,
+  isExpected: (version: Schemas["AppReport"]["versions"][number]) => unknown,
+): Promise<void> {
+  await until<Output<"/apps">>("/apps", ({ apps }) =>
+    apps.some((app) => app.versions.some((it) => `${app.name}@${it.version}` === name && isExpected(it))),
+  );
+}
+
+async function startBooks(version: string): Promise<void> {
+  cluster.books(version);
+  await untilVersion(`books@${version}`, ({ queues }) => queues.filter((queue) => queue.workers > 0).length === 3);
+}
+
+/** Returns the path of a new job, once its pipeline is in this state. */
+async function submitBook(text: string, state: string): Promise<string> {
+  const { position } = await call<Job>("POST", "/queues/book.jobs/jobs", { text });
+  const path = `/queues/${position.replace("/", "/jobs/")}`;
+  await until<Job>(path, (job) => job.pipeline?.state === state);
+  return path;
 }
 
 before(async () => {
@@ -221,6 +255,82 @@ test("the latest run decides whether a job is retried", async () => {
   assert.equal((await call<Schemas["Selected"]>("POST", "/queues/flaky.jobs/jobs/retry", {})).matched, 0);
 });
 
+test("a pipeline has the outcome of its last step, and is retried and cancelled as one", async () => {
+  for (const task of ["book", "count", "total"]) await cluster.arqon(["topic", "create", `${task}.jobs`]);
+  await startBooks("1");
+  const broken = join(cluster.directory, "broken");
+  writeFileSync(broken, "");
+  const path = await submitBook(`a b\n${broken}`, "failed");
+  const { rows, partial } = await call<Schemas["Timeline"]>("GET", `${path}/pipeline`);
+  assert.deepEqual(
+    [
+      partial,
+      ...rows.map(({ depth, step }) => [depth, step.position.split(".")[0], step.handover || step.state].join()),
+    ],
+    [false, "0,book,true", "0,total,failed", "1,book,true", "1,count,succeeded", "1,book,true", "1,count,failed"],
+  );
+  const failed = "/queues/book.jobs/jobs?state=failed";
+  await until<Jobs>(
+    `${failed}&pipeline=true`,
+    ({ jobs }) => jobs.map((job) => job.pipeline?.state).join() === "failed,failed",
+  );
+  assert.deepEqual((await call<Jobs>("GET", failed)).jobs, []);
+  assert.equal(
+    (await call<Schemas["Selected"]>("POST", "/queues/book.jobs/jobs/retry", { pipeline: true })).matched,
+    2,
+  );
+
+  const reader = await cluster.token("first-step", ["read:book.*"]);
+  assert.equal((await call<Job>("GET", path, undefined, reader)).pipeline?.state, "unknown");
+  assert.equal((await call<Schemas["Timeline"]>("GET", `${path}/pipeline`, undefined, reader)).rows.length, 1);
+
+  rmSync(broken);
+  assert.equal((await call<Schemas["ChangedSteps"]>("POST", `${path}/pipeline/retry`)).changed, 2);
+  await until<Job>(path, (job) => job.pipeline?.state === "succeeded");
+  for (const command of ["retry", "cancel"])
+    assert.equal((await call("POST", `${path}/pipeline/${command}`)).http, 409);
+
+  await call("POST", "/queues/count.jobs", { action: "pause" });
+  const joined = await submitBook("a\nb", "open");
+  await until<Schemas["Timeline"]>(`${joined}/pipeline`, ({ rows }) => rows.length === 6);
+  assert.equal((await call<Schemas["ChangedSteps"]>("POST", `${joined}/pipeline/cancel`)).changed, 3);
+  const single = await submitBook("c", "open");
+  await call("POST", "/queues/book.jobs/jobs/cancel", { pipeline: true, confirm: true });
+  for (const cancelled of [joined, single]) await until<Job>(cancelled, (job) => job.pipeline?.state === "cancelled");
+});
+
+// The app of the previous test is running, and count.jobs is paused.
+test("an app is released and undone on all its queues, and its old version drains", async () => {
+  const without_replay = ["count.jobs", "total.jobs"];
+  const change = (command: string, body: object) =>
+    call<Schemas["AppRelease"] & Failure>("POST", `/apps/books/${command}`, body);
+  assert.equal((await change("promote", { version: "1" })).live, "1");
+  const held = await submitBook("held", "open");
+  await startBooks("2");
+  assert.match((await change("promote", { version: "2" })).message, /has no replay.*without_replay book.jobs/);
+
+  await cluster.arqon("replay start --source book.jobs --operator book@2 --name book-2 --wait".split(" "));
+  assert.equal((await call<Output<"/replays/{name}">>("GET", "/replays/book-2")).app, "books");
+  assert.match((await call("POST", "/replays/book-2/promote", { retire: ["1"] })).message, /arqon app/);
+
+  const start = () => change("promote", { version: "2", without_replay, canary_percent: "5", canary_grace: "1h" });
+  let trial = await start();
+  // A stalled worker is between two requests.
+  while (trial.message.includes("jobs from")) trial = await sleep(100).then(start);
+  assert.equal(trial.canary, "2", trial.message);
+  assert.equal(trial.canaries.length, 3);
+  const completed = await change("promote", { version: "2", canary_percent: "100", drain_grace: "1h" });
+  assert.equal(completed.live, "2", completed.message);
+  await untilVersion("books@1", (it) => it.phase === "draining" && !it.can_stop);
+  await call("POST", "/queues/count.jobs", { action: "resume" });
+  await until<Job>(held, (job) => job.pipeline?.last_step?.version === "1");
+  await untilVersion("books@1", (it) => it.can_stop);
+  for (const expected of [true, false]) {
+    const { live, changed } = await change("undo", { version: "2" });
+    assert.deepEqual([live, changed], ["1", expected]);
+  }
+});
+
 test("running a schedule submits its job, unless the token cannot read that", async () => {
   await cluster.arqon(["topic", "create", "report.jobs"]);
   await cluster.arqon(
@@ -335,12 +445,17 @@ test("every command refuses a read token, and every operation refuses a missing 
   await cluster.arqon(["publish", "rig.jobs"], "{}");
   await cluster.arqon(["schedule", "set", "named", "--topic", "rig.jobs", "--cron", "@yearly"]);
   await cluster.arqon(["replay", "start", "--source", "rig.jobs", "--operator", "rig@2", "--name", "named"]);
+  await cluster.arqon(["topic", "create", "named.jobs"]);
+  cluster.worker("named.jobs", "named@1", "cat", ["--app", "named"]);
+  await untilVersion("named@1", () => true);
   const reader = await cluster.token("reader", ["read:*"]);
   const bodies: Record<string, object | undefined> = {
     changeDeadLetters: { action: "drop", positions: ["0/0"] },
     resetGroup: { to: "earliest" },
     startReplay: { source: "rig.jobs", operator: "rig@2" },
     promoteReplay: { retire: ["1"] },
+    promoteApp: { version: "1" },
+    undoApp: { version: "1" },
     changeBudget: { runs: 1 },
     acknowledgePulses: { through: "1", reason: "unplugged" },
   };

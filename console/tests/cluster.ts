@@ -104,6 +104,16 @@ export class Cluster {
     ]);
   }
 
+  /** Starts a version of the app in books.py. The Python on the PATH must have the SDK. */
+  books(version: string): void {
+    const env = { PATH: process.env.PATH, ARQON_SERVER: this.up.server, ARQON_TOKEN: this.up.token, VERSION: version };
+    // It ends with this process, which holds its input open.
+    const script = "import sys, books; books.app.start(replays='also'); sys.stdin.read()";
+    this.processes.push(
+      spawn("python3", ["-B", "-c", script], { env, cwd: "tests", stdio: ["pipe", "ignore", "inherit"] }),
+    );
+  }
+
   async stop(): Promise<void> {
     for (const child of this.processes.toReversed()) {
       if (child.exitCode !== null || child.signalCode !== null) continue;

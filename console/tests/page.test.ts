@@ -27,6 +27,7 @@ const VIEWS = [
   "topics/media?tab=groups",
   "circuits",
   "operators",
+  "apps",
   "replays",
   "replays/candidate",
   "policies",

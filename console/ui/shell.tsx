@@ -7,6 +7,7 @@ import {
   LayoutDashboard,
   ListChecks,
   LogOut,
+  Package,
   SearchX,
   Server,
   ShieldCheck,
@@ -20,6 +21,7 @@ import { Dialogs, Toasts } from "./components/commands";
 import { valuesOf } from "./components/form";
 import { Page } from "./components/layout";
 import { Empty, Notice } from "./components/states";
+import { Apps } from "./pages/apps";
 import { Circuits } from "./pages/circuits";
 import { Cluster } from "./pages/cluster";
 import { EventPage } from "./pages/event";
@@ -46,6 +48,7 @@ const SECTIONS = [
   ["topics", "Topics", Layers],
   ["circuits", "Circuits", Workflow],
   ["operators", "Operators", Cpu],
+  ["apps", "Apps", Package],
   ["replays", "Replays", GitCompareArrows],
   ["policies", "Policies", ShieldCheck],
   ["cluster", "Cluster", Server],
@@ -88,6 +91,9 @@ function page([section = "", ...rest]: string[]): JSX.Element {
       return <Circuits />;
     case "operators/0":
       return <Operators />;
+    case "apps/0":
+    case "apps/1":
+      return <Apps name={rest[0]} />;
     case "replays/0":
       return <Replays />;
     case "replays/1":

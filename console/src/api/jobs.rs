@@ -5,13 +5,13 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use arqon_admin::trace::{EventPosition, SourceFilter, find_dead_letter, find_result, find_retry};
 use arqon_proto::wire::{self, JobState, frame::Body};
-use arqon_proto::{Need, Verb, decode_stamps, quantity::parse_span};
+use arqon_proto::{Need, Verb, decode_stamps, provenance::HANDOVER_SCHEMA, quantity::parse_span};
 use arqon_sdk::{Event, JobFilter, JobHandle, JobOutcome, JobPage, Outcome};
 use axum::http::StatusCode;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use super::{Reply, documents, events};
+use super::{Reply, documents, events, pipelines};
 use crate::call::Call;
 use crate::error::Error;
 use crate::protobuf::to_json;
@@ -32,7 +32,7 @@ fn wait_time(call: &Call) -> Result<Option<Duration>, Error> {
     })
 }
 
-fn named(call: &Call) -> Result<JobHandle, Error> {
+pub(super) fn named(call: &Call) -> Result<JobHandle, Error> {
     let EventPosition { topic, partition, offset } = call.position()?;
     Ok(call.client().job_at(&topic, partition, offset)?)
 }
@@ -136,6 +136,8 @@ async fn report(call: &Call, job: &JobHandle, wait_time: Option<Duration>) -> Re
         let jobs = joined.jobs.iter().map(|(partition, offset)| format!("{}/{partition}/{offset}", joined.topic));
         json!({ "count": joined.jobs.len(), "jobs": Vec::from_iter(jobs.take(JOINED_COUNT_MAX)) })
     });
+    let has_handed_over = found.as_ref().is_some_and(|result| &*result.schema == HANDOVER_SCHEMA);
+    let pipeline = if has_handed_over { Some(pipelines::follow(call, job).await) } else { None };
     let summary = wire::JobSummary {
         state: description.state,
         result: found.as_ref().map(|result| wire::ResultSummary {
@@ -155,6 +157,7 @@ async fn report(call: &Call, job: &JobHandle, wait_time: Option<Duration>) -> Re
         "retry_of": description.retry_of.map(|offset| at_offset(&position, offset).to_string()),
         "run_us": run_us.map(documents::int64),
         "joined": joined,
+        "pipeline": pipeline.as_ref().map(pipelines::summary),
     }))
 }
 

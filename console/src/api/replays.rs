@@ -51,12 +51,19 @@ pub(super) async fn list(call: Call) -> Result<Value, Error> {
     Ok(json!({ "replays": replays, "promotions": promotions(&call, "").await? }))
 }
 
+/// The app that the replayed version belongs to. Such a version is released only with all of that app's queues.
+fn app_of(replay: &Replay, canary: Option<&wire::Canary>) -> Option<String> {
+    let of_workers = replay.operators.iter().filter_map(|it| it.registration.as_ref()).map(|it| &it.app);
+    of_workers.chain(canary.map(|it| &it.promotion().app)).find(|app| !app.is_empty()).cloned()
+}
+
 pub(super) async fn describe(call: Call) -> Result<Value, Error> {
     let replay = named(&call).await?;
     let operators = replay::list_operators(&mut call.control.clone()).await?;
     let canary = replay::canary_of(&mut call.control.clone(), &replay.spec.name).await?;
     Ok(json!({
         "replay": document(&replay, &operators),
+        "app": app_of(&replay, canary.as_ref()),
         "promotions": promotions(&call, &replay.spec.source).await?,
         "canary": canary.as_ref().map(replay::canary_document),
     }))
@@ -130,8 +137,21 @@ fn scoring(call: &Call) -> Result<Option<Scoring>, Error> {
 }
 
 fn canary_options(call: &Call) -> Result<Option<CanaryOptions>, Error> {
-    let limits = ["max_extra_failures_percent", "max_latency_ratio", "canary_min_jobs", "canary_grace", "retry"];
+    let limits = [
+        "max_extra_failures_percent",
+        "max_latency_ratio",
+        "canary_min_jobs",
+        "canary_grace",
+        "canary_score",
+        "canary_not_worse_by",
+        "retry",
+    ];
     leading(call, "canary_percent", &limits)?;
+    let lower_is_better = call.flag("canary_lower_is_better")?;
+    let score = leading(call, "canary_score", &["canary_score_queue", "canary_lower_is_better"])?.map(|expression| {
+        let topic = call.text("canary_score_queue");
+        wire::CanaryScore { expression: expression.to_owned(), lower_is_better, topic, ..Default::default() }
+    });
     let fraction = |text: &str| text.trim().trim_end_matches('%').parse::<f64>().map(|percent| percent / 100.0);
     let Some(share) = call.parse("canary_percent", fraction)? else { return Ok(None) };
     Ok(Some(CanaryOptions {
@@ -141,10 +161,12 @@ fn canary_options(call: &Call) -> Result<Option<CanaryOptions>, Error> {
         min_jobs: call.number("canary_min_jobs", 1..=u64::MAX)?,
         grace: call.parse("canary_grace", parse_span)?,
         retry: call.flag("retry")?,
+        score,
+        not_worse_by: call.parse("canary_not_worse_by", |text| text.trim().parse::<f64>())?,
     }))
 }
 
-fn options(call: &Call) -> Result<PromoteOptions, Error> {
+pub(super) fn options(call: &Call) -> Result<PromoteOptions, Error> {
     let text = |name| call.get(name).map(str::to_owned);
     let diff = DiffOptions {
         rules: call.text("rules"),
@@ -198,5 +220,12 @@ pub(super) async fn promote(call: Call) -> Result<Value, Error> {
 }
 
 pub(super) async fn undo(call: Call) -> Result<Value, Error> {
-    Ok(to_json(&replay::undo_promotion(&mut call.control.clone(), call.required("name")?).await?))
+    let name = call.required("name")?;
+    let mut control = call.control.clone();
+    let undone = replay::undo_promotion(&mut control, name).await?;
+    let outcome = replay::undo_outcome(&mut control, name, &undone).await;
+    if !outcome.served_by.iter().flatten().any(|version| undone.retires.contains(version)) {
+        call.warnings.add(&outcome.message);
+    }
+    Ok(to_json(&undone))
 }

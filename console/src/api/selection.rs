@@ -4,20 +4,21 @@
 //! of the confirmed command.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use arqon_admin::parse_past_time;
 use arqon_proto::limits::JOB_LIST_COUNT_MAX;
-use arqon_proto::wire::{JobState, JobSummary};
+use arqon_proto::wire::{ErrorCode, JobState, JobSummary};
 use arqon_proto::{Need, Verb};
-use arqon_sdk::{JobFilter, JobPage};
+use arqon_sdk::{FailedJobs, JobFilter, JobHandle, JobPage};
 use futures_util::future::FutureExt;
 use futures_util::stream::{self, StreamExt};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::documents::{self, int64, optional, put_bytes};
-use super::events;
+use super::{events, pipelines};
 use crate::call::Call;
 use crate::error::Error;
 use crate::protobuf::to_json;
@@ -57,10 +58,46 @@ fn warn_of(call: &Call, filter_error: Option<&str>) {
     }
 }
 
+/// Whether the cluster cannot follow handovers yet. Jobs then count by their own results, and a warning says so.
+fn needs_upgrade(call: &Call, error: &arqon_sdk::Error) -> bool {
+    let is_old = error.code() == Some(ErrorCode::UpgradeUnfinished);
+    if is_old {
+        call.warnings.add("until the cluster's upgrade is finished, a job that has handed over counts as succeeded");
+    }
+    is_old
+}
+
+/// One page of the jobs that match. With `pipeline`, states and outcomes are those of the last step.
+async fn read_page(call: &Call, filter: &JobFilter, limit: u32, cursor: Option<&str>) -> Result<JobPage, Error> {
+    let topic = call.required("topic")?;
+    if call.flag("pipeline")? {
+        match call.client().list_pipelines(topic, filter, limit, cursor).await {
+            Ok((page, 0)) => return Ok(page),
+            Ok((page, _)) => {
+                call.warnings.add("jobs whose final outcome is unknown are left out");
+                return Ok(page);
+            }
+            Err(error) if needs_upgrade(call, &error) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(call.client().list_jobs(topic, filter, limit, cursor).await?)
+}
+
+async fn select_failed(call: &Call, topic: &str, filter: &JobFilter) -> Result<FailedJobs, Error> {
+    if call.flag("pipeline")? {
+        match call.client().failed_pipelines(topic, filter).await {
+            Err(error) if needs_upgrade(call, &error) => {}
+            selected => return Ok(selected?),
+        }
+    }
+    Ok(call.client().failed_jobs(topic, filter).await?)
+}
+
 pub(super) async fn list(call: Call) -> Result<Value, Error> {
     let (topic, limit) = (call.required("topic")?, call.number("limit", 1..=JOB_LIST_COUNT_MAX.into())?);
     let limit = limit.unwrap_or(LIMIT_DEFAULT) as u32;
-    let page = call.client().list_jobs(topic, &filter(&call)?, limit, call.get("cursor")).await?;
+    let page = read_page(&call, &filter(&call)?, limit, call.get("cursor")).await?;
     warn_of(&call, page.filter_error.as_deref());
     let mut rows = Vec::from_iter(page.jobs.iter().map(|job| summary(topic, job)));
     if let Some(size) = call.number("payload_size", 0..=documents::PREVIEW_SIZE_MAX)? {
@@ -109,6 +146,7 @@ fn summary(topic: &str, job: &JobSummary) -> Value {
         "retry_of": job.retry_of.map(position),
         "run_us": result.and_then(|result| result.run_us).map(int64),
         "state": JobPage::state_name(job),
+        "pipeline": job.pipeline.as_ref().map(pipelines::summary),
         "id": optional(&job.job_id),
         "time_ms": int64(job.time_ms),
         "attempt": result.map_or(0, |result| result.attempt).max(job.attempt),
@@ -125,15 +163,25 @@ pub(super) async fn retry(call: Call) -> Result<Value, Error> {
     let (topic, is_confirmed, (filter, until)) =
         (call.required("topic")?, call.flag("confirm")?, bounded_filter(&call)?);
     call.require(Need::Topic(Verb::Publish, topic)).await?;
-    let failed = call.client().failed_jobs(topic, &filter).await?.refire(call.flag("refire")?);
+    let failed = select_failed(&call, topic, &filter).await?.refire(call.flag("refire")?);
     warn_of(&call, failed.filter_error());
+    pipelines::skipped_text(failed.skipped(), "retried").into_iter().for_each(|text| call.warnings.add(text));
     let changed = if is_confirmed { failed.retry().await? } else { 0 };
     Ok(
         json!({ "matched": failed.count(), "may_have_fired": failed.may_have_fired(), "changed": changed, "until": until }),
     )
 }
 
+/// Returns whether anything was cancelled.
+async fn cancel_one(call: Arc<Call>, job: JobHandle) -> Result<bool, Error> {
+    match call.flag("pipeline")? {
+        true => Ok(pipelines::cancel_steps(&call, &job).await?.count > 0),
+        false => Ok(job.cancel(call.text("reason")).await?),
+    }
+}
+
 pub(super) async fn cancel(call: Call) -> Result<Value, Error> {
+    let call = Arc::new(call);
     let (topic, is_confirmed, (mut filter, until)) =
         (call.required("topic")?, call.flag("confirm")?, bounded_filter(&call)?);
     call.require(Need::Topic(Verb::Publish, topic)).await?;
@@ -145,14 +193,14 @@ pub(super) async fn cancel(call: Call) -> Result<Value, Error> {
     }
     let (mut matched, mut changed, mut cursor) = (0, 0, None);
     loop {
-        let page = call.client().list_jobs(topic, &filter, JOB_LIST_COUNT_MAX, cursor.as_deref()).await;
+        let page = read_page(&call, &filter, JOB_LIST_COUNT_MAX, cursor.as_deref()).await;
         let page = page.map_err(|error| partial(error, changed))?;
         warn_of(&call, page.filter_error.as_deref());
         let mut cancellations = Vec::new();
         for job in page.jobs.iter().filter(|job| job.state() != JobState::Ending) {
             matched += 1;
-            let (job, reason) = (call.client().job_at(topic, job.partition, job.offset)?, call.text("reason"));
-            cancellations.extend(is_confirmed.then(|| async move { job.cancel(reason).await }.boxed()));
+            let job = call.client().job_at(topic, job.partition, job.offset)?;
+            cancellations.extend(is_confirmed.then(|| cancel_one(call.clone(), job).boxed()));
         }
         let mut cancellations = stream::iter(cancellations).buffer_unordered(CANCEL_CONCURRENCY);
         while let Some(cancelled) = cancellations.next().await {

@@ -19,10 +19,11 @@ const STATES_BY_TONE = {
     "pass",
     "completed",
   ],
-  info: ["running", "staging", "firing", "newly fixed", "allow with redaction"],
+  info: ["running", "canary", "staging", "firing", "newly fixed", "allow with redaction"],
   warn: [
     "retrying",
     "paused",
+    "draining",
     "expired",
     "changed",
     "quarantine",

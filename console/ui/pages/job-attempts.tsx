@@ -91,7 +91,8 @@ export function ReplayLog({ job, replay }: { job: Position; replay: string }): J
 }
 
 /** Without its result, a job may have ended in any way. */
-export function stateOf({ state }: Schemas["Job"]): string {
+export function stateOf({ state, pipeline }: Schemas["Job"]): string {
+  if (pipeline) return "handed over";
   return state === "done" ? "ended, outcome unknown" : state;
 }
 

@@ -1,6 +1,6 @@
 import { Ban, GitFork, RotateCcw } from "lucide-preact";
 import type { JSX } from "preact";
-import { ApiError, parsePosition, post, type Schemas } from "../api";
+import { ApiError, parsePosition, post, type Output, type Position, type Schemas } from "../api";
 import { ask, Command, done } from "../components/commands";
 import { Field, type Values } from "../components/form";
 import { Card, Facts, Page } from "../components/layout";
@@ -14,6 +14,7 @@ import { go, link } from "../router";
 import { useCan } from "../session";
 import { causeLink, Headers } from "./event";
 import { Attempts, stateOf } from "./job-attempts";
+import { finalState, Timeline } from "./job-pipeline";
 
 const PATH = "/queues/{topic}/jobs/{partition}/{offset}";
 
@@ -24,7 +25,7 @@ function jobLink(header = ""): JSX.Element | undefined {
 }
 
 function Summary({ job }: { job: Schemas["Job"] }): JSX.Element {
-  const { status, input, result, retried_as, retry_of, run_us, joined, ended } = job;
+  const { status, input, result, retried_as, retry_of, run_us, joined, ended, pipeline } = job;
   const time = (ms?: string): string | false =>
     ms !== undefined && ms !== "0" && `${timestamp(ms).slice(0, 19)} (${relative(ms)})`;
   const sweep = input?.headers["arqonbus-sweep"];
@@ -32,6 +33,12 @@ function Summary({ job }: { job: Schemas["Job"] }): JSX.Element {
   return (
     <>
       {result?.error && <JobError error={result.error} severity={result.outcome === "cancelled" ? "info" : "bad"} />}
+      {pipeline?.last_step?.error && (
+        <JobError error={pipeline.last_step.error} severity={pipeline.state === "cancelled" ? "info" : "bad"} />
+      )}
+      {pipeline?.reason && (
+        <Notice severity="warn">{`The outcome of its pipeline is unknown: ${pipeline.reason}`}</Notice>
+      )}
       {!ended && reasons.length > 0 && <JobError error={reasons.join("\n\n")} severity="warn" />}
       {!ended && status?.wait && <Notice severity="info">{`Waiting: ${status.wait.message}`}</Notice>}
       {retried_as && (
@@ -56,6 +63,7 @@ function Summary({ job }: { job: Schemas["Job"] }): JSX.Element {
             "Derived from": input?.cause && causeLink(input.cause),
             Parent: !input?.cause && jobLink(input?.headers["arqonbus-parent"]),
             "Handed over to": result?.schema === "arqonbus.handover.v1" && jobLink(result.headers["arqonbus-handover"]),
+            "Last step": pipeline?.last_step && <PositionLink position={pipeline.last_step.position} />,
             Sweep: sweep && (
               <a href={link(`jobs/${parsePosition(input.position).topic}`, { where: sweepFilter(sweep) })}>{sweep}</a>
             ),
@@ -76,11 +84,27 @@ function Summary({ job }: { job: Schemas["Job"] }): JSX.Element {
   );
 }
 
-export function Job({ position }: { position: string }): JSX.Element {
-  const at = parsePosition(position);
-  const loading = useGet(PATH, at, (job) => (job.ended && job.warnings.length === 0 ? Infinity : 1_000));
-  const [job, can] = [loading.data, useCan()];
+function pollMs({ ended, pipeline, warnings }: Output<typeof PATH>): number {
+  if (!ended || pipeline?.state === "open" || warnings.length > 0) return 1_000;
+  // A later step may be retried from elsewhere.
+  return pipeline && pipeline.state !== "succeeded" ? 10_000 : Infinity;
+}
+
+function Commands({
+  at,
+  job: { position, state, ended, retried_as, pipeline },
+}: {
+  at: Position;
+  job: Schemas["Job"];
+}): JSX.Element {
+  const can = useCan();
+  const noun = pipeline ? "pipeline" : "job";
   const resubmit = async (refire: boolean): Promise<void> => {
+    if (pipeline) {
+      const steps = await post(`${PATH}/pipeline/retry`, { ...at, refire });
+      done(`Retried ${counted(steps.changed, "step")}.`, steps);
+      return;
+    }
     const response = await post(`${PATH}/retry`, { ...at, refire });
     done(`${response.duplicate ? "Already retried" : "Retried"} as ${response.position}.`, response);
     go(link(`jobs/${response.position}`));
@@ -88,20 +112,43 @@ export function Job({ position }: { position: string }): JSX.Element {
   const retry = (): Promise<void> =>
     resubmit(false).catch((error: unknown) => {
       if (!(error instanceof ApiError && error.message.startsWith("refire:"))) throw error;
-      const body = <p>This job may have fired. A retry drives the hardware again.</p>;
+      const body = <p>This {noun} may have fired. A retry drives the hardware again.</p>;
       ask({ title: `Fire ${position} again?`, confirm: "Fire again", tone: "danger", body, run: () => resubmit(true) });
     });
   const cancel = async ({ reason }: Values): Promise<void> =>
-    done("Cancelled the job.", await post(`${PATH}/cancel`, { ...at, reason }));
+    done(
+      `Cancelled the ${noun}.`,
+      await post(pipeline ? `${PATH}/pipeline/cancel` : `${PATH}/cancel`, { ...at, reason }),
+    );
   const askToCancel = (): void =>
     ask({
-      title: `Cancel ${position}?`,
-      confirm: "Cancel job",
+      title: `Cancel ${pipeline ? "all open steps of " : ""}${position}?`,
+      confirm: `Cancel ${noun}`,
       tone: "danger",
       body: <Field name="reason" label="Reason" placeholder="optional; stored in the job's result" />,
       run: cancel,
     });
-  const canRetry = !job?.retried_as && (job?.state === "failed" || (job?.state === "dead" && can("admin", at.topic)));
+  const canRetry = !retried_as && (state === "failed" || (state === "dead" && can("admin", at.topic)));
+  return (
+    <>
+      {(!ended || pipeline?.state === "open") && (
+        <Command icon={Ban} run={askToCancel}>
+          Cancel {noun}
+        </Command>
+      )}
+      {(canRetry || pipeline?.state === "failed") && (
+        <Command icon={RotateCcw} tone="primary" run={retry}>
+          {pipeline ? "Retry failed steps" : "Retry"}
+        </Command>
+      )}
+    </>
+  );
+}
+
+export function Job({ position }: { position: string }): JSX.Element {
+  const at = parsePosition(position);
+  const loading = useGet(PATH, at, pollMs);
+  const [job, can] = [loading.data, useCan()];
   return (
     <Page
       title={`Job ${job?.status?.job_id || inTopic(position)}`}
@@ -109,7 +156,7 @@ export function Job({ position }: { position: string }): JSX.Element {
         ["Jobs", "jobs"],
         [at.topic, `jobs/${at.topic}`],
       ]}
-      badge={job && <Badge state={stateOf(job)} />}
+      badge={job && <Badge state={job.pipeline ? finalState(job.pipeline) : stateOf(job)} />}
       about={<span class="mono">{job?.position ?? position}</span>}
       actions={
         job && (
@@ -118,16 +165,7 @@ export function Job({ position }: { position: string }): JSX.Element {
               <GitFork size={14} />
               Lineage
             </a>
-            {can("publish", at.topic) && !job.ended && (
-              <Command icon={Ban} run={askToCancel}>
-                Cancel job
-              </Command>
-            )}
-            {can("publish", at.topic) && canRetry && (
-              <Command icon={RotateCcw} tone="primary" run={retry}>
-                Retry
-              </Command>
-            )}
+            {can("publish", at.topic) && <Commands at={at} job={job} />}
           </>
         )
       }
@@ -136,6 +174,7 @@ export function Job({ position }: { position: string }): JSX.Element {
         {(job) => (
           <>
             <Summary job={job} />
+            {job.pipeline && <Timeline at={at} />}
             <Attempts at={at} job={job} />
             <div class="columns">
               <Card title="Input">
@@ -148,7 +187,10 @@ export function Job({ position }: { position: string }): JSX.Element {
                   <p class="muted">It is no longer retained, or your token cannot read it.</p>
                 )}
               </Card>
-              <Card title="Result" aside={job.result && <PositionLink position={job.result.position} />}>
+              <Card
+                title={job.pipeline ? "Result of this step" : "Result"}
+                aside={job.result && <PositionLink position={job.result.position} />}
+              >
                 {job.result ? (
                   <div class="stack">
                     <Payload event={job.result} />

@@ -15,13 +15,15 @@ import { useGet, usePages } from "../polling";
 import { current, link, linkWith } from "../router";
 import { useCan } from "../session";
 import { DeadLetters } from "./dead-letters";
+import { finalState } from "./job-pipeline";
 import { PauseQueues } from "./queues";
 
-type Filter = Pick<Schemas["Selection"], "state" | "id" | "key" | "worker" | "since" | "where">;
+type Filter = Pick<Schemas["Selection"], "state" | "id" | "key" | "worker" | "since" | "where" | "pipeline">;
 
 const PREVIEW_SIZE = 128;
 const STATES: [string, string][] = [
   ["", "All"],
+  ["open", "Open"],
   ["waiting", "Waiting"],
   ["scheduled", "Scheduled"],
   ["running", "Running"],
@@ -46,7 +48,9 @@ async function changeMatching(action: "retry" | "cancel", topic: string, filter:
       response,
     );
   };
-  const conditions = Object.entries(filter).flatMap(([name, value]) => (value ? [`${name}: ${String(value)}`] : []));
+  const conditions = Object.entries({ ...filter, pipeline: false }).flatMap(([name, value]) =>
+    value ? [`${name}: ${String(value)}`] : [],
+  );
   const body = (
     <>
       <p>
@@ -61,7 +65,12 @@ async function changeMatching(action: "retry" | "cancel", topic: string, filter:
         {isRetry &&
           String(filter.state) === "failed" &&
           `Dead letters are left out: retrying them needs admin:${topic}. `}
-        {matched > 0 && (isRetry ? "Each runs again as a new job." : "This cannot be undone.")}
+        {matched > 0 && (isRetry ? "Each runs again as a new job." : "This cannot be undone.")}{" "}
+        {matched > 0 && isRetry && "A pipeline resumes at its failed steps, which may be in other queues."}
+        {!isRetry &&
+          (filter.pipeline
+            ? "The steps that they have handed over to are cancelled too."
+            : "To include jobs that have handed over, cancel from the Open tab.")}
       </p>
       {warnings.map((warning) => (
         <Notice severity="warn">{warning}</Notice>
@@ -83,6 +92,23 @@ async function changeMatching(action: "retry" | "cancel", topic: string, filter:
     body,
     run,
   });
+}
+
+function LastStep({
+  pipeline: { last_step: step, step_count, reason },
+}: {
+  pipeline: Schemas["PipelineSummary"];
+}): JSX.Element {
+  return (
+    <>
+      {step && (
+        <>
+          Step {count(step_count)}: <PositionLink position={step.position} />{" "}
+        </>
+      )}
+      <span class={reason ? "muted" : "text-bad"}>{reason ?? causeOf(step?.error ?? "")}</span>
+    </>
+  );
 }
 
 export function JobTable({
@@ -113,7 +139,7 @@ export function JobTable({
           title: "State",
           cell: (job) => (
             <>
-              <Badge state={job.state} />{" "}
+              <Badge state={job.pipeline ? finalState(job.pipeline) : job.state} />{" "}
               {job.retried_as && <PositionLink position={job.retried_as}>retried</PositionLink>}
             </>
           ),
@@ -130,7 +156,7 @@ export function JobTable({
         {
           title: "Input and result",
           kind: "fill",
-          cell: ({ input, error, result, progress }) => (
+          cell: ({ input, error, result, progress, pipeline }) => (
             <>
               {input && <span class="clip mono muted">{preview(input)}</span>}
               {error && (
@@ -138,7 +164,8 @@ export function JobTable({
                   {causeOf(error)}
                 </span>
               )}
-              {!error && result && <span class="mono">{preview(result)}</span>}
+              {pipeline && <LastStep pipeline={pipeline} />}
+              {!error && !pipeline && result && <span class="mono">{preview(result)}</span>}
               {!error && !result && progress && <JobProgress progress={progress} />}
             </>
           ),
@@ -162,10 +189,16 @@ export function JobTable({
 function Jobs({ topic }: { topic: string }): JSX.Element {
   const { state = "", id, key, worker, since, where } = current().query;
   const filter: Filter = { state: state ? [state] : undefined, id, key, worker, since, where };
+  // These tabs list the jobs that occupy this queue. The others go by the last step of a pipeline.
+  const pipeline = !/waiting|scheduled|running|retrying/.test(state);
   const pages = usePages(
     JSON.stringify(filter),
     async (cursor, signal) => {
-      const page = await get("/queues/{topic}/jobs", { topic, ...filter, cursor, payload_size: PREVIEW_SIZE }, signal);
+      const page = await get(
+        "/queues/{topic}/jobs",
+        { topic, ...filter, pipeline, cursor, payload_size: PREVIEW_SIZE },
+        signal,
+      );
       return { ...page, rows: page.jobs };
     },
     2_000,
@@ -194,12 +227,18 @@ function Jobs({ topic }: { topic: string }): JSX.Element {
         <Tabs kind="segments" label="State" selected={state} tabs={STATES} href={(state) => linkWith({ state })} />
         <span class="grow" />
         {canChange && /^$|failed|dead/.test(state) && (
-          <Command icon={RotateCcw} run={() => changeMatching("retry", topic, { ...retried, ...applyFilters() })}>
+          <Command
+            icon={RotateCcw}
+            run={() => changeMatching("retry", topic, { ...retried, ...applyFilters(), pipeline })}
+          >
             Retry failed…
           </Command>
         )}
         {canChange && /^$|open|waiting|scheduled|running|retrying/.test(state) && (
-          <Command icon={Ban} run={() => changeMatching("cancel", topic, { ...filter, ...applyFilters() })}>
+          <Command
+            icon={Ban}
+            run={() => changeMatching("cancel", topic, { ...filter, ...applyFilters(), pipeline: state === "open" })}
+          >
             Cancel {state || "open"}…
           </Command>
         )}

@@ -6,8 +6,8 @@ import { ask, Command, done } from "../components/commands";
 import { Field, type Values } from "../components/form";
 import { Card } from "../components/layout";
 import { Notice } from "../components/states";
-import { Table } from "../components/table";
-import { Ago, Badge } from "../components/values";
+import { Table, type Column } from "../components/table";
+import { Ago, Badge, Count } from "../components/values";
 import { count, counted, decimal, duration, percent } from "../format";
 
 type Status = Schemas["CanaryStatus"];
@@ -17,14 +17,15 @@ export function isAborted(canary?: Status | null): boolean {
   return canary?.phase === "rolled_back" || canary?.phase === "undone";
 }
 
-function ShareField({ value }: { value: string }): JSX.Element {
+export function ShareField({ share }: { share: number }): JSX.Element {
+  const value = String(Math.round(share * 1e6) / 1e4);
   return <Field name="canary_percent" label="Share of live jobs, in percent" required value={value} />;
 }
 
 export function CanaryFields(): JSX.Element {
   return (
     <>
-      <ShareField value="5" />
+      <ShareField share={0.05} />
       <div class="fields">
         <Field name="max_extra_failures_percent" label="Extra failures allowed, in percent" placeholder="5" />
         <Field name="max_latency_ratio" label="Times slower allowed" placeholder="2" />
@@ -73,7 +74,7 @@ function Commands({
           ask({
             title: "Change the share",
             confirm: "Change",
-            body: <ShareField value={String(Math.round(share * 1e6) / 1e4)} />,
+            body: <ShareField share={share} />,
             run: change,
           })
         }
@@ -98,23 +99,62 @@ function Commands({
   );
 }
 
-export function Canary({ name, canary, canChange }: { name: string; canary: Status; canChange: boolean }): JSX.Element {
-  const { phase, limits, share, reason } = canary;
+function failures(failed: number, total: number): string {
+  return total > 0 ? `${count(failed)} (${percent(failed / total)})` : "–";
+}
+
+/** Where jobs hand over, their final outcomes come before the attempts of their first step. */
+function countColumns({ old, new: next, score }: Status): (Column<Schemas["CanaryVersion"]> | false)[] {
+  const isFollowed = score !== null || [old, next].some(({ outcomes }) => outcomes?.handovers);
+  return [
+    { title: "Jobs", kind: "number", cell: (row) => count(row.jobs) },
+    isFollowed && { title: "Succeeded", kind: "number", cell: (row) => <Count of={row.outcomes?.succeeded} /> },
+    isFollowed && {
+      title: "Failed in any step",
+      kind: "number",
+      cell: ({ outcomes: it }) => it && failures(it.failed, it.failed + it.succeeded),
+    },
+    isFollowed && { title: "Open", kind: "number", cell: (row) => <Count of={row.outcomes?.open} /> },
+    isFollowed && { title: "Unknown", kind: "number", cell: (row) => <Count of={row.outcomes?.unknown} tone="warn" /> },
+    score !== null && {
+      title: "Mean score",
+      kind: "number",
+      cell: (row) => row.outcomes?.mean_score?.toFixed(3) ?? "–",
+    },
+    {
+      title: isFollowed ? "Failed in this step" : "Failures",
+      kind: "number",
+      cell: (row) => failures(row.failures, row.jobs),
+    },
+  ];
+}
+
+/** With the name of its `replay`, the canary can be changed. */
+export function Canary({
+  canary,
+  replay,
+  title = "Canary",
+}: {
+  canary: Status;
+  replay?: string;
+  title?: string;
+}): JSX.Element {
+  const { phase, limits, share, reason, objection, score, skipped_results } = canary;
   const isRunning = phase === "running";
   const rows = [
-    { ...canary.old, version: `Old: version ${canary.retires.join(", ")}`, share: 1 - share },
+    { ...canary.old, version: `Old: version ${canary.old_versions.join(", ") || "none"}`, share: 1 - share },
     { ...canary.new, version: `New: ${canary.operator}`, share },
   ];
   return (
     <Card
       title={
         <>
-          Canary <Badge state={phase} />
+          {title} <Badge state={phase} />
         </>
       }
       aside={
         isRunning ? (
-          canChange && <Commands name={name} canary={canary} />
+          replay && <Commands name={replay} canary={canary} />
         ) : (
           <span class="muted">
             ended <Ago ms={canary.ended_ms} />
@@ -130,26 +170,29 @@ export function Canary({ name, canary, canChange }: { name: string; canary: Stat
           </Notice>
         </div>
       )}
+      {objection && (
+        <div class="card-body">
+          <Notice severity="warn">{`It cannot be raised now: ${objection}`}</Notice>
+        </div>
+      )}
       <Table
-        label="Canary"
+        label={title}
         rows={rows}
         rowKey={(row) => row.version}
         columns={[
           { title: "Version", kind: "fill", cell: (row) => row.version },
           { title: isRunning ? "Share" : "Last share", kind: "number", cell: (row) => percent(row.share) },
-          { title: "Jobs", kind: "number", cell: (row) => count(row.jobs) },
-          {
-            title: "Failures",
-            kind: "number",
-            cell: ({ jobs, failures }) => (jobs > 0 ? `${count(failures)} (${percent(failures / jobs)})` : "–"),
-          },
+          ...countColumns(canary),
           { title: "Latency, p90", kind: "number", cell: ({ p90_ms }) => (p90_ms === null ? "–" : duration(p90_ms)) },
         ]}
       />
-      <footer class="muted">
+      <footer class="note muted">
         Limits: {decimal(limits.max_extra_failures * 100)} percentage points more failures or{" "}
         {decimal(limits.max_latency_ratio)} times the latency, from {counted(limits.min_jobs, "job")};{" "}
         {duration(limits.grace_ms)} without workers.
+        {score &&
+          ` The mean of ${score.expression} may be ${decimal(score.not_worse_by)} ${score.lower_is_better ? "higher" : "lower"}.`}
+        {skipped_results > 0 && ` Left out under load: ${counted(skipped_results, "result")}.`}
       </footer>
     </Card>
   );

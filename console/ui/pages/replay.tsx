@@ -1,5 +1,5 @@
 /** One replay: its progress, its comparison, and the decision to promote. */
-import { ArrowRight, Ban, Bird, Pause, Play, Rocket, SlidersHorizontal, Trash2, Undo2 } from "lucide-preact";
+import { ArrowRight, Ban, Bird, Package, Pause, Play, Rocket, SlidersHorizontal, Trash2, Undo2 } from "lucide-preact";
 import type { JSX } from "preact";
 import { get, post, type Input, type Schemas } from "../api";
 import { ask, Command, done } from "../components/commands";
@@ -217,7 +217,8 @@ function Lifecycle({ replay: { name, phase } }: { replay: Status }): JSX.Element
 
 function Undo({ name, promotion }: { name: string; promotion: Schemas["Promotion"] }): JSX.Element {
   const served = `${promotion.topic} is served as before version ${promotion.version} was promoted`;
-  const run = async (): Promise<void> => done(`Undone: ${served}.`, await post("/replays/{name}/undo", { name }));
+  const run = async (): Promise<void> =>
+    done(`Undid the promotion of version ${promotion.version}.`, await post("/replays/{name}/undo", { name }));
   return (
     <Command
       icon={Undo2}
@@ -299,6 +300,8 @@ export function Replay({ name }: { name: string }): JSX.Element {
   const canChange = replay && can("admin", replay.spec.source);
   const latest = promotions.findLast((promotion) => promotion.operator_type === replay?.spec.operator_type);
   const promotion = latest?.replay === replay?.id ? latest : undefined;
+  const app = status.data?.app ?? promotion?.app;
+  const canRelease = canChange && !app;
   const isOpen = !promotion && canary?.phase !== "running";
 
   const labels: [string, string] = [
@@ -313,8 +316,14 @@ export function Replay({ name }: { name: string }): JSX.Element {
         Rules{(rules ?? score) && " (set)"}
       </button>
       {canChange && !(hasEnded && canary?.phase === "running") && <Lifecycle replay={replay} />}
-      {canChange && promotion && <Undo name={name} promotion={promotion} />}
-      {canChange && isOpen && hasEnded && comparison && !replay.spec.baseline && (
+      {app && (
+        <a class="button" href={link(`apps/${app}`)}>
+          <Package size={14} />
+          Release with app {app}
+        </a>
+      )}
+      {canRelease && promotion && <Undo name={name} promotion={promotion} />}
+      {canRelease && isOpen && hasEnded && comparison && !replay.spec.baseline && (
         <>
           <Command icon={Bird} run={() => askToPromote(replay, comparison, options, { last: canary })}>
             Start a canary
@@ -342,7 +351,7 @@ export function Replay({ name }: { name: string }): JSX.Element {
       <Loaded from={status}>
         {({ replay }) => (
           <>
-            {canary && <Canary name={name} canary={canary} canChange={Boolean(canChange)} />}
+            {canary && <Canary canary={canary} replay={canRelease ? name : undefined} />}
             <Card>
               <div class="stack">
                 <div class="row">

@@ -1,0 +1,50 @@
+//! Apps: operators that are released together, under one version.
+
+use arqon_admin::app::{self, Check, ReleaseOptions};
+use arqon_admin::replay::PromoteOptions;
+use arqon_proto::{Need, Verb, quantity::parse_span};
+use serde_json::{Value, json};
+
+use super::replays;
+use crate::call::Call;
+use crate::error::Error;
+
+pub(super) async fn list(call: Call) -> Result<Value, Error> {
+    let apps = app::list(&mut call.control.clone(), true).await?;
+    Ok(json!({ "apps": Vec::from_iter(apps.iter().map(app::document)) }))
+}
+
+/// The app and version of a command, if the token administers the queues of that version.
+async fn authorized(call: &Call) -> Result<(&str, &str), Error> {
+    let name = call.required("name")?;
+    let version = call.required("version")?;
+    let known = app::status(&mut call.control.clone(), name).await?.versions;
+    let found = known.into_iter().find(|it| it.record.as_ref().is_some_and(|record| record.version == version));
+    for queue in found.unwrap_or_default().queues {
+        call.require(Need::Topic(Verb::Admin, &queue.topic)).await?;
+    }
+    Ok((name, version))
+}
+
+pub(super) async fn promote(call: Call) -> Result<Value, Error> {
+    let PromoteOptions { diff, condition, min_jobs, canary, .. } = replays::options(&call)?;
+    let options = ReleaseOptions {
+        canary,
+        check: Check { diff, condition, min_jobs },
+        without_replay: call.all("without_replay").map(str::to_owned).collect(),
+        remove: call.all("remove").map(str::to_owned).collect(),
+        replaces: call.get("replaces").map(str::to_owned),
+        drain: call.parse("drain", parse_span)?,
+        drain_grace: call.parse("drain_grace", parse_span)?,
+        ..Default::default()
+    };
+    let (name, version) = authorized(&call).await?;
+    let _permit = call.nodes.comparisons.acquire().await;
+    let mut control = call.control.clone();
+    Ok(app::promote(call.client(), &mut control, name, version, options, &call.progress()).await?.document())
+}
+
+pub(super) async fn undo(call: Call) -> Result<Value, Error> {
+    let (name, version) = authorized(&call).await?;
+    Ok(app::undo(&mut call.control.clone(), name, Some(version)).await?.document())
+}

@@ -1,0 +1,174 @@
+//! Pipelines: a job and the steps that it has handed over to. The broker follows their links, so no queue is scanned.
+
+use std::collections::HashSet;
+
+use arqon_proto::wire::{Pipeline, PipelineState, PipelineStep};
+use arqon_proto::{Need, Verb};
+use arqon_sdk::{CancelledPipeline, JobHandle, JobPage, Skipped};
+use serde_json::{Value, json};
+
+use super::documents::{int64, optional};
+use super::jobs;
+use crate::call::Call;
+use crate::error::Error;
+
+/// The steps that a timeline shows of one chain of handovers.
+const CHAIN_LENGTH_MAX: usize = 100;
+/// The members that it shows of one join.
+const MEMBER_COUNT_MAX: usize = 20;
+/// The pages of a join that it searches for members that have not succeeded.
+const MEMBER_PAGE_COUNT_MAX: u32 = 8;
+/// After this many lookups, it expands no further join or member.
+const LOOKUP_COUNT_MAX: u32 = 50;
+
+fn position(step: &PipelineStep) -> String {
+    format!("{}/{}/{}", step.topic, step.partition, step.offset)
+}
+
+fn step_document(step: &PipelineStep) -> Value {
+    let result = step.result.as_ref();
+    json!({
+        "position": position(step),
+        "state": JobPage::step_state_name(step),
+        "handover": result.is_some_and(|result| result.handover),
+        "retried": step.first_run != step.offset,
+        "shared": step.shared,
+        "members": step.follow_up.then_some(step.member_count),
+        "time_ms": (step.time_ms > 0).then(|| int64(step.time_ms)),
+        "ended_ms": result.map(|result| int64(result.time_ms)),
+        "run_us": result.and_then(|result| result.run_us).map(int64),
+        "version": result.map(|result| optional(&result.operator_version)),
+        "error": result.map(|result| optional(&result.error)),
+    })
+}
+
+/// A pipeline's state and last step.
+pub(super) fn summary(pipeline: &Pipeline) -> Value {
+    json!({
+        "state": pipeline.state().name(),
+        "reason": optional(&pipeline.reason),
+        "step_count": pipeline.step_count,
+        "last_step": pipeline.steps.last().map(step_document),
+    })
+}
+
+/// The pipeline of `job`. If it cannot be followed, its state is unknown.
+pub(super) async fn follow(call: &Call, job: &JobHandle) -> Pipeline {
+    call.warnings.ok("its pipeline", job.pipeline().await).unwrap_or_default()
+}
+
+/// Walks a pipeline and the members of its joins, depth first.
+#[derive(Default)]
+struct Walk {
+    /// The steps still to be listed, last first, each with its depth and whether another step handed over to it.
+    stack: Vec<(PipelineStep, u32, bool)>,
+    lookup_count: u32,
+    is_partial: bool,
+}
+
+impl Walk {
+    fn push(&mut self, Pipeline { mut steps, step_count, .. }: Pipeline, depth: u32) {
+        let last = steps.pop();
+        steps.truncate(CHAIN_LENGTH_MAX - 1);
+        steps.extend(last);
+        self.is_partial |= step_count > steps.len() as u64;
+        self.stack.extend(steps.into_iter().enumerate().rev().map(|(index, step)| (step, depth, index > 0)));
+    }
+
+    fn may_look_up(&mut self) -> bool {
+        self.lookup_count += 1;
+        self.lookup_count <= LOOKUP_COUNT_MAX
+    }
+
+    async fn push_members(&mut self, call: &Call, follow_up: JobHandle, depth: u32) -> Result<(), Error> {
+        let mut members: Vec<Pipeline> = Vec::new();
+        let mut next = Some(0);
+        for _ in 0..MEMBER_PAGE_COUNT_MAX {
+            let Some(from) = next.filter(|_| self.may_look_up()) else { break };
+            let page = follow_up.member_pipelines(from).await?;
+            members.extend(page.pipelines);
+            next = page.next_member;
+        }
+        if let Some(unknown) = members.iter().find(|member| member.state() == PipelineState::Unknown) {
+            call.warnings.add(format_args!("the outcome of a joined job is unknown: {}", unknown.reason));
+        }
+        if next.is_some() || members.len() > MEMBER_COUNT_MAX {
+            self.is_partial = true;
+            members.sort_by_key(|it| (it.state() == PipelineState::Succeeded, it.state() == PipelineState::Open));
+            members.truncate(MEMBER_COUNT_MAX);
+        }
+        while let Some(mut member) = members.pop() {
+            let has_gap = member.step_count > member.steps.len() as u64;
+            let first = member.steps.first().map(|first| follow_up.step(first));
+            if let Some(first) = first
+                && has_gap
+                && self.may_look_up()
+            {
+                let is_shared = member.steps[0].shared;
+                member = first.pipeline_steps().await?;
+                member.steps.iter_mut().for_each(|step| step.shared |= is_shared);
+            }
+            self.push(member, depth);
+        }
+        Ok(())
+    }
+}
+
+pub(super) async fn timeline(call: Call) -> Result<Value, Error> {
+    let job = jobs::named(&call)?;
+    let mut walk = Walk::default();
+    walk.push(job.pipeline_steps().await?, 0);
+    let mut expanded = HashSet::new();
+    let mut rows = Vec::new();
+    while let Some((step, depth, continues)) = walk.stack.pop() {
+        rows.push(json!({ "step": step_document(&step), "depth": depth, "continues": continues }));
+        if step.follow_up && expanded.insert(position(&step)) {
+            let pushed = walk.push_members(&call, job.step(&step), depth + 1).await;
+            walk.is_partial |= call.warnings.ok("the jobs of a join", pushed).is_none();
+        }
+    }
+    Ok(json!({ "rows": rows, "partial": walk.is_partial }))
+}
+
+/// Says which steps a command has left out.
+pub(super) fn skipped_text(skipped: &Skipped, verb: &str) -> Option<String> {
+    let example = skipped.example.as_deref().unwrap_or_default();
+    (skipped.count > 0).then(|| format!("{} of the steps cannot be {verb}, such as {example}", skipped.count))
+}
+
+pub(super) async fn retry(call: Call) -> Result<Value, Error> {
+    call.require(Need::Topic(Verb::Publish, call.required("topic")?)).await?;
+    let failed = call.client().failed_steps(&jobs::named(&call)?).await?.refire(true);
+    if failed.may_have_fired() > 0 && !call.flag("refire")? {
+        return Err(Error::invalid("refire", "is required, because a failed step may have fired"));
+    }
+    let skipped = skipped_text(failed.skipped(), "retried");
+    if failed.count() == 0 {
+        return Err(Error::with_code("FAILED", skipped.as_deref().unwrap_or("only a failed pipeline can be retried")));
+    }
+    skipped.into_iter().for_each(|text| call.warnings.add(text));
+    let changed = failed.retry().await?;
+    Ok(json!({ "changed": changed }))
+}
+
+/// Cancels the open steps of a pipeline. It is an error if one of its own may still run.
+pub(super) async fn cancel_steps(call: &Call, job: &JobHandle) -> Result<CancelledPipeline, Error> {
+    let cancelled = job.cancel_pipeline(&call.text("reason")).await?;
+    if cancelled.shared_count > 0 {
+        call.warnings.add("jobs that other callers share were not cancelled");
+    }
+    match skipped_text(&cancelled.skipped, "cancelled") {
+        Some(text) => Err(super::selection::partial(Error::with_code("FAILED", text), cancelled.count)),
+        None => Ok(cancelled),
+    }
+}
+
+pub(super) async fn cancel(call: Call) -> Result<Value, Error> {
+    call.require(Need::Topic(Verb::Publish, call.required("topic")?)).await?;
+    let cancelled = cancel_steps(&call, &jobs::named(&call)?).await?;
+    match (cancelled.count, cancelled.shared_count) {
+        (0, 0) => Err(Error::with_code("FAILED", "the pipeline has already ended")),
+        (0, _) => Err(Error::with_code("FAILED", "other callers share its open step; cancel that job itself")),
+        (changed, _) => Ok(json!({ "changed": changed })),
+    }
+}
