@@ -4,6 +4,7 @@
 mod artifacts;
 mod jobs;
 pub(crate) mod joins;
+mod pipelines;
 mod queues;
 pub(crate) mod retries;
 mod rigs;
@@ -226,7 +227,8 @@ impl Client {
         }
         // A re-created topic may have more partitions than the cached metadata says.
         let description = self.router().describe_fresh(topic).await?;
-        Worker::open(self.session.clone(), &description, options, replays, schemas)
+        let is_in_app = self.heartbeat.get().is_some_and(|heartbeat| heartbeat.is_in_app(&options.worker));
+        Worker::open(self.session.clone(), &description, options, replays, schemas, is_in_app)
     }
 
     /// Checks that the token may lease the jobs of `topic` for `group` and publish their results. Takes no job and creates

@@ -1,5 +1,6 @@
 //! Jobs as their submitter sees them: options, listings, status, logs, results and dead letters.
 
+pub(crate) mod cancellation;
 pub(crate) mod dead_letters;
 pub(crate) mod format;
 pub(crate) mod handle;
@@ -10,5 +11,6 @@ pub(crate) mod log;
 pub(crate) mod options;
 mod outcome;
 pub(crate) mod parent;
+pub(crate) mod pipeline;
 pub(crate) mod results;
 mod waiters;

@@ -91,12 +91,14 @@ pub use error::Error;
 pub use event::{Event, NewEvent, TOMBSTONE_HEADER};
 pub use job_scope::JobScope;
 pub use jobs::{
+    cancellation::CancelledPipeline,
     dead_letters::DeadLetters,
     handle::{JobHandle, JobOutcome},
     joined::{JoinedOutcome, JoinedOutcomes},
     listing::{JobFilter, JobPage},
     log::JobLog,
     parent::Parent,
+    pipeline::Skipped,
 };
 #[cfg(feature = "artifacts")]
 pub use limits::LARGE_PAYLOAD_SIZE_MAX;
@@ -112,6 +114,8 @@ pub use silence::{HookGuard, SilenceHook};
 pub use streams::{StreamItem, StreamOptions, StreamReader, StreamReaderOptions, StreamWriter};
 pub use topic::{CompactedTopicOptions, QueueOptions, TopicOptions};
 pub use transport::fetch::Fetched;
+#[doc(hidden)]
+pub use worker::admission::Admission;
 #[doc(hidden)]
 #[expect(deprecated, reason = "the old name stays available")]
 pub use worker::slots::{Places, Slots};

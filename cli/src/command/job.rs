@@ -4,6 +4,7 @@ mod cancel;
 mod filter;
 mod list;
 mod logs;
+mod pipeline;
 mod results;
 mod retry;
 mod show;
@@ -37,11 +38,12 @@ pub enum JobCommand {
     Results(results::ResultsArgs),
     /// Cancel a job: it is no longer delivered, and its result records the cancellation
     #[command(after_help = "Examples:\n  arqon job cancel demo.jobs/0/17 --reason 'ordered twice'\n  \
-        arqon job cancel demo.jobs --id order-17\n\n\
+        arqon job cancel demo.jobs --id order-17 --pipeline\n\n\
         Fails if the job has already finished with another outcome.")]
     Cancel(cancel::CancelArgs),
     /// Submit failed and dead-lettered jobs again
-    #[command(after_help = "Example: arqon job retry demo.jobs --state failed --since 2h --yes\n\n\
+    #[command(after_help = "Examples:\n  arqon job retry demo.jobs --state failed --since 2h --yes\n  \
+        arqon job retry demo.jobs/0/17 --pipeline\n\n\
         Each becomes a new job. Repeating the command within a day does not retry the same job twice.")]
     Retry(retry::RetryArgs),
 }
@@ -89,7 +91,7 @@ impl JobArgs {
     }
 }
 
-fn position(job: &JobHandle) -> EventPosition {
+pub(super) fn position(job: &JobHandle) -> EventPosition {
     let (topic, partition, offset) = job.location();
     EventPosition { topic: topic.to_owned(), partition, offset }
 }

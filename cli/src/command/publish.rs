@@ -132,7 +132,7 @@ pub async fn publish(args: PublishArgs) -> Result<(), Failure> {
         };
     }
     let producer = client.producer(&args.topic, ProducerOptions::default()).await?;
-    let results = args.job_options.wait.then(|| PendingResults::new(client, args.job_options.timeout, args.json));
+    let results = args.job_options.wait.then(|| PendingResults::new(client, &args.job_options, args.json));
     let mut run = Run {
         producer,
         waiting: VecDeque::new(),

@@ -36,13 +36,17 @@ const USED_FIELDS = {
   Pong: "",
   ListOffsets: "topic partition earliest latest time_ms topic_id recoveries",
   OffsetsListed: "offset",
-  DescribeJob: "topic partition offset topic_id recoveries",
-  JobDescription: "offset state",
+  DescribeJob: "topic partition offset topic_id recoveries pipeline",
+  JobDescription: "offset state pipelines",
+  PipelineQuery: "",
+  PipelineList: "pipelines",
+  Pipeline: "state steps reason incomplete denied",
+  PipelineStep: "topic partition offset time_ms",
   Stamps: "sources stamps",
   StampSource: "topic partition group operator_id operator_version replay_id topic_id",
   Stamp: "source offset attempt first outcome",
 };
-const ENUMS = ["ErrorCode", "JobState", "Outcome", "Partitioner"];
+const ENUMS = ["ErrorCode", "JobState", "Outcome", "Partitioner", "PipelineState"];
 const OPTIONS = [
   "esModuleInterop=true",
   "forceLong=number",

@@ -36,7 +36,13 @@ export interface PublishOptions {
   signal?: AbortSignal;
 }
 
-export interface SubmitOptions extends PublishOptions, JobOptions {}
+export interface ResultOptions {
+  /** If the job hands over to another, waits for the result of the last step instead of returning the reference. */
+  pipeline?: boolean;
+  signal?: AbortSignal;
+}
+
+export interface SubmitOptions extends PublishOptions, JobOptions, ResultOptions {}
 
 /** Creates a client, which connects in the background and reconnects until it is closed. */
 export function connect(options: ConnectOptions): Client {
@@ -95,8 +101,8 @@ export class Client {
   }
 
   /** Like `submit`, for a job that was published earlier, for example before the page was reloaded. */
-  async result(job: Receipt, { signal }: { signal?: AbortSignal } = {}): Promise<BusEvent> {
-    const result = await this.results.of(job, signal);
+  async result(job: Receipt, { pipeline, signal }: ResultOptions = {}): Promise<BusEvent> {
+    const result = await (pipeline ? this.results.finalOf(job, signal) : this.results.of(job, signal));
     const location = `${job.topic}/${job.partition}/${job.offset}`;
     if (!result) throw new BusError("NO_RESULT", `the job ${location} has ended without a result`);
     const failure = result.jobError();

@@ -1,5 +1,5 @@
 /** ArqonBus for browsers. See docs/guides/browser.md. */
-export { connect, type Client, type PublishOptions, type SubmitOptions } from "./client.js";
+export { connect, type Client, type PublishOptions, type ResultOptions, type SubmitOptions } from "./client.js";
 export { BusError, type BusErrorCode } from "./error.js";
 export type { BusEvent, Cause } from "./event.js";
 export type { ConnectOptions, Status } from "./link.js";

@@ -1,5 +1,6 @@
 import { hex } from "./batch.js";
-import { JobState } from "./codes.js";
+import { JobState, PipelineState } from "./codes.js";
+import { BusError } from "./error.js";
 import { ResultReader, type Job, type Source } from "./result-reader.js";
 import type { BusEvent } from "./event.js";
 import { CLOCK_SKEW_MS_MAX } from "./limits.js";
@@ -10,6 +11,7 @@ import type { TopicDescription } from "./wire.js";
 /** Initial interval for polling the status of a job, which may finish without a result. Doubles after each poll. */
 const STATUS_POLL_MS = 1_000;
 const STATUS_POLL_MS_MAX = 60_000;
+const HANDOVER_SCHEMA = "arqonbus.handover.v1";
 
 /** Where an event is stored. */
 export interface Receipt {
@@ -36,7 +38,7 @@ export class Results {
   async of(receipt: Receipt, signal: AbortSignal | undefined): Promise<BusEvent | undefined> {
     const { topic, partition } = receipt;
     const description = await this.describe(topic, signal);
-    const job = { ...identityOf(description, partition), offset: receipt.offset };
+    const job = { ...identityOf(description, partition), offset: receipt.offset, pipeline: undefined };
     const getStatus: GetStatus = async () => {
       const { value } = await this.link.request({ $case: "describeJob", value: job }, "jobDescription", signal);
       return { offset: value.offset, hasEnded: value.state === JobState.DONE || value.state === JobState.GONE };
@@ -53,6 +55,37 @@ export class Results {
     const topicIds = [hex(description.topicId), ...(description.identified ? [] : [""])];
     const wanted = { topic, topicIds, offset: known.offset };
     return await this.wait(this.resultReader(source), wanted, start, getStatus, known.hasEnded, signal);
+  }
+
+  /** Like `of`, for the last step that the job hands over to. */
+  async finalOf(step: Receipt, signal: AbortSignal | undefined): Promise<BusEvent | undefined> {
+    for (;;) {
+      const result = await this.of(step, signal);
+      if (result?.schema !== HANDOVER_SCHEMA || result.jobError() !== undefined) return result;
+      step = await this.laterStep(step, signal);
+    }
+  }
+
+  /** The furthest step that the broker finds after one that has handed over. */
+  private async laterStep({ topic, partition, offset }: Receipt, signal: AbortSignal | undefined): Promise<Receipt> {
+    const job = { ...identityOf(await this.describe(topic, signal), partition), offset, pipeline: {} };
+    const handover = `the job ${topic}/${partition}/${offset} has handed over`;
+    for (;;) {
+      const { value } = await this.link.request({ $case: "describeJob", value: job }, "jobDescription", signal);
+      const pipeline = value.pipelines?.pipelines.at(0);
+      if (!pipeline) {
+        const remedy = "upgrade all nodes and Shields to 0.5.0 or later, then run `arqon cluster finish-upgrade`";
+        throw new BusError("UPGRADE_UNFINISHED", `${handover}; to follow it, ${remedy}`);
+      }
+      if (pipeline.state === PipelineState.UNKNOWN && !pipeline.incomplete) {
+        const code = pipeline.denied ? "AUTHORIZATION_DENIED" : "NO_RESULT";
+        throw new BusError(code, `${handover}, and its final outcome is unknown: ${pipeline.reason}`);
+      }
+      const last = pipeline.steps.at(-1);
+      if (last && (pipeline.steps.length > 1 || last.offset !== offset)) return last;
+      await sleep(STATUS_POLL_MS, signal);
+      signal?.throwIfAborted();
+    }
   }
 
   private async wait(

@@ -164,3 +164,26 @@ test("wrong content, a wrong name and a missing artifacts topic are errors", { s
   ];
   for (const [index, pattern] of expected.entries()) assert.match(errors[index], pattern);
 });
+
+test("a page waits for the last step of a Python pipeline if it asks to", withPython, async () => {
+  await python(`
+    from arqonbus import App, Call
+    app = App()
+    app.bus = bus
+    @app.task
+    def down(n: int) -> int | Call[int]:
+        return down.call(n - 2) if n > 1 else 7 // n
+    jobs = down.map([5, 4])
+    app.start()
+    jobs.rows()
+    app.stop()`);
+  const results = await bus.evaluate(async (bus) => {
+    const job = (offset: number): Library.Receipt => ({ topic: "down.jobs", partition: 0, offset });
+    return [
+      (await bus.result(job(0))).schema,
+      (await bus.result(job(0), { pipeline: true })).text(),
+      await bus.result(job(1), { pipeline: true }).catch((error: unknown) => (error as Library.BusError).code),
+    ];
+  });
+  assert.deepEqual(results, ["arqonbus.handover.v1", "7", "JOB_FAILED"]);
+});

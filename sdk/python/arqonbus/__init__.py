@@ -45,6 +45,7 @@ from .job import AsyncJobMessage, JobMessage, JobOver, NoJob, Retry
 from .joins import Join, JoinedJob
 from .listing import AsyncFailedJobs, FailedJobs, JobFilter, JobPage, ListedJob
 from .operator import OperatorOptions, SubscribeOptions
+from .pipelines import CancelledPipeline, Pipeline, PipelineStep
 from .pulse import AsyncPulse, DeviceUnavailable, FireOptions, Pulse, PulseInterrupted, PulseRefused
 from .queues import QueueChange, QueueSettings
 from .reports import JobProgress
@@ -103,6 +104,7 @@ __all__ = [
     "BusClient",
     "BusError",
     "Call",
+    "CancelledPipeline",
     "Cause",
     "Change",
     "Closed",
@@ -141,6 +143,8 @@ __all__ = [
     "OffsetOutOfRange",
     "OpenPulse",
     "OperatorOptions",
+    "Pipeline",
+    "PipelineStep",
     "Pulse",
     "PulseInterrupted",
     "PulseRefused",

@@ -10,6 +10,7 @@ from . import _core
 from ._effects import require_effects
 from .dispatcher import outcome
 from .errors import JobFailed, NoResult
+from .pipelines import CancelledPipeline, Pipeline, cancelled_of, pipeline_of
 from .reports import JobProgress
 
 HANDOVER_SCHEMA = "arqonbus.handover.v1"
@@ -115,6 +116,18 @@ class JobHandle(HandleBase):
         require_effects("cancel a job")
         return self._core.cancel(reason).wait()
 
+    def pipeline(self) -> Pipeline:
+        """Returns the steps that the job has handed over to so far, and the state of the last one."""
+        return pipeline_of(self._core.pipeline().wait())
+
+    def cancel_pipeline(self, reason: str = "") -> CancelledPipeline:
+        """Cancels the open steps and the members of all joins, except jobs with a `job_id`, which others may share.
+
+        If a part cannot be read or cancelled, it cancels the rest and raises `BusError` with the code `INCOMPLETE`.
+        """
+        require_effects("cancel a job")
+        return cancelled_of(self._core.cancel_pipeline(reason).wait())
+
 
 class AsyncJobHandle(HandleBase):
     """The asyncio version of `JobHandle`."""
@@ -135,6 +148,13 @@ class AsyncJobHandle(HandleBase):
     async def cancel(self, reason: str = "") -> bool:
         require_effects("cancel a job")
         return await outcome(self._core.cancel(reason))
+
+    async def pipeline(self) -> Pipeline:
+        return pipeline_of(await outcome(self._core.pipeline()))
+
+    async def cancel_pipeline(self, reason: str = "") -> CancelledPipeline:
+        require_effects("cancel a job")
+        return cancelled_of(await outcome(self._core.cancel_pipeline(reason)))
 
 
 def result_of(ended: _core.Event | str) -> _core.Event:

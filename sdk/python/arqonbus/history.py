@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import importlib
+import json
+import math
 import os
 from collections.abc import Iterator
 from datetime import datetime, timedelta
@@ -10,14 +12,18 @@ from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
-from . import _core, values
+from . import _core, arrays, values
 from .connection import Connection
+from .errors import BusError
 from .listing import time_ms
 from .sweep_base import check_queue
 
 CONVERTED_SIZE_MAX = 32 << 20
 """A batch ends once its large or binary payloads have this many characters."""
-PAYLOADS = ("input", "result")
+EMPTY_COUNT_MAX = 1 << 20
+"""Limits the lists that an array without elements becomes."""
+PAYLOADS = ("input", "result", "final_result")
+PIPELINE_COLUMNS = ("final_outcome", "final_result", "final_error", "last_step")
 
 
 class History:
@@ -26,13 +32,16 @@ class History:
     Each use reads the queue again. Rows come by partition, and roughly in the order of their offsets.
     """
 
-    def __init__(self, connection: Connection, topic: str, since_ms: int, until_ms: int | None) -> None:
+    def __init__(
+        self, connection: Connection, topic: str, since_ms: int, until_ms: int | None, pipeline: bool = False
+    ) -> None:
         """Use `BusClient.history`."""
         try:
             self._arrow = arrow = importlib.import_module("pyarrow")
         except ImportError:
             raise ImportError("history needs pyarrow: pip install pyarrow") from None
         self._connection, self._times = connection, (since_ms, until_ms)
+        self._pipeline = pipeline
         self._queue = check_queue(connection.core.describe_topic(topic).wait())
         text, integer = arrow.large_string(), arrow.int64()
         self.schema = arrow.schema(
@@ -54,12 +63,13 @@ class History:
                 "handed_to": text,
                 "retry_of": integer,
             }
+            | dict.fromkeys(PIPELINE_COLUMNS if pipeline else (), text)
         )
 
     def __iter__(self) -> Iterator[Any]:
         for partition in range(self._queue.partition_count):
             reader = _core.History.open(self._connection.core, self._queue.name, partition, *self._times).wait()
-            while (columns := reader.next().wait()) is not None:
+            while (columns := reader.next(self._pipeline).wait()) is not None:
                 yield from self._batches(columns)
 
     def _batches(self, columns: dict[str, list[Any]]) -> Iterator[Any]:
@@ -70,25 +80,43 @@ class History:
             while count < len(payloads[0]) and size < CONVERTED_SIZE_MAX:
                 for column in payloads:
                     if type(column[count]) is _core.Event:
-                        event = _core.resolve_payload(self._connection.core, column[count]).wait()
-                        column[count] = values.dumps(values.value_of(event), form="exact").decode()
+                        column[count] = self._text_of(column[count])
                         size += len(column[count])
+                if self._pipeline and columns["final_outcome"][count] is None:
+                    for name in "outcome", "result", "error":
+                        columns[f"final_{name}"][count] = columns[name][count]
                 count += 1
             yield self._arrow.RecordBatch.from_pydict(
-                {name: cells[:count] for name, cells in columns.items()}, self.schema
+                {name: columns[name][:count] for name in self.schema.names}, self.schema
             )
             for cells in columns.values():
                 del cells[:count]
+
+    def _text_of(self, event: _core.Event) -> str:
+        """A payload as JSON. Any client may have written it, so no value may fail the other rows."""
+        try:
+            event = _core.resolve_payload(self._connection.core, event).wait()
+        except BusError as problem:
+            if problem.retryable or problem.code in ("CLOSED", "AUTHENTICATION_FAILED"):
+                raise
+            return json.dumps({"$unreadable": str(problem)})
+        try:
+            value = values.value_of(event)
+            return values.dumps(_by_field(value) if arrays.is_array(value) else value, form="exact").decode()
+        except Exception:  # noqa: BLE001 - numpy, pandas and pyarrow each have their own errors
+            return values.dumps(event.payload).decode()
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
         return self._arrow.RecordBatchReader.from_batches(self.schema, self).__arrow_c_stream__(requested_schema)
 
     def to_pandas(self) -> Any:
-        """Returns all rows as a DataFrame, with `input` and `result` as Python values instead of JSON text."""
+        """Returns all rows as a DataFrame, with inputs and results as Python values instead of JSON text."""
         table = self._arrow.Table.from_batches(self, self.schema)
         frame, pandas = table.to_pandas(), importlib.import_module("pandas")
-        for name in PAYLOADS:
-            cells = [None if text is None else values.loads(text.encode()) for text in table[name].to_pylist()]
+        numpy = importlib.import_module("numpy")
+        for name in set(PAYLOADS) & set(self.schema.names):
+            # From a list, numpy would try to combine cells that are arrays.
+            cells = numpy.fromiter(map(_value_of, table[name].to_pylist()), object)
             frame[name] = pandas.Series(cells, dtype=object)
         return frame.sort_values(["partition", "offset"], ignore_index=True)
 
@@ -104,16 +132,37 @@ class History:
             partial.unlink(missing_ok=True)
 
 
+def _by_field(array: Any) -> Any:
+    """A structured array as a dict with one plain array per field."""
+    if array.nbytes == 0 and math.prod(filter(None, array.shape)) > EMPTY_COUNT_MAX:
+        raise ValueError("an empty array with this shape has too many lists")
+    return {name: _by_field(array[name]) for name in array.dtype.names} if array.dtype.names else array
+
+
+def _value_of(text: str | None) -> Any:
+    """JSON that Python cannot parse, such as an integer of 5,000 digits, stays text."""
+    try:
+        return None if text is None else values.loads(text.encode())
+    except Exception:  # noqa: BLE001 - as in `_text_of`
+        return text
+
+
 class HistoryMixin:
     """The `history` method of both clients. It blocks, so with asyncio use it in a thread."""
 
     _connection: Connection
 
     def history(
-        self, topic: str, *, since: datetime | timedelta | None = None, until: datetime | timedelta | None = None
+        self,
+        topic: str,
+        *,
+        since: datetime | timedelta | None = None,
+        until: datetime | timedelta | None = None,
+        pipeline: bool = False,
     ) -> History:
         """Returns the retained and archived jobs of a queue with their results. See `History`. Requires pyarrow.
 
-        `since` and `until` select by submission time; a `timedelta` means that long ago.
+        `since` and `until` select by submission time; a `timedelta` means that long ago. `pipeline` adds columns with
+        the outcome and result of each job's last step.
         """
-        return History(self._connection, topic, time_ms("since", since) or 0, time_ms("until", until))
+        return History(self._connection, topic, time_ms("since", since) or 0, time_ms("until", until), pipeline)

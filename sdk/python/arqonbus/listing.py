@@ -15,9 +15,13 @@ from .dispatcher import outcome
 from .errors import Invalid, NotFound
 from .event import millis
 from .handles import AsyncJobHandle, JobHandle
+from .pipelines import PipelineStep
 from .reports import JobProgress
 
 PAGE_COUNT_MAX = 1_000
+
+Response = tuple[list[dict[str, Any]], str | None, str | None, int]
+"""A page's jobs, its cursor, an error of the filter, and how many jobs have an unknown final outcome."""
 
 
 class JobFilter(TypedDict, total=False):
@@ -37,6 +41,8 @@ class JobFilter(TypedDict, total=False):
     """Submitted before this time."""
     filter: str
     """A CEL expression over `event` and `data` (the payload), such as `data.epochs > 1`."""
+    pipeline: bool
+    """Follows handovers, so that `state` applies to each job's last step."""
 
 
 @dataclass(frozen=True)
@@ -64,6 +70,10 @@ class ListedJob:
     """The offset of its last retry in the same partition, if it was retried."""
     retry_of: int | None = None
     """The offset of the run that it retries."""
+    final_state: str | None = None
+    """With `pipeline=True`: the state of its last step, which may be the job itself, or `unknown`."""
+    last_step: PipelineStep | None = None
+    """With `pipeline=True`, if it has handed over."""
 
 
 class JobPage(NamedTuple):
@@ -83,6 +93,13 @@ class FailedJobsBase:
         self._core = core
         _warn_of(core.filter_error)
         warn_of_fired(topic, core.may_have_fired, refire)
+        if self.skipped:
+            logger.warning("%s: steps that cannot be retried: %d, such as %s", topic, *core.skipped)
+
+    @property
+    def skipped(self) -> int:
+        """How many steps of pipelines cannot be retried, because they were cancelled, have expired or are unknown."""
+        return self._core.skipped[0]
 
     @property
     def count(self) -> int:
@@ -144,6 +161,7 @@ def _plain(options: JobFilter) -> dict[str, Any]:
         "since_ms": time_ms("since", options.get("since")),
         "until_ms": time_ms("until", options.get("until")),
         "expression": options.get("filter"),
+        "pipeline": bool(options.get("pipeline")),
     }
 
 
@@ -166,12 +184,16 @@ class Pager:
         self._topic, self._remaining, self._filter, self._cursor = topic, limit, _plain(options), cursor
         self.is_finished = self._has_warned = False
 
-    def request(self, core: _core.Client) -> _core.Pending[tuple[list[dict[str, Any]], str | None, str | None]]:
+    def request(self, core: _core.Client) -> _core.Pending[Response]:
         count = min(self._remaining or PAGE_COUNT_MAX, PAGE_COUNT_MAX)
         return _core.list_jobs(core, self._topic, self._filter, count, self._cursor)
 
-    def advance(self, response: tuple[list[dict[str, Any]], str | None, str | None]) -> JobPage:
-        jobs, self._cursor, filter_error = response
+    def advance(self, response: Response) -> JobPage:
+        jobs, self._cursor, filter_error, unknown_count = response
+        if unknown_count:
+            warnings.warn(f"jobs of {self._topic} whose final outcome is unknown are left out", stacklevel=3)
+        for fields in jobs:
+            fields["last_step"] = fields["last_step"] and PipelineStep(**fields["last_step"])
         if not self._has_warned:
             self._has_warned = _warn_of(filter_error)
         if self._remaining is not None:
@@ -217,11 +239,17 @@ class ListingMixin:
     def failed_jobs(self, topic: str, *, refire: bool = False, **options: Unpack[JobFilter]) -> FailedJobs:
         """Selects the jobs that match a `JobFilter` and whose latest run failed or was dead-lettered, for `retry()`.
 
-        Jobs of an exclusive queue that may have fired are left out, unless `refire` is set.
+        Jobs of an exclusive queue that may have fired are left out, unless `refire` is set. With `pipeline=True`, it
+        selects the `failed_steps` of each matching job.
         """
         return FailedJobs(
             _core.failed_jobs(self._connection.core, topic, _plain(options), refire).wait(), topic, refire
         )
+
+    def failed_steps(self, job: JobHandle, *, refire: bool = False) -> FailedJobs:
+        """Selects the step at which a job's pipeline has failed, and for a join also its failed members, for `retry()`."""
+        failed = _core.FailedJobs.of_pipeline(self._connection.core, job._core, refire)
+        return FailedJobs(failed.wait(), job.location[0], refire)
 
 
 class AsyncListingMixin:
@@ -251,3 +279,7 @@ class AsyncListingMixin:
         return AsyncFailedJobs(
             await outcome(_core.failed_jobs(self._connection.core, topic, _plain(options), refire)), topic, refire
         )
+
+    async def failed_steps(self, job: AsyncJobHandle, *, refire: bool = False) -> AsyncFailedJobs:
+        failed = _core.FailedJobs.of_pipeline(self._connection.core, job._core, refire)
+        return AsyncFailedJobs(await outcome(failed), job.location[0], refire)

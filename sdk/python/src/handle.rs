@@ -11,11 +11,12 @@ use crate::{
     event::Event,
     finalization::call_python,
     pending::{Pending, seconds_of, within},
+    pipeline::Pipeline,
     process::ProcessLocal,
 };
 
 #[pyclass(frozen, module = "arqonbus._core")]
-pub struct JobHandle(ProcessLocal<arqon_sdk::JobHandle>);
+pub struct JobHandle(pub ProcessLocal<arqon_sdk::JobHandle>);
 
 /// A job's result, or why it has none.
 #[derive(IntoPyObject)]
@@ -83,6 +84,19 @@ impl JobHandle {
     fn cancel(&self, reason: String) -> PyResult<Pending> {
         let job = self.0.get()?.clone();
         Ok(Pending::new(async move { job.cancel(reason).await }))
+    }
+
+    fn pipeline(&self) -> PyResult<Pending> {
+        let job = self.0.get()?.clone();
+        Ok(Pending::new(async move { job.pipeline_steps().await.map(Pipeline::from) }))
+    }
+
+    fn cancel_pipeline(&self, reason: String) -> PyResult<Pending> {
+        let job = self.0.get()?.clone();
+        Ok(Pending::new(async move {
+            let report = job.cancel_pipeline(&reason).await?;
+            Ok((report.count, report.shared_count, report.skipped.count, report.skipped.example))
+        }))
     }
 
     fn result(&self) -> PyResult<Pending> {

@@ -4,6 +4,7 @@
 //! jobs are then read in chunks, each with the blocks that it needs. Only the leader knows whether a record without a
 //! result is a job or a duplicate, so those are looked up in the listing.
 
+mod pipelines;
 mod row;
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
@@ -39,9 +40,13 @@ impl History {
         }))
     }
 
-    fn next(&self) -> PyResult<Pending> {
+    fn next(&self, follows: bool) -> PyResult<Pending> {
         let history = self.0.get()?.clone();
-        Ok(Pending::new(async move { Ok(history.lock().await.next().await?.map(Columns::from_iter)) }))
+        Ok(Pending::new(async move {
+            let mut history = history.lock().await;
+            let rows = if follows { history.next_followed().await? } else { history.next().await? };
+            Ok(rows.map(Columns::from_iter))
+        }))
     }
 }
 
@@ -149,6 +154,8 @@ struct PartitionHistory {
     moved: Option<RoaringTreemap>,
     /// Whether the jobs that existed at the start have been read, and only moved ones are still wanted.
     is_past_end: bool,
+    /// Rows that wait for the results of their last steps.
+    followed: pipelines::Followed,
 }
 
 impl PartitionHistory {
@@ -181,7 +188,18 @@ impl PartitionHistory {
             blocks.extend((!answered.is_empty()).then_some((start..unscanned.start, answered)));
         }
         let (chunk, needed, moved) = (BTreeMap::new(), Vec::new(), until_ms.is_none().then(RoaringTreemap::new));
-        Ok(Self { jobs, results, unread, blocks, accounted, chunk, needed, moved, is_past_end: false })
+        Ok(Self {
+            jobs,
+            results,
+            unread,
+            blocks,
+            accounted,
+            chunk,
+            needed,
+            moved,
+            is_past_end: false,
+            followed: Default::default(),
+        })
     }
 
     /// The next rows, which may be none, or `None` at the end.

@@ -29,6 +29,7 @@ mod listing;
 mod log;
 mod mailbox;
 mod pending;
+mod pipeline;
 mod preemptible;
 mod prefetch;
 mod presence;

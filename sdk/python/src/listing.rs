@@ -10,6 +10,7 @@ use crate::{
     event::Event,
     handle::{JobHandle, Progress},
     pending::Pending,
+    pipeline::Step,
     process::ProcessLocal,
 };
 
@@ -23,6 +24,7 @@ pub struct Filter {
     since_ms: Option<u64>,
     until_ms: Option<u64>,
     expression: Option<String>,
+    pipeline: bool,
 }
 
 impl Filter {
@@ -57,10 +59,13 @@ struct ListedJob {
     error: String,
     latest_run: Option<u64>,
     retry_of: Option<u64>,
+    final_state: Option<&'static str>,
+    last_step: Option<Step>,
 }
 
-impl From<wire::JobSummary> for ListedJob {
-    fn from(job: wire::JobSummary) -> Self {
+impl ListedJob {
+    fn new(job: wire::JobSummary, is_followed: bool) -> Self {
+        let final_state = is_followed.then(|| JobPage::final_state_name(&job));
         let (state, ended_ms) = (JobPage::state_name(&job), job.result.as_ref().map(|result| result.time_ms));
         let result = job.result.unwrap_or_default();
         Self {
@@ -78,6 +83,8 @@ impl From<wire::JobSummary> for ListedJob {
             error: result.error,
             latest_run: job.latest_run,
             retry_of: job.retry_of,
+            final_state,
+            last_step: job.pipeline.and_then(|mut pipeline| pipeline.steps.pop()).map(Step::from),
         }
     }
 }
@@ -92,8 +99,14 @@ pub fn list_jobs(
 ) -> PyResult<Pending> {
     let client = client.inner()?.clone();
     Ok(Pending::new(async move {
-        let page = client.list_jobs(&topic, &filter.checked()?, limit, cursor.as_deref()).await?;
-        Ok((page.jobs.into_iter().map(ListedJob::from).collect::<Vec<_>>(), page.cursor, page.filter_error))
+        let follows = filter.pipeline;
+        let filter = filter.checked()?;
+        let (page, unknown_count) = match follows {
+            true => client.list_pipelines(&topic, &filter, limit, cursor.as_deref()).await?,
+            false => (client.list_jobs(&topic, &filter, limit, cursor.as_deref()).await?, 0),
+        };
+        let jobs: Vec<_> = page.jobs.into_iter().map(|job| ListedJob::new(job, follows)).collect();
+        Ok((jobs, page.cursor, page.filter_error, unknown_count))
     }))
 }
 
@@ -107,7 +120,12 @@ pub fn job_by_id(client: &Client, topic: String, job_id: String) -> PyResult<Pen
 pub fn failed_jobs(client: &Client, topic: String, filter: Filter, refire: bool) -> PyResult<Pending> {
     let client = client.inner()?.clone();
     Ok(Pending::new(async move {
-        Ok(FailedJobs(ProcessLocal::new(client.failed_jobs(&topic, &filter.checked()?).await?.refire(refire))))
+        let failed = if filter.pipeline {
+            client.failed_pipelines(&topic, &filter.checked()?).await?
+        } else {
+            client.failed_jobs(&topic, &filter.checked()?).await?
+        };
+        Ok(FailedJobs(ProcessLocal::new(failed.refire(refire))))
     }))
 }
 
@@ -123,6 +141,19 @@ pub struct FailedJobs(ProcessLocal<arqon_sdk::FailedJobs>);
 
 #[pymethods]
 impl FailedJobs {
+    #[staticmethod]
+    fn of_pipeline(client: &Client, job: &JobHandle, refire: bool) -> PyResult<Pending> {
+        let client = client.inner()?.clone();
+        let job = job.0.get()?.clone();
+        Ok(Pending::new(async move { Ok(Self(ProcessLocal::new(client.failed_steps(&job).await?.refire(refire)))) }))
+    }
+
+    #[getter]
+    fn skipped(&self) -> PyResult<(u64, Option<String>)> {
+        let skipped = self.0.get()?.skipped();
+        Ok((skipped.count, skipped.example.clone()))
+    }
+
     #[getter]
     fn count(&self) -> PyResult<u64> {
         Ok(self.0.get()?.count())

@@ -36,7 +36,7 @@ impl Client {
         limit: u32,
         cursor: Option<&str>,
     ) -> Result<JobPage, Error> {
-        listing::list(self.router(), topic, filter, limit, cursor).await
+        Ok(listing::list(self.router(), filter.request(topic, limit)?, cursor).await?.0)
     }
 
     /// Finds the latest run of the job with this id. A recent id is found at once. For an older or unknown id, all

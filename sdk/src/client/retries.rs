@@ -1,6 +1,9 @@
 //! Retries the failed jobs that match a filter.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, UNIX_EPOCH},
+};
 
 use arqon_proto::{Outcome, limits, parse_retry_id, previous_sweep_id, wire};
 use wire::{ErrorCode, frame::Body};
@@ -11,6 +14,7 @@ use crate::{
     event::{Event, Events, NewEvent, Origin},
     jobs::listing,
     jobs::listing::JobFilter,
+    jobs::pipeline::Skipped,
     large_payload,
     producer::{Producer, ProducerOptions},
 };
@@ -20,21 +24,22 @@ const OUTCOMES: [Outcome; 2] = [Outcome::Failed, Outcome::DeadLettered];
 const JOB_COUNT_MAX: usize = 10_000_000;
 const FETCH_SIZE: u32 = 256 << 10;
 
-/// Failed jobs that are selected for a retry. Created by [`Client::failed_jobs`].
+/// Failed jobs that are selected for a retry. Created by [`Client::failed_jobs`], [`Client::failed_pipelines`] and
+/// [`Client::failed_steps`].
 #[derive(Clone, Debug)]
 pub struct FailedJobs {
     client: Client,
-    topic: String,
-    /// The follow-ups of joins come second, so that they wait for the retries of their jobs.
-    phases: [Phase; 2],
-    /// The same for the jobs that may have fired.
-    fired: [Phase; 2],
+    /// The follow-ups of joins come after their jobs, so that they wait for those retries.
+    phases: Vec<Phase>,
+    skipped: Skipped,
     refire: bool,
     filter_error: Option<String>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Phase {
+    topic: String,
+    may_have_fired: bool,
     /// By partition and current offset: the original offsets of the runs with a failed result.
     failed: BTreeMap<u32, BTreeMap<u64, u64>>,
     /// By partition of the dead-letter topic: the offsets of open dead letters.
@@ -58,6 +63,37 @@ struct FailedRun {
     is_follow_up: bool,
 }
 
+/// See [`Client::unlinked_retries`].
+type UnlinkedRetries = BTreeMap<String, (u32, u64)>;
+
+impl FailedRun {
+    /// The retry of this run, which is at this partition and original offset.
+    fn next(&self, (partition, offset): (u32, u64), unlinked: &UnlinkedRetries) -> Option<(u32, u64)> {
+        let names = [format!("retry-{partition}-{}", self.current_offset), format!("retry-{partition}-{offset}")];
+        let by_id = names
+            .iter()
+            .chain(parse_retry_id(&self.job_id).is_none().then_some(&self.job_id))
+            .find_map(|name| unlinked.get(name));
+        self.latest_run.map(|latest| (partition, latest)).or(by_id.copied())
+    }
+}
+
+/// The filter with the outcomes that a retry selects.
+pub(super) fn with_failed_outcomes(filter: &JobFilter) -> Result<JobFilter, Error> {
+    if !filter.states.is_empty() || filter.outcomes.iter().any(|outcome| !OUTCOMES.contains(outcome)) {
+        return Err(Error::invalid("state", "must be failed or dead; other jobs cannot be retried"));
+    }
+    let outcomes = if filter.outcomes.is_empty() { OUTCOMES.to_vec() } else { filter.outcomes.clone() };
+    Ok(JobFilter { outcomes, ..filter.clone() })
+}
+
+pub(super) fn check_count(count: usize) -> Result<(), Error> {
+    if count > JOB_COUNT_MAX {
+        return Err(Error::invalid("filter", format!("matches more than {JOB_COUNT_MAX} jobs; narrow it")));
+    }
+    Ok(())
+}
+
 impl Client {
     /// Selects the jobs of `topic` that match `filter` and whose latest run has a failed result or an open dead letter.
     /// The filter's outcomes may narrow that to one of the two. Nothing changes until [`FailedJobs::retry`].
@@ -74,50 +110,55 @@ impl Client {
     /// [`Error::Invalid`] if the filter has states or other outcomes, or the errors of [`Client::list_jobs`] and, if a job
     /// was dead-lettered, of [`Client::dead_letters`].
     pub async fn failed_jobs(&self, topic: &str, filter: &JobFilter) -> Result<FailedJobs, Error> {
-        if !filter.states.is_empty() || filter.outcomes.iter().any(|outcome| !OUTCOMES.contains(outcome)) {
-            return Err(Error::invalid("state", "must be failed or dead; other jobs cannot be retried"));
-        }
-        let outcomes = if filter.outcomes.is_empty() { OUTCOMES.to_vec() } else { filter.outcomes.clone() };
-        let all = JobFilter { outcomes: outcomes.clone(), ..Default::default() };
-        let filter = JobFilter { outcomes, ..filter.clone() };
+        let filter = with_failed_outcomes(filter)?;
+        let all = JobFilter { outcomes: filter.outcomes.clone(), ..Default::default() };
         let (mut runs, filter_error) = self.failed_runs(topic, &filter).await?;
         let unlinked = if runs.is_empty() { BTreeMap::new() } else { self.unlinked_retries(topic, &filter).await? };
-        let next_run = |(partition, offset): (u32, u64), run: &FailedRun| {
-            let names = [format!("retry-{partition}-{}", run.current_offset), format!("retry-{partition}-{offset}")];
-            let by_id = names
-                .iter()
-                .chain(parse_retry_id(&run.job_id).is_none().then_some(&run.job_id))
-                .find_map(|name| unlinked.get(name));
-            run.latest_run.map(|latest| (partition, latest)).or(by_id.copied())
-        };
         let mut selected: Vec<_> = runs.keys().copied().collect();
-        if filter != all && runs.iter().any(|(at, run)| next_run(*at, run).is_some()) {
+        if filter != all && runs.iter().any(|(at, run)| run.next(*at, &unlinked).is_some()) {
             // A retry has another id and time than the job that the filter selects.
             (runs, _) = self.failed_runs(topic, &JobFilter { since: filter.since, ..all }).await?;
         }
+        let mut latest = FailedRuns::new();
+        while let Some(at) = selected.pop() {
+            let Some(run) = runs.remove(&at) else { continue };
+            match run.next(at, &unlinked) {
+                Some(next) => selected.push(next),
+                None => _ = latest.insert(at, run),
+            }
+        }
+        let phases = self.phases_of(topic, latest).await?.into();
+        Ok(FailedJobs { phases, ..FailedJobs::new(self.clone(), filter_error, Skipped::default()) })
+    }
+
+    /// Sorts runs by how and when they are retried. Those whose dead letter is closed are left out.
+    async fn phases_of(&self, topic: &str, runs: FailedRuns) -> Result<[Phase; 4], Error> {
         let jobs = self.describe_topic(topic).await?;
         let fired = self.fired_among(&jobs, runs.values().map(|run| run.current_offset).collect()).await?;
-        let (mut phases, mut dead) = (<[[Phase; 2]; 2]>::default(), BTreeMap::new());
-        while let Some((partition, offset)) = selected.pop() {
-            let Some(run) = runs.remove(&(partition, offset)) else { continue };
-            let (kind, phase) = (usize::from(fired.contains(&run.current_offset)), usize::from(run.is_follow_up));
-            match next_run((partition, offset), &run) {
-                Some(next) => selected.push(next),
-                None if run.is_dead => _ = dead.insert((partition, run.current_offset), (kind, phase)),
-                None => _ = phases[kind][phase].failed.entry(partition).or_default().insert(run.current_offset, offset),
+        let mut phases = [false, true, false, true].map(|may_have_fired| Phase {
+            topic: topic.to_owned(),
+            may_have_fired,
+            ..Default::default()
+        });
+        let mut dead = BTreeMap::<(u32, u64), usize>::new();
+        for ((partition, offset), run) in runs {
+            let phase = 2 * usize::from(run.is_follow_up) + usize::from(fired.contains(&run.current_offset));
+            if run.is_dead {
+                dead.insert((partition, run.current_offset), phase);
+            } else {
+                phases[phase].failed.entry(partition).or_default().insert(run.current_offset, offset);
             }
         }
         if !dead.is_empty() {
             let mut letters = self.dead_letters(topic).await?.with_payload_references();
             while let Some(letter) = letters.next().await? {
                 let cause = letter.cause.filter(|cause| jobs.is_named_by(&cause.topic, &cause.topic_id));
-                if let Some(&(kind, phase)) = cause.and_then(|cause| dead.get(&(cause.partition, cause.offset))) {
-                    phases[kind][phase].dead_letters.entry(letter.partition).or_default().push(letter.offset);
+                if let Some(&phase) = cause.and_then(|cause| dead.get(&(cause.partition, cause.offset))) {
+                    phases[phase].dead_letters.entry(letter.partition).or_default().push(letter.offset);
                 }
             }
         }
-        let [phases, fired] = phases;
-        Ok(FailedJobs { client: self.clone(), topic: topic.to_owned(), phases, fired, refire: false, filter_error })
+        Ok(phases)
     }
 
     /// For each [`Event::cause`] of a result or dead letter of `topic`: whether that job may have fired hardware.
@@ -159,9 +200,7 @@ impl Client {
     async fn failed_runs(&self, topic: &str, filter: &JobFilter) -> Result<(FailedRuns, Option<String>), Error> {
         let mut runs = FailedRuns::new();
         let add = |job: wire::JobSummary| {
-            if runs.len() == JOB_COUNT_MAX {
-                return Err(Error::invalid("filter", format!("matches more than {JOB_COUNT_MAX} jobs; narrow it")));
-            }
+            check_count(runs.len() + 1)?;
             let wire::JobSummary { current_offset, latest_run, job_id, follow_up: is_follow_up, .. } = job;
             let is_dead = job.result.is_some_and(|result| result.outcome() == wire::Outcome::DeadLettered);
             runs.insert(
@@ -170,14 +209,14 @@ impl Client {
             );
             Ok(())
         };
-        let filter_error =
+        let (filter_error, _) =
             listing::for_each(self.router(), filter.request(topic, limits::JOB_LIST_COUNT_MAX)?, add).await?;
         Ok((runs, filter_error))
     }
 
     /// The newest retry of each run, among those that an older client or cluster has not linked to it. The key is the
     /// retry's id, or for a sweep the id of the run.
-    async fn unlinked_retries(&self, topic: &str, filter: &JobFilter) -> Result<BTreeMap<String, (u32, u64)>, Error> {
+    async fn unlinked_retries(&self, topic: &str, filter: &JobFilter) -> Result<UnlinkedRetries, Error> {
         let request =
             JobFilter { since: filter.since, ..Default::default() }.request(topic, limits::JOB_LIST_COUNT_MAX)?;
         let mut retries = BTreeMap::new();
@@ -195,6 +234,60 @@ impl Client {
 }
 
 impl FailedJobs {
+    pub(super) fn new(client: Client, filter_error: Option<String>, skipped: Skipped) -> Self {
+        Self { client, phases: Vec::new(), skipped, refire: false, filter_error }
+    }
+
+    /// Adds failed steps in `topic`, to be retried after all that were added before.
+    pub(super) async fn add_steps(&mut self, topic: &str, steps: Vec<wire::PipelineStep>) -> Result<(), Error> {
+        let since = steps.iter().map(|step| UNIX_EPOCH + Duration::from_millis(step.time_ms)).min();
+        let unlinked = self.client.unlinked_retries(topic, &JobFilter { since, ..Default::default() }).await?;
+        let mut runs = FailedRuns::new();
+        for step in steps {
+            let Some(result) = &step.result else { continue };
+            let is_dead = result.outcome() == wire::Outcome::DeadLettered;
+            let job_id = step.job_id.clone();
+            let run = FailedRun {
+                job_id,
+                current_offset: result.job,
+                latest_run: None,
+                is_dead,
+                is_follow_up: step.follow_up,
+            };
+            if step.time_ms == 0 && !is_dead {
+                self.skipped.add(Some(&step), "the job is no longer retained");
+            } else if run.next((step.partition, step.offset), &unlinked).is_some() {
+                self.skipped.add(Some(&step), "an older client has retried it as a separate job");
+            } else {
+                runs.insert((step.partition, step.offset), run);
+            }
+        }
+        let run_count = runs.len() as u64;
+        let phases = self.client.phases_of(topic, runs).await?;
+        for _ in phases.iter().map(Phase::count).sum::<u64>()..run_count {
+            self.skipped
+                .add(None, format_args!("a step in {topic}: its dead letter was dropped or is no longer retained"));
+        }
+        self.phases.extend(phases);
+        Ok(())
+    }
+
+    /// The number of selected jobs in each queue.
+    #[must_use]
+    pub fn counts_by_topic(&self) -> BTreeMap<&str, u64> {
+        let mut counts = BTreeMap::<&str, u64>::new();
+        for phase in self.selected() {
+            *counts.entry(phase.topic.as_str()).or_default() += phase.count();
+        }
+        counts
+    }
+
+    /// The steps of pipelines that cannot be retried, such as those that were cancelled or whose outcome is unknown.
+    #[must_use]
+    pub fn skipped(&self) -> &Skipped {
+        &self.skipped
+    }
+
     /// The number of selected jobs.
     #[must_use]
     pub fn count(&self) -> u64 {
@@ -204,7 +297,7 @@ impl FailedJobs {
     /// How many matching jobs [may have fired](Client::may_have_fired), whether they are selected or not.
     #[must_use]
     pub fn may_have_fired(&self) -> u64 {
-        self.fired.iter().map(Phase::count).sum()
+        self.phases.iter().filter(|phase| phase.may_have_fired).map(Phase::count).sum()
     }
 
     /// Whether to select the jobs that may have fired too, so that they fire again.
@@ -214,8 +307,7 @@ impl FailedJobs {
     }
 
     fn selected(&self) -> Vec<&Phase> {
-        let both = self.phases.iter().zip(&self.fired);
-        both.flat_map(|(unfired, fired)| std::iter::once(unfired).chain(self.refire.then_some(fired))).collect()
+        self.phases.iter().filter(|phase| phase.count() > 0 && (self.refire || !phase.may_have_fired)).collect()
     }
 
     /// See [`crate::JobPage::filter_error`].
@@ -233,14 +325,16 @@ impl FailedJobs {
     /// No permission to read and publish to the topic, the errors of [`Client::retry_dead_letters`], or a timeout. Safe to
     /// call again.
     pub async fn retry(&self) -> Result<u64, Error> {
-        let (producer, mut count) = (self.client.producer(&self.topic, ProducerOptions::default()).await?, 0);
+        let mut count = 0;
         for phase in self.selected() {
-            count += self.client.handle_dead_letters_at(&self.topic, &phase.dead_letters, true).await?;
+            let topic = phase.topic.as_str();
+            let producer = self.client.producer(topic, ProducerOptions::default()).await?;
+            count += self.client.handle_dead_letters_at(topic, &phase.dead_letters, true).await?;
             for (partition, offsets) in &phase.failed {
                 let mut next = 0;
                 while let Some((first, _)) = offsets.range(next..).next() {
                     let jobs;
-                    (jobs, next) = self.read(*partition, *first, offsets).await?;
+                    (jobs, next) = self.read(topic, *partition, *first, offsets).await?;
                     count += self.resubmit(&producer, jobs, offsets).await?;
                 }
             }
@@ -249,9 +343,15 @@ impl FailedJobs {
     }
 
     /// The wanted jobs in one fetch from `offset`, and the offset at which to continue.
-    async fn read(&self, partition: u32, offset: u64, wanted: &BTreeMap<u64, u64>) -> Result<(Vec<Event>, u64), Error> {
-        let topic = self.topic.clone();
-        let fetch = wire::Fetch { topic, partition, offset, bytes_max: FETCH_SIZE, ..Default::default() };
+    async fn read(
+        &self,
+        topic: &str,
+        partition: u32,
+        offset: u64,
+        wanted: &BTreeMap<u64, u64>,
+    ) -> Result<(Vec<Event>, u64), Error> {
+        let fetch =
+            wire::Fetch { topic: topic.to_owned(), partition, offset, bytes_max: FETCH_SIZE, ..Default::default() };
         let batches = match self.client.fetch_raw(fetch).await {
             // Retention has deleted these jobs since they were selected.
             Err(Error::Server { code: ErrorCode::OffsetOutOfRange, details, .. }) if details.log_start > offset => {
@@ -259,8 +359,8 @@ impl FailedJobs {
             }
             fetched => fetched?.batches,
         };
-        let bad = |source| Error::BadData { server: self.topic.clone(), source };
-        let origin = Origin { topic: self.topic.as_str().into(), tenant: self.client.router().tenant(), partition };
+        let bad = |source| Error::BadData { server: topic.to_owned(), source };
+        let origin = Origin { topic: topic.into(), tenant: self.client.router().tenant(), partition };
         let mut jobs = Vec::new();
         for batch in &batches {
             let mut events = Events::new(origin.clone(), batch).map_err(bad)?;
@@ -268,7 +368,7 @@ impl FailedJobs {
                 jobs.push(job);
             }
         }
-        let last = batches.last().ok_or_else(|| Error::unexpected(&self.topic))?;
+        let last = batches.last().ok_or_else(|| Error::unexpected(topic))?;
         Ok((jobs, last.header.next_offset().0))
     }
 
@@ -283,8 +383,8 @@ impl FailedJobs {
             let Event { schema, key, payload, r#type: event_type, traceparent, .. } = job;
             let (schema, headers) = (schema.to_string(), job.headers.into_iter().collect());
             let again = NewEvent { id: None, schema, key, payload, headers, event_type, traceparent };
-            let again = large_payload::renew_artifacts(&self.client.session, &self.topic, again).await?;
-            deliveries.push(producer.send(again.retry_of((&self.topic, job.partition, originals[&job.offset]))).await?);
+            let again = large_payload::renew_artifacts(&self.client.session, &job.topic, again).await?;
+            deliveries.push(producer.send(again.retry_of((&*job.topic, job.partition, originals[&job.offset]))).await?);
         }
         let mut count = 0;
         for delivery in deliveries {

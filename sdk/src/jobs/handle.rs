@@ -327,7 +327,7 @@ impl JobHandle {
     }
 
     /// The expected topic id and the partition's recovery count.
-    async fn topic_identity(&self) -> Result<(bytes::Bytes, u32), Error> {
+    pub(super) async fn topic_identity(&self) -> Result<(bytes::Bytes, u32), Error> {
         let topic = self.described().await?;
         Ok((topic.topic_id.clone(), recoveries(topic, self.partition)))
     }
@@ -358,7 +358,7 @@ impl JobHandle {
     }
 
     /// Retries until success or a permanent error.
-    pub(super) async fn with_retries<T, F: Future<Output = Result<T, Error>>>(
+    pub(crate) async fn with_retries<T, F: Future<Output = Result<T, Error>>>(
         &self,
         request_job: impl Fn() -> F,
     ) -> Result<T, Error> {

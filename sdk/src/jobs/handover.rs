@@ -22,6 +22,20 @@ impl Event {
 }
 
 impl JobHandle {
+    /// Like [`JobHandle::result`], but waits through any handovers. Returns the last step and its outcome.
+    ///
+    /// # Errors
+    /// Same as [`JobHandle::follow`], and [`Error::Invalid`] if a handover names no job.
+    pub async fn final_result(&self) -> Result<(Self, JobOutcome), Error> {
+        let own = self.result().await?;
+        let (step, outcome) = Box::pin(self.follow(own, true)).await?;
+        let outcome = outcome.unwrap_or(JobOutcome::Gone);
+        if outcome.result().is_some_and(|result| &*result.schema == HANDOVER_SCHEMA && result.outcome().is_success()) {
+            return Err(Error::invalid("result", format!("hands over, but has no valid header {HANDOVER_HEADER}")));
+        }
+        Ok((step, outcome))
+    }
+
     /// Follows this job's `outcome` through any handovers, and returns the last step with its outcome. A step that was
     /// retried counts with its latest run. Unless it `waits`, it stops at a step that has not ended, without an outcome.
     ///

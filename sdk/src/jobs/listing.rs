@@ -9,9 +9,9 @@ use std::{
 use arqon_proto::{Feature, Outcome, limits, wire};
 use bytes::Bytes;
 use futures_util::{TryStreamExt, future::try_join_all, stream::FuturesUnordered};
-use wire::{JobState, JobSummary, frame::Body};
+use wire::{JobState, JobSummary, PipelineState, frame::Body};
 
-use super::format::require_feature;
+use super::{format::require_feature, pipeline::needs_upgrade};
 use crate::{error::Error, transport::router::Router};
 
 /// The states of a job that has not ended.
@@ -125,6 +125,26 @@ impl JobFilter {
             ..Default::default()
         })
     }
+
+    /// Like [`Self::request`], with the states and outcomes applied to the last step of each job's pipeline.
+    pub(crate) fn pipeline_request(&self, topic: &str, limit: u32) -> Result<wire::ListJobs, Error> {
+        let mut final_states = Vec::new();
+        if self.states.iter().any(|state| OPEN_STATES.contains(state)) {
+            final_states.push(i32::from(PipelineState::Open));
+        }
+        if self.states.contains(&JobState::Done) {
+            final_states
+                .extend([PipelineState::Succeeded, PipelineState::Failed, PipelineState::Cancelled].map(i32::from));
+        }
+        let final_outcomes = !self.outcomes.is_empty();
+        Ok(wire::ListJobs {
+            pipelines: true,
+            final_outcomes,
+            final_states,
+            states: Vec::new(),
+            ..self.request(topic, limit)?
+        })
+    }
 }
 
 impl JobPage {
@@ -132,7 +152,29 @@ impl JobPage {
     /// `ending` or `gone`.
     #[must_use]
     pub fn state_name(job: &JobSummary) -> &'static str {
-        match (job.result.as_ref().map(wire::ResultSummary::outcome), job.state()) {
+        Self::name_of(job.result.as_ref(), job.state())
+    }
+
+    /// Like [`JobPage::state_name`], for a step of a pipeline.
+    #[must_use]
+    pub fn step_state_name(step: &wire::PipelineStep) -> &'static str {
+        Self::name_of(step.result.as_ref(), step.state())
+    }
+
+    /// Like [`JobPage::state_name`], for the last step of a job from [`crate::Client::list_pipelines`], or `unknown`.
+    #[must_use]
+    pub fn final_state_name(job: &JobSummary) -> &'static str {
+        match (&job.pipeline, &job.result) {
+            (Some(pipeline), _) if pipeline.state() == PipelineState::Unknown => "unknown",
+            (Some(pipeline), _) => pipeline.steps.last().map_or("unknown", Self::step_state_name),
+            (None, Some(result)) if result.handover => "unknown",
+            (None, None) if !OPEN_STATES.contains(&job.state()) => "unknown",
+            (None, _) => Self::state_name(job),
+        }
+    }
+
+    fn name_of(result: Option<&wire::ResultSummary>, state: JobState) -> &'static str {
+        match (result.map(wire::ResultSummary::outcome), state) {
             (Some(wire::Outcome::Succeeded), _) => "succeeded",
             (Some(wire::Outcome::Failed), _) => "failed",
             (Some(wire::Outcome::Cancelled), _) => "cancelled",
@@ -151,24 +193,23 @@ impl JobPage {
 
 /// One page of one partition.
 pub(crate) async fn partition_page(router: &Arc<Router>, request: wire::ListJobs) -> Result<wire::JobList, Error> {
+    let follows = request.pipelines;
     match router.dispatch(Body::ListJobs(request.into()), &[]).await? {
+        (Body::JobList(page), _) if follows && !page.followed => Err(needs_upgrade()),
         (Body::JobList(page), _) => Ok(page),
         _ => Err(Error::unexpected("the leader of a jobs partition")),
     }
 }
 
-/// See [`crate::Client::list_jobs`].
+/// One page of all partitions, and how many jobs were left out because their final outcome is unknown.
 pub(crate) async fn list(
     router: &Arc<Router>,
-    topic: &str,
-    filter: &JobFilter,
-    limit: u32,
+    request: wire::ListJobs,
     cursor: Option<&str>,
-) -> Result<JobPage, Error> {
-    let request = filter.request(topic, limit)?;
+) -> Result<(JobPage, u64), Error> {
     let by_result = !request.outcomes.is_empty();
     let partition_count =
-        require_feature(router, topic, Feature::JobReports, "listing jobs").await?.partitions.len() as u32;
+        require_feature(router, &request.topic, Feature::JobReports, "listing jobs").await?.partitions.len() as u32;
     let positions = match cursor {
         None => (0..partition_count).map(|partition| (partition, None, 0)).collect(),
         Some(cursor) => parse_cursor(cursor, by_result, partition_count)
@@ -178,15 +219,18 @@ pub(crate) async fn list(
         let request = wire::ListJobs { partition, cursor, end: Some(end), ..request.clone() };
         async move { Ok::<_, Error>((partition, partition_page(router, request).await?)) }
     });
-    Ok(merge(try_join_all(pages).await?, by_result, limit as usize))
+    let pages = try_join_all(pages).await?;
+    let unknown_count: u64 = pages.iter().map(|(_, page)| u64::from(page.unknown_count)).sum();
+    Ok((merge(pages, by_result, request.limit as usize), unknown_count))
 }
 
-/// Visits all jobs that match `request`, in any order. Returns the first error of its filter.
+/// Visits all jobs that match `request`, in any order. Returns the first error of its filter, and a count as [`list`] does.
 pub(crate) async fn for_each(
     router: &Arc<Router>,
     request: wire::ListJobs,
     mut visit: impl FnMut(JobSummary) -> Result<(), Error>,
-) -> Result<Option<String>, Error> {
+) -> Result<(Option<String>, u64), Error> {
+    let mut unknown_count = 0;
     let mut filter_error = None;
     for partition in
         0..require_feature(router, &request.topic, Feature::JobReports, "listing jobs").await?.partitions.len() as u32
@@ -200,9 +244,10 @@ pub(crate) async fn for_each(
             page.jobs.into_iter().try_for_each(&mut visit)?;
             cursor = page.cursor;
             end = page.end;
+            unknown_count += u64::from(page.unknown_count);
         }
     }
-    Ok(filter_error)
+    Ok((filter_error, unknown_count))
 }
 
 /// The newest job with this id in the first partition that finds one.

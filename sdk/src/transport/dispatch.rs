@@ -19,6 +19,8 @@ use crate::{
 
 /// How long a node scans for one page of jobs or logs.
 const SCAN_WAIT_MS: u32 = 1_000;
+/// How long a node may follow handovers for one request.
+const FOLLOW_WAIT_MS: u32 = 5_000;
 
 impl Router {
     /// Sends any request except `Produce` to the server that must answer it, with retries. Produce requests must stay in
@@ -61,6 +63,12 @@ impl Router {
                 }
                 // This retries, and chooses the error to report.
                 (Target::Any, STOP_WAIT_MS, "stop or resume an operator")
+            }
+            Body::DescribeJob(ref d) if d.pipeline.is_some() => {
+                (leader(&d.topic, d.partition), FOLLOW_WAIT_MS, "follow a pipeline of")
+            }
+            Body::ListJobs(ref l) if l.pipelines => {
+                (leader(&l.topic, l.partition), SCAN_WAIT_MS + FOLLOW_WAIT_MS, "list pipelines of")
             }
             Body::DescribeJob(ref d) => (leader(&d.topic, d.partition), 0, "describe a job of"),
             Body::CancelJob(ref c) => (leader(&c.topic, c.partition), 0, "cancel a job of"),

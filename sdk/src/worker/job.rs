@@ -18,6 +18,7 @@ use wire::ErrorCode;
 use super::{
     leases::Grant,
     next_jobs::SlotTransfer,
+    orphans,
     pulse::{Cost, Pulse, Refusal},
     reporter::{Reporter, truncated},
     result_writer::{BatchKey, PendingResult},
@@ -328,12 +329,19 @@ impl Job {
         if let Some(reporter) = self.unflushed_reporter() {
             Box::pin(reporter.flush()).await;
         }
+        let link = orphans::link_of(&result).filter(|_| self.replay().is_none());
         let (reply, written) = oneshot::channel();
         let lease = self.grant.reference(self.index);
         self.shared.queue_result(PendingResult { batch_key, token, lease, result, outcome, run_time, size, reply });
         // One response wakes hundreds of these futures, often in one task. Tokio's budget would let only 128 of them
         // proceed, and the task would poll all the others in vain each time.
-        let completed = match unconstrained(written).await.unwrap_or(Err(Error::Closed)) {
+        let written = unconstrained(written).await.unwrap_or(Err(Error::Closed));
+        if let (Some(link), Err(Error::Server { code: ErrorCode::Duplicate | ErrorCode::LeaseLost, .. })) =
+            (&link, &written)
+        {
+            Box::pin(orphans::cancel_if_orphaned(&self.shared.session, &self.event, link)).await;
+        }
+        let completed = match written {
             Ok(stored) => {
                 stored.transfer.into_iter().for_each(|transfer| _ = self.transfer.set(transfer));
                 if stored.is_settled {

@@ -1,4 +1,4 @@
-//! Features of cluster format 10 fail on an older cluster, whose nodes would ignore them.
+//! Newer job features fail on an older cluster, whose nodes would ignore them.
 
 use arqon_sdk::{Client, FollowUp, JobFilter, NewEvent, Options, ProducerOptions, Schedule, wire::ErrorCode};
 use arqon_test_support::fake::Bus;
@@ -25,4 +25,19 @@ async fn newer_job_features_need_a_finished_upgrade() {
         assert!(error.to_string().contains("cluster format 10, but this cluster has format 9"), "{error}");
     }
     assert!(bus.state().payloads("x.jobs", 0).is_empty());
+}
+
+#[tokio::test]
+async fn a_node_that_does_not_follow_pipelines_is_reported() {
+    let bus = Bus::start(1).await;
+    bus.state().create_known("x.jobs", 1);
+    let client = Client::connect(Options::new(bus.servers(), "token")).await.unwrap();
+    let job = client.job_at("x.jobs", 0, 0).unwrap();
+    for error in [
+        job.pipeline().await.unwrap_err(),
+        job.cancel_pipeline("").await.unwrap_err(),
+        client.failed_steps(&job).await.unwrap_err(),
+    ] {
+        assert_eq!(error.code(), Some(ErrorCode::UpgradeUnfinished), "{error}");
+    }
 }

@@ -1,9 +1,10 @@
 //! `arqon job cancel`.
 
-use arqon_sdk::wire::JobState;
+use arqon_sdk::wire::{JobState, PipelineState};
+use arqon_sdk::{CancelledPipeline, JobHandle};
 use serde_json::json;
 
-use super::{JobArgs, position};
+use super::{JobArgs, escaped, position};
 use crate::connect::Connect;
 use crate::{Failure, change, output};
 
@@ -15,6 +16,9 @@ pub struct CancelArgs {
     /// Reason to record in the job's result
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     reason: String,
+    /// Also cancel the steps that it has handed over to and the members of its joins, except jobs that others may share
+    #[arg(long)]
+    pipeline: bool,
     #[command(flatten)]
     connect: Connect,
     /// Print one JSON document
@@ -28,6 +32,9 @@ pub struct CancelArgs {
 /// The job has already finished or does not exist, or the cluster is unreachable or rejects the request.
 pub async fn cancel(args: CancelArgs) -> Result<(), Failure> {
     let (_, job) = args.job.open(&args.connect).await?;
+    if args.pipeline {
+        return cancel_pipeline(&job, &args).await;
+    }
     let position = position(&job);
     let had_ended = matches!(job.describe().await?.state(), JobState::Ending | JobState::Done | JobState::Gone);
     let cancelled = job.cancel(args.reason).await?;
@@ -39,5 +46,39 @@ pub async fn cancel(args: CancelArgs) -> Result<(), Failure> {
         true if had_ended => change::unchanged(format_args!("{position} is already cancelled")),
         true => output::line(format_args!("cancelled {position}")),
         false => Err(Failure::failed(format!("cannot cancel {position}: the job has already finished"))),
+    }
+}
+
+async fn cancel_pipeline(job: &JobHandle, args: &CancelArgs) -> Result<(), Failure> {
+    let position = position(job);
+    let CancelledPipeline { count, shared_count, skipped, .. } = job.cancel_pipeline(&args.reason).await?;
+    let state = job.pipeline().await?.state();
+    let cancelled = skipped.count == 0 && (count > 0 || state == PipelineState::Cancelled);
+    if args.json {
+        let document = json!({
+            "job": position.to_string(),
+            "cancelled": cancelled,
+            "count": count,
+            "shared": shared_count,
+            "skipped": skipped.count,
+        });
+        change::json(document, Some(count > 0))?;
+    }
+    if shared_count > 0 {
+        eprintln!("arqon: left {} that others may share", output::counted(shared_count, "open job"));
+    }
+    let summary = format!("cancelled {} of the pipeline {position}", output::counted(count, "job"));
+    if let Some(example) = &skipped.example {
+        let parts = output::counted(skipped.count, "part");
+        return Err(Failure::failed(format!("{summary}, but {parts} may still run, such as {}", escaped(example))));
+    }
+    match cancelled {
+        true if args.json => Ok(()),
+        true if count == 0 => change::unchanged(format_args!("the pipeline {position} is already cancelled")),
+        true => output::line(summary),
+        false if state == PipelineState::Open => Err(Failure::failed(format!(
+            "cannot cancel {position}: its open step is shared; find it with `arqon job show`, and cancel it directly"
+        ))),
+        false => Err(Failure::failed(format!("cannot cancel {position}: the pipeline has already finished"))),
     }
 }

@@ -5,7 +5,7 @@ use arqon_sdk::{JobPage, wire::JobSummary};
 use serde_json::{Value, json};
 
 use super::filter::{FilterArgs, naming_flag, warn_of};
-use super::{escaped, progress_document, progress_text};
+use super::{escaped, pipeline, progress_document, progress_text};
 use crate::command::consume::printable;
 use crate::connect::Connect;
 use crate::time::format_time;
@@ -25,6 +25,9 @@ pub struct ListArgs {
     /// Continue where an earlier page with the same filters ended
     #[arg(long)]
     cursor: Option<String>,
+    /// Follow handovers: show the state of each job's last step, and apply --state to that
+    #[arg(long)]
+    pipeline: bool,
     #[command(flatten)]
     connect: Connect,
     /// Print one JSON document
@@ -41,13 +44,22 @@ pub struct ListArgs {
 pub async fn list(args: ListArgs) -> Result<(), Failure> {
     let (topic, filter) = (&args.topic, args.filter.filter()?);
     let client = args.connect.client().await?;
-    let page = client.list_jobs(topic, &filter, args.limit, args.cursor.as_deref()).await.map_err(naming_flag)?;
+    let cursor = args.cursor.as_deref();
+    let listed = match args.pipeline {
+        true => client.list_pipelines(topic, &filter, args.limit, cursor).await,
+        false => client.list_jobs(topic, &filter, args.limit, cursor).await.map(|page| (page, 0)),
+    };
+    let (page, unknown_count) = listed.map_err(naming_flag)?;
+    if unknown_count > 0 {
+        let jobs = output::counted(unknown_count, "job");
+        eprintln!("arqon: left out {jobs} whose final outcome is unknown; list without --state to see why");
+    }
     warn_of(page.filter_error.as_deref());
     if args.json {
-        let jobs: Vec<Value> = page.jobs.iter().map(|job| document(topic, job)).collect();
+        let jobs: Vec<Value> = page.jobs.iter().map(|job| document(topic, job, args.pipeline)).collect();
         return output::json(&json!({ "topic": topic, "jobs": jobs, "cursor": page.cursor }));
     }
-    let rows: Vec<Vec<String>> = page.jobs.iter().map(|job| row(topic, job)).collect();
+    let rows: Vec<Vec<String>> = page.jobs.iter().map(|job| row(topic, job, args.pipeline)).collect();
     output::table(&["JOB", "STATE", "TIME", "ID", "KEY", "ATTEMPT", "WORKER", "PROGRESS OR ERROR"], &rows)?;
     if let Some(cursor) = page.cursor {
         let reason = if rows.len() < args.limit as usize { "the scan is not finished" } else { "there may be more" };
@@ -61,17 +73,23 @@ fn worker(job: &JobSummary) -> &str {
     job.result.as_ref().map_or(&job.worker, |result| &result.operator_id)
 }
 
-fn row(topic: &str, job: &JobSummary) -> Vec<String> {
+fn row(topic: &str, job: &JobSummary, is_followed: bool) -> Vec<String> {
     let cell = |text: &str| match text.char_indices().nth(CELL_SIZE_MAX) {
         _ if text.is_empty() => "-".to_owned(),
         Some((end, _)) => format!("{}...", escaped(&text[..end])),
         None => escaped(text),
     };
-    let detail = job.result.as_ref().map(|result| result.error.clone()).or(job.progress.as_ref().map(progress_text));
+    let detail = match (&job.pipeline, &job.result) {
+        (Some(followed), _) => Some(pipeline::detail(followed)),
+        (None, Some(result)) if result.handover => Some("handed over; see --pipeline".to_owned()),
+        (None, Some(result)) => Some(result.error.clone()),
+        (None, None) => job.progress.as_ref().map(progress_text),
+    };
+    let state = if is_followed { JobPage::final_state_name(job) } else { JobPage::state_name(job) };
     let retried = job.latest_run.map(|run| format!("(retried as {}/{run}) ", job.partition));
     vec![
         format!("{topic}/{}/{}", job.partition, job.offset),
-        JobPage::state_name(job).to_owned(),
+        state.to_owned(),
         format_time(job.time_ms),
         cell(&job.job_id),
         cell(&printable(&job.key).1),
@@ -81,7 +99,7 @@ fn row(topic: &str, job: &JobSummary) -> Vec<String> {
     ]
 }
 
-fn document(topic: &str, job: &JobSummary) -> Value {
+fn document(topic: &str, job: &JobSummary, is_followed: bool) -> Value {
     let text = |text: &str| if text.is_empty() { Value::Null } else { json!(text) };
     let run = |offset: u64| format!("{topic}/{}/{offset}", job.partition);
     let mut document = json!({
@@ -99,6 +117,12 @@ fn document(topic: &str, job: &JobSummary) -> Value {
         "ended_ms": job.result.as_ref().map(|result| result.time_ms),
         "error": job.result.as_ref().map(|result| text(&result.error)),
     });
+    if is_followed {
+        document["final_state"] = json!(JobPage::final_state_name(job));
+    }
+    if let Some(followed) = &job.pipeline {
+        document["pipeline"] = pipeline::document(followed);
+    }
     let (name, key) = printable(&job.key);
     document[name.replace("payload", "key")] = text(&key);
     document

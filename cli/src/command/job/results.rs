@@ -13,6 +13,9 @@ use crate::{Failure, output};
 pub struct ResultsArgs {
     #[command(flatten)]
     job: JobArgs,
+    /// Follow handovers: print the result of each job's last step
+    #[arg(long)]
+    pipeline: bool,
     #[command(flatten)]
     connect: Connect,
     /// Print one JSON document per job
@@ -33,7 +36,11 @@ pub async fn results(args: ResultsArgs) -> Result<(), Failure> {
     let follow_up = jobs.next().await?.filter(|event| event.offset == offset);
     let follow_up = follow_up.ok_or_else(|| Failure::failed(format!("there is no job {}", position(&job))))?;
     let mut outcomes = client.joined_outcomes(&follow_up)?;
-    while let Some(joined) = outcomes.next().await? {
+    while let Some(mut joined) = outcomes.next().await? {
+        let mut step = joined.job.clone();
+        if let Some(own) = joined.outcome.take_if(|_| args.pipeline) {
+            (step, joined.outcome) = joined.job.follow(own, false).await?;
+        }
         let result = joined.outcome.as_ref().and_then(JobOutcome::result);
         if !args.json {
             if joined.outcome == Some(JobOutcome::Gone) {
@@ -48,13 +55,17 @@ pub async fn results(args: ResultsArgs) -> Result<(), Failure> {
             Some(JobOutcome::Gone) => "gone",
             None => "unfinished",
         };
-        output::json(&json!({
+        let mut document = json!({
             "job": position(&joined.job).to_string(),
             "state": state,
             "outcome": result.map(|result| result.outcome().as_str()),
             "error": result.and_then(|result| result.job_error()),
             "result": result.map(event_document),
-        }))?;
+        });
+        if args.pipeline {
+            document["last_step"] = json!(position(&step).to_string());
+        }
+        output::json(&document)?;
     }
     Ok(())
 }

@@ -1,15 +1,17 @@
 //! `arqon job retry`.
 
+use arqon_sdk::{FailedJobs, JobFilter};
 use serde_json::json;
 
 use super::filter::{FilterArgs, naming_flag, warn_of};
+use super::{EventPosition, escaped};
 use crate::connect::Connect;
 use crate::{Failure, change, confirm, output};
 
 /// Arguments of `arqon job retry`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct RetryArgs {
-    /// Name of the jobs topic
+    /// Name of the jobs topic; with --pipeline, also one job as TOPIC/PARTITION/OFFSET
     topic: String,
     /// Also retry the jobs of an exclusive queue that may have fired
     #[arg(long)]
@@ -17,6 +19,9 @@ pub struct RetryArgs {
     /// Skip the confirmation prompt
     #[arg(long)]
     yes: bool,
+    /// Follow handovers: retry the step at which each job has failed, and before a failed join its failed members
+    #[arg(long)]
+    pipeline: bool,
     #[command(flatten)]
     connect: Connect,
     /// Print one JSON document
@@ -32,24 +37,37 @@ pub struct RetryArgs {
 /// The user did not confirm, the filter is invalid, or the cluster is unreachable or rejects the request. It is safe to
 /// run the command again.
 pub async fn retry(args: RetryArgs) -> Result<(), Failure> {
-    let (topic, filter) = (&args.topic, args.filter.filter()?);
-    let failed =
-        args.connect.client().await?.failed_jobs(topic, &filter).await.map_err(naming_flag)?.refire(args.refire);
+    let topic = &args.topic;
+    let failed = select(&args).await?.refire(args.refire);
     warn_of(failed.filter_error());
     let fired = failed.may_have_fired();
     output::warn_of_fired(fired, args.refire, "left out");
-    let (matched, counted) = (failed.count(), output::counted(failed.count(), "failed job"));
+    let skipped = failed.skipped();
+    if let Some(example) = &skipped.example {
+        eprintln!("arqon: {} cannot be retried, such as {}", output::counted(skipped.count, "step"), escaped(example));
+    }
+    let matched = failed.count();
+    let mut counted = output::counted(matched, if args.pipeline { "failed step" } else { "failed job" });
+    if args.pipeline {
+        let queues =
+            Vec::from_iter(failed.counts_by_topic().into_iter().map(|(queue, count)| format!("{count} in {queue}")));
+        counted = format!("{counted} ({})", queues.join(", "));
+    }
     if matched > 0 && !args.yes {
         confirm::confirm(&format!("Retry {counted} of {topic}?")).map_err(|error| error.at(&counted))?;
     }
     let count = failed.retry().await?;
     if args.json {
-        return change::json(
-            json!({ "topic": topic, "matched": matched, "count": count, "may_have_fired": fired }),
-            Some(count > 0),
-        );
+        let mut document = json!({ "topic": topic, "matched": matched, "count": count, "may_have_fired": fired });
+        if args.pipeline {
+            document["queues"] = json!(failed.counts_by_topic());
+            document["skipped"] = json!(skipped.count);
+        }
+        change::json(document, Some(count > 0))?;
     }
-    match (count, matched - count) {
+    match (count, matched.saturating_sub(count)) {
+        (0, 0) if skipped.count > 0 => Err(Failure::failed(format!("no step of {topic} was retried"))),
+        _ if args.json => Ok(()),
         (0, 0) if fired > 0 => change::unchanged(format_args!("all matching jobs of {topic} may have fired")),
         (0, 0) => change::unchanged(format_args!("{topic} has no matching failed jobs or open dead letters")),
         (0, _) => change::unchanged(format_args!("already retried {counted} of {topic}")),
@@ -58,4 +76,19 @@ pub async fn retry(args: RetryArgs) -> Result<(), Failure> {
             output::line(format_args!("retried {count} of {counted} of {topic}; {earlier} already retried"))
         }
     }
+}
+
+async fn select(args: &RetryArgs) -> Result<FailedJobs, Failure> {
+    let filter = args.filter.clone().filter()?;
+    let job = args.topic.parse::<EventPosition>().ok().filter(|_| args.pipeline);
+    if job.is_some() && filter != JobFilter::default() {
+        return Err(Failure::usage(format!("{} is a single job; name its topic to use filters", args.topic)));
+    }
+    let client = args.connect.client().await?;
+    let failed = match job {
+        Some(job) => client.failed_steps(&client.job_at(&job.topic, job.partition, job.offset)?).await,
+        None if args.pipeline => client.failed_pipelines(&args.topic, &filter).await,
+        None => client.failed_jobs(&args.topic, &filter).await,
+    };
+    failed.map_err(naming_flag)
 }

@@ -7,7 +7,7 @@ use arqon_sdk::wire::{JobDescription, JobProgress, JobState, JobWait, WaitReason
 use arqon_sdk::{Client, Event, JobOutcome, Outcome};
 use serde_json::{Value, json};
 
-use super::{EventPosition, JobArgs, escaped, progress_document, progress_text};
+use super::{EventPosition, JobArgs, escaped, pipeline, progress_document, progress_text};
 use crate::command::consume::{event_document, printable};
 use crate::connect::Connect;
 use crate::time::format_time;
@@ -18,6 +18,9 @@ use crate::{Failure, output};
 pub struct ShowArgs {
     #[command(flatten)]
     job: JobArgs,
+    /// List each step that it has handed over to
+    #[arg(long)]
+    pipeline: bool,
     #[command(flatten)]
     connect: Connect,
     /// Print one JSON document
@@ -54,10 +57,16 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
     }
     let run = |offset| EventPosition { offset, ..position.clone() };
     retry.retry_job = retry.retry_job.or(known.latest_run.map(run));
+    let followed = pipeline::find(&job, result, args.pipeline).await?;
     if args.json {
-        return output::json(&document(&known, result, &retry));
+        let mut document = document(&known, result, &retry);
+        document["pipeline"] = json!(followed.as_ref().map(pipeline::document));
+        return output::json(&document);
     }
     output::line(format_args!("{position}: {}", state_text(&known, outcome.as_ref())))?;
+    if let Some(followed) = &followed {
+        pipeline::print(followed, args.pipeline)?;
+    }
     let asked = super::position(&job);
     if position != asked {
         output::line(format_args!(
@@ -67,20 +76,7 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
     if let Some(wait) = known.wait.as_ref().filter(|wait| wait.reason() != WaitReason::Delay) {
         output::line(format_args!("why it waits: {}", escaped(&wait.message)))?;
     }
-    for group in &known.groups {
-        output::line(format_args!("group {}: {}", group.group, progress(group, result)))?;
-        if let Some(progress) = &group.progress {
-            output::line(format_args!(
-                "  progress: {}, at {}",
-                progress_text(progress),
-                format_time(group.progress_ms)
-            ))?;
-        }
-        if let Some(wait) = group.wait.as_ref().filter(|wait| Some(*wait) != known.wait.as_ref()) {
-            output::line(format_args!("  why it waits: {}", escaped(&wait.message)))?;
-        }
-        group.reasons.iter().try_for_each(|reason| output::line(format_args!("  an attempt failed: {reason}")))?;
-    }
+    known.groups.iter().try_for_each(|group| print_group(&known, group, result))?;
     if let Some(earlier) = known.retry_of.map(run) {
         output::line(format_args!("retry of {earlier}"))?;
     }
@@ -98,6 +94,17 @@ pub async fn show(args: ShowArgs) -> Result<(), Failure> {
         None if outcome == Some(JobOutcome::Settled) => output::line("it has no result"),
         None => Ok(()),
     }
+}
+
+fn print_group(job: &JobDescription, group: &JobProgress, result: Option<&Event>) -> Result<(), Failure> {
+    output::line(format_args!("group {}: {}", group.group, progress(group, result)))?;
+    if let Some(progress) = &group.progress {
+        output::line(format_args!("  progress: {}, at {}", progress_text(progress), format_time(group.progress_ms)))?;
+    }
+    if let Some(wait) = group.wait.as_ref().filter(|wait| Some(*wait) != job.wait.as_ref()) {
+        output::line(format_args!("  why it waits: {}", escaped(&wait.message)))?;
+    }
+    group.reasons.iter().try_for_each(|reason| output::line(format_args!("  an attempt failed: {reason}")))
 }
 
 /// The dead letter and the retry of a dead-lettered job.

@@ -33,6 +33,9 @@ pub(super) struct JobOptions {
     /// Wait for the results and print them in input order
     #[arg(long)]
     pub(super) wait: bool,
+    /// With --wait: follow handovers, and wait for the result of each job's last step
+    #[arg(long, requires = "wait")]
+    pub(super) pipeline: bool,
     /// With --wait: timeout for each job, measured from when it is written [default: none]
     #[arg(long, value_name = "TIME", value_parser = parse_duration, requires = "wait")]
     pub(super) timeout: Option<Duration>,

@@ -76,9 +76,13 @@ pub(super) async fn report(args: &PublishArgs, follow_up: &JobHandle, count: usi
             false => output::line(format_args!("published {count} to {}, followed by {reference}", args.topic)),
         };
     }
-    let waited = timeout(args.job_options.timeout.unwrap_or(Duration::MAX), follow_up.result()).await;
+    let waiting = super::results::wait_for(follow_up, args.job_options.pipeline);
+    let waited = timeout(args.job_options.timeout.unwrap_or(Duration::MAX), waiting).await;
     let timed_out = |_| Failure::failed("timed out waiting for the result; the jobs keep running").at(&reference);
-    let outcome = waited.map_err(timed_out)??;
+    let (outcome, last_step) = waited.map_err(timed_out)??;
+    if let Some(last_step) = last_step {
+        document["last_step"] = json!(last_step);
+    }
     let result = outcome.result();
     let problem = match &outcome {
         JobOutcome::Gone => Some(super::results::RESULT_GONE.to_owned()),

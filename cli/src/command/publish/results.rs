@@ -3,31 +3,46 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use arqon_sdk::{Client, Error, JobOutcome, Receipt};
+use arqon_sdk::{Client, Error, JobHandle, JobOutcome, Receipt};
 use serde_json::{Value, json};
 use tokio::task::{JoinError, JoinHandle};
 use tokio::time::timeout;
 
+use super::job_options::JobOptions;
 use super::receipt_document;
 use crate::command::consume::{event_document, print_result};
+use crate::command::job::position;
 use crate::{Failure, output};
 
 /// Describes [`JobOutcome::Gone`], which says nothing about whether the job itself is retained.
 pub(super) const RESULT_GONE: &str = "the job has ended, and its result, if it had one, is no longer retained";
 
+/// An outcome and, with --pipeline, the step that has it.
+type Ended = (JobOutcome, Option<String>);
+
+/// Waits for a job or, if it `follows` handovers, for its last step.
+pub(super) async fn wait_for(job: &JobHandle, follows: bool) -> Result<Ended, Error> {
+    if !follows {
+        return Ok((job.result().await?, None));
+    }
+    let (step, outcome) = job.final_result().await?;
+    Ok((outcome, Some(position(&step).to_string())))
+}
+
 /// The outcome of waiting for one job. `None` means that the wait timed out.
-pub(super) type Finished = Result<Result<Option<JobOutcome>, Error>, JoinError>;
+pub(super) type Finished = Result<Result<Option<Ended>, Error>, JoinError>;
 
 struct Waiting {
     number: u64,
     receipt: Receipt,
-    outcome: JoinHandle<Result<Option<JobOutcome>, Error>>,
+    outcome: JoinHandle<Result<Option<Ended>, Error>>,
 }
 
 /// Waits for results.
 pub(super) struct PendingResults {
     client: Client,
     wait_timeout: Option<Duration>,
+    follows: bool,
     json: bool,
     waiting: VecDeque<Waiting>,
     ended_count: u64,
@@ -37,17 +52,27 @@ pub(super) struct PendingResults {
 }
 
 impl PendingResults {
-    pub(super) fn new(client: Client, wait_timeout: Option<Duration>, json: bool) -> Self {
-        Self { client, wait_timeout, json, waiting: VecDeque::new(), ended_count: 0, failed_count: 0, problem: None }
+    pub(super) fn new(client: Client, options: &JobOptions, json: bool) -> Self {
+        Self {
+            client,
+            wait_timeout: options.timeout,
+            follows: options.pipeline,
+            json,
+            waiting: VecDeque::new(),
+            ended_count: 0,
+            failed_count: 0,
+            problem: None,
+        }
     }
 
     /// Starts waiting for the result of the job from line `number`.
     pub(super) fn add(&mut self, number: u64, receipt: Receipt) {
         let (job, wait_timeout) = (self.client.job(&receipt), self.wait_timeout);
+        let follows = self.follows;
         let outcome = tokio::spawn(async move {
             match wait_timeout {
-                Some(wait_timeout) => timeout(wait_timeout, job.result()).await.ok().transpose(),
-                None => job.result().await.map(Some),
+                Some(wait_timeout) => timeout(wait_timeout, wait_for(&job, follows)).await.ok().transpose(),
+                None => wait_for(&job, follows).await.map(Some),
             }
         });
         self.waiting.push_back(Waiting { number, receipt, outcome });
@@ -64,7 +89,10 @@ impl PendingResults {
     /// Prints what [`PendingResults::next`] returned.
     pub(super) fn report(&mut self, ended: Finished) -> Result<(), Failure> {
         let Some(Waiting { number, receipt, .. }) = self.waiting.pop_front() else { return Ok(()) };
-        let outcome = ended.map_err(Failure::failed)?;
+        let (outcome, last_step) = match ended.map_err(Failure::failed)? {
+            Ok(Some((outcome, last_step))) => (Ok(Some(outcome)), last_step),
+            other => (other.map(|_| None), None),
+        };
         self.ended_count += 1;
         let result = outcome.as_ref().ok().and_then(Option::as_ref).and_then(JobOutcome::result);
         let (state, problem) = match &outcome {
@@ -83,6 +111,9 @@ impl PendingResults {
             document["outcome"] = json!(result.map(|result| result.outcome().as_str()));
             document["error"] = json!(problem);
             document["result"] = result.map_or(Value::Null, event_document);
+            if self.follows {
+                document["last_step"] = json!(last_step);
+            }
             output::json(&document)?;
         } else {
             print_result(result)?;

@@ -23,6 +23,7 @@ from ..event import JobOptions, new_event
 from ..handles import HANDOVER_SCHEMA, AsyncJobHandle, JobHandle, JobReport, JobState
 from ..job import Execution, JobMessage, current
 from ..parents import child
+from ..pipelines import CancelledPipeline, Pipeline
 from ..sweep_base import RERUN_HEADER
 
 if TYPE_CHECKING:
@@ -73,6 +74,20 @@ class TaskHandle(Generic[R_co]):
         while step is not None and not step.cancel(reason):
             step = _later_step(step)
         return step is not None
+
+    def pipeline(self) -> Pipeline:
+        """The steps so far, and the state of the last one."""
+        return self._job.pipeline()
+
+    def cancel_pipeline(self, reason: str = "") -> CancelledPipeline:
+        """Like `cancel`, but also for the members of joins. See `JobHandle.cancel_pipeline`."""
+        return self._job.cancel_pipeline(reason)
+
+    def retry_pipeline(self) -> int:
+        """Resumes a failed pipeline at its failed steps, and returns their count. `result()` then waits for those."""
+        count = self._task.app.bus.failed_steps(self._job).retry()
+        self._job = self._task.job(self.reference)._job
+        return count
 
     def __reduce__(self) -> tuple[object, ...]:
         return self._task.app.tasks[self._task.name].job, (self.reference,)

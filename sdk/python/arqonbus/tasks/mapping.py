@@ -9,14 +9,16 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 from uuid import uuid4
 
 from .. import _core, tables
+from .._effects import require_effects
 from ..connection import logger
 from ..errors import AccessDenied, BusError, Invalid, NotFound
 from ..event import JobOptions, new_event
 from ..job import run_blocking
 from ..listing import JobFilter, Pager
+from ..pipelines import CancelledPipeline, cancelled_of
 from ..progress import Progress
 from ..sweep import Sweep, SweepPoint
-from ..sweep_base import SWEEP_HEADER, SweepJob
+from ..sweep_base import CANCEL_BATCH_SIZE, SWEEP_HEADER, SweepJob
 from .calls import Call, Origin
 
 if TYPE_CHECKING:
@@ -95,6 +97,26 @@ class TaskMap(Generic[R_co]):
     def cancel(self) -> int:
         """Cancels the jobs that have not started, and returns their count."""
         return self._sweep.cancel()
+
+    def cancel_pipelines(self, reason: str = "") -> CancelledPipeline:
+        """Calls `TaskHandle.cancel_pipeline` for all jobs under this name, including those that are running."""
+        require_effects("cancel a job")
+        bus = self._task.app.bus
+        # Otherwise a later wait would retry the jobs that are from an earlier map of this name.
+        self._sweep._is_cancelled = True
+        runs = [run for run in bus.list_jobs(self._task.topic, **_named(self.name)) if run.latest_run is None]
+        reports = []
+        for first in range(0, len(runs), CANCEL_BATCH_SIZE):
+            jobs = [bus.job_at(run.topic, run.partition, run.offset) for run in runs[first : first + CANCEL_BATCH_SIZE]]
+            reports += run_blocking(self._sweep._all([job._core.cancel_pipeline(reason) for job in jobs]))
+        return cancelled_of(*reports)
+
+    def retry_pipelines(self) -> int:
+        """Resumes the failed jobs under this name at their failed steps, and returns the count of those steps.
+
+        This map keeps the outcomes that it has. `Task.attach` gives the new ones.
+        """
+        return self._task.app.bus.failed_jobs(self._task.topic, **_named(self.name) | {"pipeline": True}).retry()
 
     def __repr__(self) -> str:
         return f"TaskMap({self.name!r}, {len(self)} jobs)"

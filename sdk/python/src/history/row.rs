@@ -4,6 +4,7 @@ use arqon_proto::{
     JOB_ID_HEADER, Outcome, payload_error,
     provenance::{HANDOVER_HEADER, HANDOVER_SCHEMA, JobLink, PARENT_HEADER},
 };
+use arqon_sdk::wire::{Pipeline, PipelineState};
 use pyo3::{IntoPyObjectExt, prelude::*};
 use serde::de::IgnoredAny;
 
@@ -59,6 +60,7 @@ macro_rules! columns {
         pub(super) struct Row {
             /// Whether it waits at this offset, and is appended again when it is due.
             pub is_scheduled: bool,
+            pub is_handover: bool,
             $($visibility $name: $kind,)*
         }
 
@@ -96,6 +98,10 @@ columns! {
     parent: Option<String>,
     handed_to: Option<String>,
     retry_of: Option<u64>,
+    final_outcome: Option<&'static str>,
+    final_result: Option<Payload>,
+    final_error: Option<String>,
+    last_step: Option<String>,
 }
 
 impl Row {
@@ -132,8 +138,32 @@ impl Row {
             wait_seconds: run_seconds.map(|run_seconds| (total_seconds - run_seconds).max(0.0)),
             run_seconds,
             handed_to,
+            is_handover: outcome.is_success() && record.schema == HANDOVER_SCHEMA,
             ..self
         }
+    }
+
+    pub(super) fn with_pipeline(self, pipeline: &Pipeline) -> Self {
+        let last = pipeline.steps.last();
+        let (outcome, error) = match (pipeline.state(), last.and_then(|step| step.result.as_ref())) {
+            (PipelineState::Open, _) => ("unfinished", ""),
+            (PipelineState::Unknown, _) | (_, None) => ("unknown", pipeline.reason.as_str()),
+            (_, Some(result)) => (Outcome::of(result.outcome(), "", b"").as_str(), result.error.as_str()),
+        };
+        Self {
+            final_outcome: Some(outcome),
+            final_error: (!error.is_empty()).then(|| error.to_owned()),
+            last_step: last.map(|step| format!("{}/{}/{}", step.topic, step.partition, step.offset)),
+            ..self
+        }
+    }
+
+    pub(super) fn with_final_result(self, result: &Stored<'_>) -> Self {
+        Self { final_result: Some(Payload::new(result)), ..self }
+    }
+
+    pub(super) fn without_final_result(self, reason: &str) -> Self {
+        Self { final_error: Some(format!("final_result cannot be read: {reason}")), ..self }
     }
 
     pub(super) fn without_result(self, has_ended: bool, attempts: u32) -> Self {

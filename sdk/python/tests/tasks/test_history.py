@@ -5,8 +5,11 @@ from datetime import UTC, datetime
 from itertools import islice
 
 import duckdb
+import numpy
 import polars
 import pyarrow
+
+from arqonbus import BusClient
 
 
 def test_each_job_has_one_row_however_it_ended(bus, jobs, tmp_path):
@@ -55,3 +58,25 @@ def test_results_in_reverse_order_find_their_jobs_in_bounded_batches(bus, jobs):
         (n, n) for n in range(45)
     ]
     assert max(batch.nbytes for batch in batches) < 20 << 20
+
+
+def test_no_value_fails_a_history(bus, local_bus, jobs):
+    bus.configure_queue(jobs, large_payloads=True)
+    structured = numpy.array([(1, (2.5,))], [("id", "i4"), ("point", [("x", "f8")])])
+    long_number = "1" * 5_000
+    deep = "[" * 100_000 + "]" * 100_000
+    odd = [numpy.ones(2, kind) for kind in ("g", "G", "D", "S2", "U2")] + [numpy.empty((10**12, 0))]
+    odd += [b'["\\ud800", NaN]', b'"\\ud800"', b'{"$dataframe": 1}', b'{"$arrow": "AA=="}', b"\xff", b""]
+    for payload in structured, long_number, deep, b"x" * (2 << 20), *odd:
+        bus.submit(jobs, payload)
+    with bus.worker(jobs, parallelism=1) as worker:
+        worker.next(30).complete(structured)
+    permissions = [f"--permission=read:{topic}" for topic in (jobs, jobs.replace(".jobs", ".results"))]
+    key = f"--key={local_bus.info['data']}/token.pem"
+    token = local_bus.run("token", key, "--tenant=local", "--subject=no-artifacts", *permissions)
+    with BusClient.connect(local_bus.url, token=token.strip()) as reader:
+        table = reader.history(jobs).to_pandas()
+    assert len(table) == 4 + len(odd)
+    assert (table.input[0]["id"].tolist(), table.result[0]["point"]["x"].tolist()) == ([1], [2.5])
+    assert table.input[1:3].tolist() == [long_number, deep]
+    assert list(table.input[3]) == ["$unreadable"]

@@ -156,10 +156,12 @@ def test_a_plain_join_waits_for_steps_until_its_timeout(app, bus, jobs, steps):
         bus.submit_join(first.topic, [{"x": 1}], then=jobs, join_timeout=1)
         timed_out = worker.next(30)
         assert [it.outcome for it in bus.joined_jobs(timed_out)] == ["unfinished"]
-        bus.submit_join(first.topic, [{"x": 2}], then=jobs)
-        joined = bus.joined_jobs(worker.next(30))
+        join = bus.submit_join(first.topic, [{"x": 2}], then=jobs)
+        while join.jobs[0].status().state != "done":
+            pass
+        assert join.follow_up.status().wait_reason == "join"
         app.start(second.name)
-        assert [it.json() for it in joined] == [3]
+        assert [it.json() for it in bus.joined_jobs(worker.next(30))] == [3]
 
 
 def test_a_handle_follows_the_step_and_no_other_job_at_its_offset(app, bus, local_bus, steps):

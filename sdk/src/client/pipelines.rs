@@ -1,0 +1,226 @@
+//! Lists pipelines, and selects their failed steps for a retry.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use arqon_proto::{
+    limits,
+    wire::{self, Pipeline, PipelineState, PipelineStep},
+};
+
+use super::{
+    Client,
+    retries::{FailedJobs, check_count, with_failed_outcomes},
+};
+use crate::{
+    error::Error,
+    jobs::{
+        handle::JobHandle,
+        listing::{self, JobFilter, JobPage},
+        pipeline::{Location, Skipped, location_of},
+    },
+};
+
+/// The last steps of failed pipelines.
+#[derive(Default)]
+struct Failures {
+    steps: BTreeMap<Location, PipelineStep>,
+    /// Follow-ups whose members have not been read.
+    unread: Vec<PipelineStep>,
+    /// For the other follow-ups: the failed steps of their members.
+    members: BTreeMap<Location, Vec<Location>>,
+    skipped: Skipped,
+}
+
+impl Failures {
+    /// Returns the pipeline's last step, if that is to be retried.
+    fn add(&mut self, mut pipeline: Pipeline) -> Option<Location> {
+        let outcome = final_outcome(&pipeline);
+        match (pipeline.state(), pipeline.steps.pop()) {
+            // Members may have failed while the join waits for others.
+            (PipelineState::Open, Some(step)) if step.follow_up && step.state() == wire::JobState::Scheduled => {
+                self.unread.push(step);
+            }
+            (PipelineState::Open | PipelineState::Succeeded, _) => {}
+            (PipelineState::Failed, Some(step)) if outcome != wire::Outcome::Expired => {
+                let location = location_of(&step);
+                if step.follow_up {
+                    self.unread.push(step.clone());
+                }
+                self.steps.insert(location.clone(), step);
+                return Some(location);
+            }
+            (PipelineState::Failed, step) => self.skipped.add(step.as_ref(), "it has expired"),
+            (PipelineState::Cancelled, step) => self.skipped.add(step.as_ref(), "it was cancelled"),
+            (PipelineState::Unknown, step) => self.skipped.add(step.as_ref(), &pipeline.reason),
+        }
+        None
+    }
+
+    /// Removes the steps that wait for none of the others, by topic. A follow-up that was retried before its members
+    /// would run at once, and fail again.
+    fn take_ready(&mut self) -> BTreeMap<String, Vec<PipelineStep>> {
+        self.members.retain(|_, members| members.iter().any(|member| self.steps.contains_key(member)));
+        let mut ready = BTreeMap::<String, Vec<PipelineStep>>::new();
+        for (location, step) in std::mem::take(&mut self.steps) {
+            if self.members.contains_key(&location) {
+                self.steps.insert(location, step);
+            } else {
+                ready.entry(location.0).or_default().push(step);
+            }
+        }
+        ready
+    }
+}
+
+fn final_outcome(pipeline: &Pipeline) -> wire::Outcome {
+    pipeline.steps.last().and_then(|step| step.result.as_ref()).map(wire::ResultSummary::outcome).unwrap_or_default()
+}
+
+impl Client {
+    /// Like [`Client::list_jobs`], but a job that has handed over comes with its `pipeline`, and the filter's states and
+    /// outcomes apply to the last step. Also returns how many scanned jobs were left out because that is unknown.
+    ///
+    /// # Errors
+    /// Same as [`Client::list_jobs`].
+    pub async fn list_pipelines(
+        &self,
+        topic: &str,
+        filter: &JobFilter,
+        limit: u32,
+        cursor: Option<&str>,
+    ) -> Result<(JobPage, u64), Error> {
+        let (mut page, unknown_count) =
+            listing::list(self.router(), filter.pipeline_request(topic, limit)?, cursor).await?;
+        // The broker only tells open pipelines from ended ones.
+        page.jobs.retain(|job| {
+            let last = job.pipeline.as_ref().and_then(|pipeline| pipeline.steps.last());
+            let state = last.map_or(job.state(), PipelineStep::state);
+            let state = if state == wire::JobState::Gone { wire::JobState::Done } else { state };
+            filter.states.is_empty() || filter.states.contains(&state)
+        });
+        Ok((page, unknown_count))
+    }
+
+    /// Like [`JobHandle::pipeline`], for the jobs at these offsets of one partition.
+    ///
+    /// # Errors
+    /// Same as [`JobHandle::pipeline`].
+    pub async fn pipelines(&self, topic: &str, partition: u32, jobs: &[u64]) -> Result<Vec<Pipeline>, Error> {
+        self.job_at(topic, partition, jobs.first().copied().unwrap_or_default())?.pipelines_of(jobs).await
+    }
+
+    /// Selects the step at which the pipeline of `job` has failed. If that is the follow-up of a join, the failed steps
+    /// of its members are selected too, and retried first. So are those of a join that still waits. No step that
+    /// succeeded is selected.
+    ///
+    /// ```no_run
+    /// # async fn example(client: arqon_sdk::Client, job: arqon_sdk::JobHandle) -> Result<(), arqon_sdk::Error> {
+    /// println!("{} steps are retried", client.failed_steps(&job).await?.retry().await?);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Those of [`JobHandle::pipeline`], and of [`Client::failed_jobs`] for the steps' queues.
+    pub async fn failed_steps(&self, job: &JobHandle) -> Result<FailedJobs, Error> {
+        let mut failures = Failures::default();
+        failures.add(job.pipeline().await?);
+        self.select_failures(failures, None).await
+    }
+
+    /// Like [`Client::failed_steps`], for all jobs of `topic` that match `filter`. Its outcomes apply to the last step.
+    ///
+    /// # Errors
+    /// Same as [`Client::failed_steps`].
+    pub async fn failed_pipelines(&self, topic: &str, filter: &JobFilter) -> Result<FailedJobs, Error> {
+        let request = with_failed_outcomes(filter)?.pipeline_request(topic, limits::JOB_LIST_COUNT_MAX)?;
+        let mut jobs = BTreeSet::new();
+        let mut add = |job: wire::JobSummary| {
+            jobs.insert((job.partition, job.latest_run.unwrap_or(job.offset)));
+            check_count(jobs.len())
+        };
+        let (filter_error, unknown_count) = listing::for_each(self.router(), request.clone(), &mut add).await?;
+        if unknown_count > 0 {
+            // They may only be too long for a listing to follow.
+            let unknown = wire::ListJobs {
+                outcomes: vec![wire::Outcome::Succeeded.into()],
+                final_outcomes: false,
+                final_states: vec![PipelineState::Unknown.into(), PipelineState::Failed.into()],
+                ..request.clone()
+            };
+            listing::for_each(self.router(), unknown, &mut add).await?;
+        }
+        let mut by_partition = BTreeMap::<u32, Vec<u64>>::new();
+        jobs.into_iter().for_each(|(partition, offset)| by_partition.entry(partition).or_default().push(offset));
+        let mut failures = Failures::default();
+        for (partition, offsets) in by_partition {
+            for pipeline in self.pipelines(topic, partition, &offsets).await? {
+                let is_wanted = request.outcomes.contains(&i32::from(final_outcome(&pipeline)));
+                if is_wanted || pipeline.state() == PipelineState::Unknown {
+                    failures.add(pipeline);
+                }
+            }
+        }
+        self.select_failures(failures, filter_error).await
+    }
+
+    async fn select_failures(&self, mut failures: Failures, filter_error: Option<String>) -> Result<FailedJobs, Error> {
+        let mut visited = BTreeSet::new();
+        while let Some(follow_up) = failures.unread.pop() {
+            if !visited.insert(location_of(&follow_up)) {
+                continue;
+            }
+            match self.add_members(&follow_up, &mut failures).await {
+                Err(error) if error.is_transient() => return Err(error),
+                Err(error) => {
+                    failures.steps.remove(&location_of(&follow_up));
+                    failures.skipped.add(Some(&follow_up), error);
+                }
+                Ok(()) => check_count(failures.steps.len())?,
+            }
+        }
+        let mut selected = FailedJobs::new(self.clone(), filter_error, std::mem::take(&mut failures.skipped));
+        while !failures.steps.is_empty() {
+            let ready = failures.take_ready();
+            if ready.is_empty() {
+                // Members may be shared, so joins can wait for each other.
+                failures.members.clear();
+            }
+            for (topic, steps) in ready {
+                selected.add_steps(&topic, steps).await?;
+            }
+        }
+        Ok(selected)
+    }
+
+    async fn add_members(&self, follow_up: &PipelineStep, failures: &mut Failures) -> Result<(), Error> {
+        let job = self.job_at(&follow_up.topic, follow_up.partition, follow_up.offset)?;
+        let mut failed = Vec::new();
+        let mut next = Some(0);
+        while let Some(from) = next {
+            let page = job.member_pipelines(from).await?;
+            next = page.next_member.filter(|next| *next > from);
+            failed.extend(page.pipelines.into_iter().filter_map(|member| failures.add(member)));
+        }
+        failures.members.insert(location_of(follow_up), failed);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_join_is_retried_after_its_members_also_if_several_joins_share_one() {
+        let step = |offset| PipelineStep { offset, ..Default::default() };
+        let at = |offset| location_of(&step(offset));
+        let mut failures = Failures {
+            steps: (0..4).map(|offset| (at(offset), step(offset))).collect(),
+            members: [(at(0), vec![at(1), at(2)]), (at(1), vec![at(3)]), (at(2), vec![at(1)])].into(),
+            ..Default::default()
+        };
+        for expected in [3, 1, 2, 0] {
+            assert_eq!(failures.take_ready()[""], [step(expected)]);
+        }
+    }
+}
