@@ -1,5 +1,6 @@
 //! The command line.
 
+mod app;
 mod apply;
 mod archive;
 mod artifact;
@@ -138,6 +139,9 @@ enum Command {
     /// Replay past jobs on another operator version, compare the results, and promote it
     #[command(subcommand)]
     Replay(ReplayCommand),
+    /// Release all queues of an app as one version
+    #[command(subcommand)]
+    App(app::AppCommand),
     /// Show the lineage of an event: its causes and the events derived from it
     Trace(trace::TraceArgs),
     /// Create signing keys, and issue or revoke access tokens
@@ -271,6 +275,7 @@ async fn dispatch(command: Command, log: LogArgs) -> Result<(), Failure> {
         Command::Schema(command) => schema::schema(command).await,
         Command::Dead(command) => dead::dead(command).await,
         Command::Replay(command) => replay::replay(command).await,
+        Command::App(command) => app::app(command).await,
         Command::Trace(args) => trace::trace(args).await,
         Command::Token(args) => token::token(args).await,
         Command::Apply(args) => apply::apply(args).await,

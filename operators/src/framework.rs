@@ -58,6 +58,9 @@ fn instance_of(operator_id: &str) -> String {
 /// Several processes, such as replicas, may share an `operator_id`. Each generates its own instance name
 /// ([`wire::OperatorRegistration::instance`]) and holds its own leases.
 ///
+/// With [`wire::OperatorRegistration::app`], the operator is released together with that app, whose version it has. Jobs
+/// that its handler submits stay on this version.
+///
 /// The loop survives server failures and leader changes, and registers again if the bus has forgotten the operator.
 ///
 /// # Errors

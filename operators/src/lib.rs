@@ -37,6 +37,7 @@ pub use grpc::{GrpcMethod, GrpcPayload, GrpcShim, GrpcShimConfig, run_grpc};
 pub use http::{HttpShim, HttpShimConfig, run_http};
 pub use shim::{
     config::{ReplayMode, ShimConfig},
+    extra_keys::ExtraKeys,
     rig_keys::RigKeys,
     statuses::{FinalStatus, retry_after},
 };

@@ -9,6 +9,7 @@ pub(crate) mod client;
 pub(crate) mod compression;
 pub(crate) mod config;
 pub(crate) mod delivery;
+pub(crate) mod extra_keys;
 pub(crate) mod headers;
 pub(crate) mod message;
 pub(crate) mod operator;
@@ -20,12 +21,13 @@ pub(crate) mod statuses;
 
 use std::{net::SocketAddr, pin::pin};
 
-use arqon_proto::limits;
+use arqon_proto::{limits, wire};
 use arqon_sdk::{Client, Credentials, Options};
 
 use crate::{
-    Error, Metrics, RigKeys,
+    Error, ExtraKeys, Metrics, RigKeys,
     admin::Admin,
+    check_registration,
     framework::{run_in_group, run_rig_in_group},
 };
 use operator::{ShimOperator, Worker};
@@ -35,6 +37,7 @@ use rig::ShimRig;
 pub struct Shim<W: Worker> {
     config: W::Config,
     rig: RigKeys,
+    registration: wire::OperatorRegistration,
     credentials: Credentials,
     operator: ShimOperator<W>,
     metrics: Metrics,
@@ -62,15 +65,26 @@ impl<W: Worker> Shim<W> {
     /// # Errors
     /// As [`Self::bind`].
     pub async fn bind_with_rig(config: W::Config, rig: RigKeys) -> Result<Self, Error> {
+        Self::bind_with_extra(config, ExtraKeys { app: None, rig }).await
+    }
+
+    /// Like [`Self::bind`], with all keys of a file.
+    ///
+    /// # Errors
+    /// As [`Self::bind`].
+    pub async fn bind_with_extra(config: W::Config, extra: ExtraKeys) -> Result<Self, Error> {
+        let ExtraKeys { app, rig } = extra;
         let mut operator = ShimOperator::<W>::new(&config)?;
         let shared = config.as_ref();
         rig.check(shared)?;
+        let registration = wire::OperatorRegistration { app: app.unwrap_or_default(), ..shared.registration() };
+        check_registration(&registration)?;
         operator.worker.set_hook(&rig).await?;
         let credentials = shared.credentials()?;
         let metrics = operator.metrics.clone();
         let admin = shared.admin_keys().bind(metrics.clone()).await?;
         operator.worker.check().await?;
-        Ok(Self { config, rig, credentials, operator, metrics, admin })
+        Ok(Self { config, rig, registration, credentials, operator, metrics, admin })
     }
 
     /// The bound address of the metrics and health endpoints.
@@ -95,7 +109,8 @@ impl<W: Worker> Shim<W> {
         let mut sdk = Options::new(config.servers.clone(), "");
         let protocol = W::PROTOCOL.to_ascii_lowercase();
         sdk.client_name = format!("arqon-{protocol}-shim/{} {}", env!("CARGO_PKG_VERSION"), config.operator_id);
-        let (registration, mut options) = (config.registration(), config.options(self.metrics));
+        let registration = self.registration;
+        let mut options = config.options(self.metrics);
         let work = async {
             let mut shutdown = pin!(shutdown);
             let connect = async {

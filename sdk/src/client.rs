@@ -227,8 +227,8 @@ impl Client {
         }
         // A re-created topic may have more partitions than the cached metadata says.
         let description = self.router().describe_fresh(topic).await?;
-        let is_in_app = self.heartbeat.get().is_some_and(|heartbeat| heartbeat.is_in_app(&options.worker));
-        Worker::open(self.session.clone(), &description, options, replays, schemas, is_in_app)
+        let registration = self.heartbeat.get().and_then(|heartbeat| heartbeat.registration_of(&options.worker));
+        Worker::open(self.session.clone(), &description, options, replays, schemas, registration.as_ref())
     }
 
     /// Checks that the token may lease the jobs of `topic` for `group` and publish their results. Takes no job and creates

@@ -106,6 +106,11 @@ impl Heartbeat {
         Ok(registered)
     }
 
+    /// The operator with this instance name.
+    pub(crate) fn registration_of(&self, instance: &str) -> Option<wire::OperatorRegistration> {
+        self.lock().members.iter().map(|it| &it.registration).find(|it| it.instance == instance).cloned()
+    }
+
     fn lock(&self) -> MutexGuard<'_, Operators> {
         self.operators.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,5 +1,6 @@
 //! The queue worker: leases jobs from all partitions round-robin, up to its concurrency limit.
 
+pub(crate) mod admission;
 pub(crate) mod approval;
 mod cancellations;
 mod delivery;
@@ -15,6 +16,7 @@ mod log;
 mod next_jobs;
 pub(crate) mod not_ready;
 pub(crate) mod options;
+mod orphans;
 mod pace;
 mod poller;
 pub(crate) mod pulse;
@@ -40,6 +42,7 @@ use tokio::{
 };
 
 use self::{
+    admission::Admission,
     approval::Approval,
     denial::Denial,
     exclusive::Gateway,
@@ -56,7 +59,7 @@ use self::{
     shared::Shared,
     slots::Slots,
 };
-use crate::{error::Error, session::Session};
+use crate::{error::Error, jobs::format::check_format, session::Session};
 
 /// Timeout for returning the remaining jobs on shutdown.
 const RETURN_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -110,8 +113,13 @@ impl Worker {
         options: WorkerOptions,
         replays: Replays,
         schemas: Vec<String>,
+        registration: Option<&wire::OperatorRegistration>,
     ) -> Result<Self, Error> {
         options.check()?;
+        let is_in_app = registration.is_some_and(|it| !it.app.is_empty());
+        if is_in_app {
+            check_format("an app with a name needs", Feature::Apps.format(), description.format)?;
+        }
         let router = session.router.clone();
         let queue = Arc::new(QueueName { topic: description.topic.clone(), group: options.group.clone() });
         let (settlements, settle_queue) = mpsc::unbounded_channel();
@@ -136,6 +144,7 @@ impl Worker {
             gateway,
             options: options.clone(),
             approval: Approval::default(),
+            admission: Admission::new(replays == Replays::Only && !is_in_app),
             session: session.clone(),
             results_topic: description.results_topic.clone(),
             denial: Denial::new(router.clone(), description),
@@ -167,7 +176,7 @@ impl Worker {
         tokio::spawn(renew(router, queue, Arc::downgrade(&shared.leases), options.lease, renewal_pause));
         let (stop, stopped) = watch::channel(false);
         let (isolation_timeout, is_group_named) = (Some(options.lease), options.group != DEFAULT_GROUP);
-        let poller = Poller::new(shared.clone(), description, slots.clone(), sender);
+        let poller = Poller::new(shared.clone(), description, slots.clone(), sender, registration.is_some());
         tokio::spawn(poller.run(stopped));
         let (ready, may_retry) = (VecDeque::new(), description.attempts_max != 1);
         Ok(Self {
@@ -348,6 +357,13 @@ impl Worker {
     #[must_use]
     pub fn approval(&self) -> Approval {
         self.shared.approval.clone()
+    }
+
+    /// Shows which live jobs this worker gets because of its version.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn admission(&self) -> Admission {
+        self.shared.admission.clone()
     }
 
     /// The concurrency limit, which can be changed while the worker runs.

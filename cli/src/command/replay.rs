@@ -1,5 +1,6 @@
 //! `arqon replay`: replays past jobs on another version of their operator and compares the results.
 
+mod canary;
 mod change;
 mod compare;
 mod diff;
@@ -12,12 +13,15 @@ mod status;
 
 use arqon_proto::wire;
 
+pub(crate) use self::canary::CanaryArgs;
 use self::change::ChangeArgs;
 use self::diff::DiffArgs;
 use self::list::ListArgs;
 use self::promote::PromoteArgs;
 use self::run::RunArgs;
+pub(crate) use self::score::ScoreArgs;
 use self::start::StartArgs;
+pub(crate) use self::start::parse_sample;
 use self::status::StatusArgs;
 use crate::Failure;
 
@@ -65,7 +69,7 @@ pub enum ReplayCommand {
         skipped or unreadable jobs block the promotion unless --if sets a limit for them; the error shows\n\
         such a condition. Retired versions receive no new jobs but may finish those they have\n\
         leased.")]
-    Promote(PromoteArgs),
+    Promote(Box<PromoteArgs>),
     /// Repeat a replay from its manifest
     #[command(
         after_help = "Examples:\n  arqon replay run manifest.json\n  arqon replay run genesis.replays/0/3 --wait\n\n\
@@ -90,7 +94,7 @@ pub async fn replay(command: ReplayCommand) -> Result<(), Failure> {
         ReplayCommand::Cancel(args) => change::change(args, Cancel).await,
         ReplayCommand::Delete(args) => change::change(args, Delete).await,
         ReplayCommand::Diff(args) => diff::diff(args).await,
-        ReplayCommand::Promote(args) => promote::promote(args).await,
+        ReplayCommand::Promote(args) => promote::promote(*args).await,
         ReplayCommand::Run(args) => run::run(args).await,
     }
 }

@@ -43,6 +43,7 @@ pub(crate) fn is_expected(request: &http::Request<Bytes>) -> bool {
     let message = request.body().get(GRPC_PREFIX_SIZE..).unwrap_or_default();
     match request.uri().path().rsplit('/').next().unwrap_or_default() {
         "ApplyCircuit" => wire::ApplyCircuitRequest::decode(message).is_ok_and(|request| !request.dry_run),
+        "ChangeApp" => wire::ChangeAppRequest::decode(message).is_ok_and(|request| !request.dry_run),
         method => changes_settings(method),
     }
 }

@@ -6,6 +6,7 @@
 //!   settings what is configured on a topic, for manifests and backups
 //!   trace    the lineage of an event: its causes and the events derived from it
 //!   replay   compares the results of a replay with the original ones, and promotes the new version
+//!   app      replays, promotes and undoes a version on all queues of an app
 //!   lifecycle  load-tests operator versions, changes their stage, and compares their figures with their SLO
 //!   backup   copies a topic to a directory, and restores it
 //! ```
@@ -14,6 +15,7 @@
 //! prints nothing: warnings and progress go to a [`ProgressFn`]. Messages refer to an option by its CLI flag, such as
 //! `--group`.
 
+pub mod app;
 pub mod apply;
 #[cfg(unix)]
 pub mod backup;

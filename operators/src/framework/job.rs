@@ -33,6 +33,7 @@ const RETURN_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) async fn run_jobs<O: Handler<L>, L: Lease>(
     operator: Arc<O>,
     options: Arc<RunOptions>,
+    app_version: Option<Arc<str>>,
     leases: Vec<L>,
     mut stop: watch::Receiver<Stop>,
 ) -> Result<(), Error> {
@@ -43,12 +44,13 @@ pub(crate) async fn run_jobs<O: Handler<L>, L: Lease>(
     let together = scope.run(operator.handle_together(&leases)).map(Arc::new).boxed().shared();
     let jobs = join_all(leases.iter().enumerate().map(|(index, lease)| {
         let together = together.clone();
+        let parent = Parent::new(lease.job()).pinned_to(app_version.clone());
         let outcome = async move {
             if let Some(results) = &*together.await {
                 return Ok(results[index].clone()?);
             }
             let _alone = alone.lock().await;
-            let handler = Parent::new(lease.job()).run(async { operator.handle(lease).await });
+            let handler = parent.run(async { operator.handle(lease).await });
             catch_panic(lease.job(), lease.current_reporter().scope(scope.run(handler))).await
         };
         run_job(operator, &options, lease, outcome.boxed(), stop.clone())

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use arqon_proto::{check_schema, check_tenant, check_topic, limits, results_topic_of, wire};
+use arqon_proto::{check_schema, check_tenant, check_topic, lifecycle::check_version, limits, results_topic_of, wire};
 
 use super::metrics::Metrics;
 use crate::ConfigError;
@@ -112,6 +112,11 @@ pub fn check_registration(registration: &wire::OperatorRegistration) -> Result<(
             "version",
             format!("must be 1 to {} bytes without control characters", limits::NAME_SIZE_MAX),
         ));
+    }
+    if !registration.app.is_empty() {
+        check_tenant("app", &registration.app)
+            .and_then(|()| check_version(version))
+            .map_err(|error| ConfigError::new(error.field, format!("{:?}: {}", error.name, error.rule)))?;
     }
     for schema in &registration.supported_schemas {
         check_schema(schema)

@@ -41,6 +41,12 @@ pub(crate) async fn run_on<B: Bus, Q: Queue, O: Handler<Q::Lease>>(
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Error> {
     check_registration(&registration)?;
+    let mut app_version: Option<Arc<str>> = None;
+    if !registration.app.is_empty() {
+        registration.app_queues =
+            vec![wire::AppQueue { topic: options.jobs_topic.clone(), group: options.group.clone() }];
+        app_version = Some(format!("{}@{}", registration.app, registration.version).into());
+    }
     let job_count_max = options.parallelism * queue.batch_size();
     registration.resource_limits.get_or_insert_default().max_parallel_jobs = job_count_max;
     let mut shutdown = pin!(shutdown.fuse());
@@ -70,7 +76,7 @@ pub(crate) async fn run_on<B: Bus, Q: Queue, O: Handler<Q::Lease>>(
     let batches = stream::unfold(leasing, |mut leasing| async move { Some((leasing.next().await, leasing)) }).boxed();
     let (parallelism, drain) = (options.parallelism as usize, options.drain);
     let signals = shutdown.into_stream().map(|()| Stop::End);
-    let result = run_tasks(&mut Batches { batches, operator, options }, parallelism, drain, signals).await;
+    let result = run_tasks(&mut Batches { batches, operator, options, app_version }, parallelism, drain, signals).await;
     // Deregistering counts open leases as failed attempts, so unstarted jobs must be returned first.
     let _is_released = timeout(DEREGISTER_TIMEOUT, released).await;
     bus.wait_for_pulses().await;
@@ -88,6 +94,8 @@ struct Batches<L, O> {
     batches: BoxStream<'static, Result<Vec<L>, arqon_sdk::Error>>,
     operator: Arc<O>,
     options: Arc<RunOptions>,
+    /// `APP@VERSION`, if the operator belongs to an app.
+    app_version: Option<Arc<str>>,
 }
 
 type Ended = Result<(), arqon_sdk::Error>;
@@ -95,7 +103,9 @@ type Ended = Result<(), arqon_sdk::Error>;
 impl<L: Lease, O: Handler<L>> TaskSource<Ended, arqon_sdk::Error> for Batches<L, O> {
     async fn next(&mut self, stop: watch::Receiver<Stop>) -> Result<Option<Task<Ended>>, arqon_sdk::Error> {
         let batch = self.batches.next().await.transpose()?;
-        Ok(batch.map(|leases| run_jobs(self.operator.clone(), self.options.clone(), leases, stop).boxed()))
+        Ok(batch.map(|leases| {
+            run_jobs(self.operator.clone(), self.options.clone(), self.app_version.clone(), leases, stop).boxed()
+        }))
     }
 
     fn ended(&mut self, output: Result<Ended, JoinError>) -> Ended {

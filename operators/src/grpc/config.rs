@@ -9,7 +9,7 @@ use std::{
 use serde::Deserialize;
 
 use crate::{
-    ConfigError, RigKeys,
+    ConfigError, ExtraKeys, RigKeys,
     config::{Keys, invalid},
     shim::config::{ShimConfig, read},
 };
@@ -72,6 +72,17 @@ impl GrpcShimConfig {
         let mut keys = Keys::parse(&text)?;
         let rig = keys.take(&RigKeys::NAMES)?;
         Ok((Self::load_keys(keys, path)?, rig))
+    }
+
+    /// Like [`Self::load`], for a file that may also have the keys of [`ExtraKeys`].
+    ///
+    /// # Errors
+    /// As [`Self::load`].
+    pub fn load_with_extra(path: &Path) -> Result<(Self, ExtraKeys), ConfigError> {
+        let text = read(path)?;
+        let mut keys = Keys::parse(&text)?;
+        let extra = ExtraKeys::take(&mut keys)?;
+        Ok((Self::load_keys(keys, path)?, extra))
     }
 
     fn load_keys(keys: Keys<'_>, path: &Path) -> Result<Self, ConfigError> {

@@ -15,7 +15,9 @@ use serde::Deserialize;
 
 use super::{headers::Headers, statuses::FinalStatus};
 use crate::config::{Keys, invalid};
-use crate::{Access, AdminKeys, ConfigError, Metrics, RigKeys, RunOptions, Secret, admin_address, check_registration};
+use crate::{
+    Access, AdminKeys, ConfigError, ExtraKeys, Metrics, RigKeys, RunOptions, Secret, admin_address, check_registration,
+};
 
 const TIMEOUT_MS_MAX: u64 = 3_600_000;
 const RETRIES_MAX: u32 = 10;
@@ -199,6 +201,17 @@ impl ShimConfig {
         let mut keys = Keys::parse(&text)?;
         let rig = keys.take(&RigKeys::NAMES)?;
         Ok((Self::load_keys(keys, path)?, rig))
+    }
+
+    /// Like [`Self::load`], for a file that may also have the keys of [`ExtraKeys`].
+    ///
+    /// # Errors
+    /// As [`Self::load`].
+    pub fn load_with_extra(path: &Path) -> Result<(Self, ExtraKeys), ConfigError> {
+        let text = read(path)?;
+        let mut keys = Keys::parse(&text)?;
+        let extra = ExtraKeys::take(&mut keys)?;
+        Ok((Self::load_keys(keys, path)?, extra))
     }
 
     fn load_keys(keys: Keys<'_>, path: &Path) -> Result<Self, ConfigError> {

@@ -5,17 +5,32 @@ Rerunning a notebook cell creates a new client and leaves no reference with whic
 
 from __future__ import annotations
 
+import logging
+import threading
 from typing import TYPE_CHECKING
+
+from .connection import logger
 
 if TYPE_CHECKING:
     from .operator import Operator
 
 _running: dict[tuple[object, ...], Operator] = {}
 """Keyed by the identity from `Operator.identities`."""
+_has_started = threading.Event()
+
+
+def _is_shown(record: logging.LogRecord) -> bool:
+    """A program that compares versions in the background prints their notices only if it has configured logging."""
+    is_unwanted = _has_started.is_set() and not logger.hasHandlers()
+    return not (is_unwanted and record.getMessage().startswith(("no live jobs from", "this worker takes live jobs")))
+
+
+logger.addFilter(_is_shown)
 
 
 def enter(operator: Operator) -> None:
     """Records a started operator, and stops an equivalent older one from leasing jobs."""
+    _has_started.set()
     for topic, identity in operator.identities().items():
         before, _running[identity] = _running.get(identity), operator
         if before is not None and before is not operator:

@@ -57,7 +57,7 @@ _TEXT = {"type": "string", "minLength": 1}
 _DURATION = {"type": ["integer", "string"], "minimum": 0}
 COMMON_KEYS = {
     "servers": {"type": "array", "items": _TEXT},
-    **dict.fromkeys(("ca_file", "token_file", "operator_id", "version", "jobs_topic", "group"), _TEXT),
+    **dict.fromkeys(("ca_file", "token_file", "operator_id", "version", "app", "jobs_topic", "group"), _TEXT),
     **dict.fromkeys(PROVENANCE_KEYS, _TEXT),
     # Checked separately, so that no error shows it.
     "token": {},
@@ -222,6 +222,8 @@ def run(
         "supported_schemas": [f"{schema}.job.v1", f"{schema}.result.v1"],
         "resource_limits": {"max_parallel_jobs": keys["parallelism"]},
     }
+    if "app" in keys:
+        options["app"] = keys["app"]
     for key in PROVENANCE_KEYS:
         if key in keys:
             options[key] = keys[key]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import socket
 import threading
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -68,6 +69,8 @@ class OperatorOptions(TypedDict, total=False):
 
     version: str
     """Recorded on every result. Default: `1`."""
+    app: str
+    """The app that it is released with, whose version is `version`. It registers once it runs its subscriptions."""
     stage: str
     """`prototype`, `staging` (the default) or `production`."""
     hardware_profile: str
@@ -163,6 +166,15 @@ def check_subscription(options: Mapping[str, Any]) -> None:
     check_hook(options.get("silence"))
 
 
+def check_app(name: object, version: object) -> None:
+    if not (isinstance(name, str) and re.fullmatch(r"[\w-]+(\.[\w-]+)*", name, re.ASCII)):
+        message = f"the app's name is {name!r}, it must consist of ASCII letters, digits, '.', '-' and '_'"
+        raise Invalid(message, "INVALID", field="app")
+    if not (isinstance(version, str) and re.fullmatch(r"[^\s*]{1,200}", version)):
+        message = f"version is {version!r}, but an app needs a string of 1 to 200 characters without spaces or '*'"
+        raise Invalid(message, "INVALID", field="version")
+
+
 def _check(field: str, *values: str) -> None:
     for value in values:
         if value not in ALLOWED_VALUES[field]:
@@ -227,6 +239,11 @@ class Operator:
             is_applied &= subscription is not None and subscription.options == options
         return is_applied
 
+    @property
+    def app_version(self) -> str | None:
+        """`APP@VERSION`, if the operator belongs to an app."""
+        return "{app}@{version}".format_map(self._registration) if "app" in self._registration else None
+
     def identities(self) -> dict[str, tuple[object, ...]]:
         """Returns an identity key per topic. Operators with the same key are duplicates."""
         process, registered = os.getpid(), self._registration
@@ -235,6 +252,7 @@ class Operator:
                 process,
                 self._connection.target,
                 registered["operator_id"],
+                self.app_version,
                 topic,
                 handlers.worker_options.get("group", registered["operator_type"]),
                 handlers.worker_options.get("replays") == "only",
@@ -266,6 +284,8 @@ class Operator:
         labels = labels_of(fields.pop("labels", ()))
         _check("hardware_profile", fields["hardware_profile"])
         _check("stage", fields["stage"])
+        if "app" in options:
+            check_app(options["app"], options.get("version"))
         _check("resource_limits", *limits)
         if limits["max_parallel_jobs"] not in range(1, 1_001):
             raise Invalid("resource_limits: max_parallel_jobs must be 1 to 1000", "INVALID", field="resource_limits")
@@ -280,11 +300,15 @@ class Operator:
         self._registration = {"operator_id": operator_id, "operator_type": operator_type, **fields, **limits}
         self._labels = labels
         self._provenance = options.get("calibration"), options.get("instrument"), options.get("commit")
-        await self._announce(wait)
+        if not self.app_version:
+            await self._announce(wait)
 
     def instance_of(self, operator_id: str | None) -> str | None:
         """The name under which this client is registered as `operator_id`, if it is."""
         is_registered = self._registration.get("operator_id") == operator_id
+        if is_registered and self.app_version and self._presence is None:
+            message = f"operator_id: {operator_id} belongs to an app, which must know its queues; use `subscribe`"
+            raise Invalid(message, "INVALID", field="operator_id")
         return self._presence.instance if self._presence is not None and is_registered else None
 
     def limits_of(self, operator_id: str | None) -> tuple[int, float]:
@@ -321,6 +345,13 @@ class Operator:
         ):
             if is_missing:
                 raise Invalid(f"{called}: {advice}", "INVALID", field=called)
+        if self.app_version:
+            # The registration lists the queues, which may have changed since a failed start.
+            await self.leave(wait)
+            group = self._registration["operator_type"]
+            self._registration["app_queues"] = [
+                (topic, handlers.worker_options.get("group") or group) for topic, handlers in self.subscriptions.items()
+            ]
         self._replaced.clear()
         self._is_wanted = True
         return await self._begin(wait, drain, self._registration["max_parallel_jobs"])
@@ -415,6 +446,7 @@ class Operator:
             linger=seconds(options.get("linger", LINGER)),
             has_job_logs=has_job_logs,
             captures_logging=captures_logging,
+            app_version=self.app_version,
         )
 
     def _worker(self, routes: Routes, instance: str, job_count_max: int) -> _core.Pending[_core.Worker]:

@@ -1,8 +1,8 @@
-"""Records in a job which job's handler submitted it."""
+"""Records in a job which job's handler submitted it, and pins it to that handler's app version."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from ._core import Event, NewEvent
 from ._effects import loop_replay, scoped_job
@@ -24,14 +24,27 @@ def parent_of(client: object) -> Event | None:
     return scoped_job.get() or (executions[0].job.event if len(executions) == 1 else None)
 
 
+def child_marker(client: object) -> Callable[[NewEvent], NewEvent] | None:
+    """A function that gives a job the caller's job as its parent, and its app version. `None` if it has neither."""
+    parent = parent_of(client)
+    executions = executions_of(client)
+    app_version = executions[0].subscription.app_version if executions else None
+
+    def mark(event: NewEvent) -> NewEvent:
+        event = event if app_version is None else event.pinned_to(app_version)
+        return event if parent is None else event.with_parent(parent)
+
+    return None if parent is None and app_version is None else mark
+
+
 def child(client: object, topic: str, event: NewEvent) -> NewEvent:
-    """Gives an event the caller's job as its parent, if it goes to a queue."""
-    parent = parent_of(client) if topic.endswith(".jobs") else None
-    return event if parent is None else event.with_parent(parent)
+    """Marks an event as a child of the caller's job, if it goes to a queue."""
+    mark = child_marker(client) if topic.endswith(".jobs") else None
+    return event if mark is None else mark(event)
 
 
 def children(client: object, topic: str, payloads: Iterable[Payload | NewEvent]) -> list[bytes | NewEvent]:
     """As `child`, for `publish_many`."""
-    if not topic.endswith(".jobs") or (parent := parent_of(client)) is None:
+    if not topic.endswith(".jobs") or (mark := child_marker(client)) is None:
         return [payload if isinstance(payload, (bytes, NewEvent)) else new_event(payload) for payload in payloads]
-    return [(job if isinstance(job, NewEvent) else new_event(job)).with_parent(parent) for job in payloads]
+    return [mark(job if isinstance(job, NewEvent) else new_event(job)) for job in payloads]

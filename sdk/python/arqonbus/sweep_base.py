@@ -21,7 +21,7 @@ from .event import JobOptions, new_event
 from .handles import result_of
 from .job import current, run_blocking
 from .listing import JobFilter, ListedJob, Pager, warn_of_fired
-from .parents import parent_of
+from .parents import child_marker
 from .process import guard_exit
 from .progress import Progress, ProgressLine
 from .sweep_point import SweepPoint
@@ -118,7 +118,8 @@ class SweepBase(ABC):
             raise Invalid("under_way must be 1 or more", "INVALID", field="under_way")
         if name is not None:
             options["headers"] = {**options.get("headers", {}), SWEEP_HEADER: name}
-        self._connection, self._parent = client._connection, parent_of(client)
+        self._connection = client._connection
+        self._mark_child = child_marker(client)
         self.topic, self._name, self._options = topic, name, options
         self._operator_version = self._expected_version = operator_version
         self._is_exclusive, self._refire = queue.exclusive, refire
@@ -226,7 +227,7 @@ class SweepBase(ABC):
         if retry_of and is_rerun:
             options["headers"] = {**options["headers"], RERUN_HEADER: str(retry_of[2])}
         event = self._event(job, options)
-        self._submitter.submit(job.number, event.with_parent(self._parent) if self._parent else event, retry_of)
+        self._submitter.submit(job.number, self._mark_child(event) if self._mark_child else event, retry_of)
         self._waiting[job.number] = job
 
     def _await(self, job: SweepJob, run: tuple[int, int]) -> None:

@@ -333,7 +333,7 @@ impl Client {
     #[pyo3(signature = (
         operator_id, operator_type, *, version, stage, hardware_profile, supported_schemas = Vec::new(),
         capabilities = Vec::new(), max_parallel_jobs = 4, max_energy_joules = 0.0, max_runs = 0, instance = String::new(),
-        host = String::new()
+        host = String::new(), app = String::new(), app_queues = Vec::new()
     ))]
     #[expect(clippy::too_many_arguments, reason = "Python passes them as keyword arguments")]
     fn register_operator(
@@ -350,6 +350,8 @@ impl Client {
         max_runs: u64,
         instance: String,
         host: String,
+        app: String,
+        app_queues: Vec<(String, String)>,
     ) -> PyResult<Pending> {
         let client = self.0.get()?.clone();
         let registration = OperatorRegistration {
@@ -364,6 +366,11 @@ impl Client {
             instance,
             host,
             pid: std::process::id(),
+            app,
+            app_queues: app_queues
+                .into_iter()
+                .map(|(topic, group)| arqon_sdk::wire::AppQueue { topic, group })
+                .collect(),
         };
         Ok(Pending::new(Presence::begin(client, registration)))
     }

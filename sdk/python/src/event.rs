@@ -159,6 +159,10 @@ impl NewEvent {
         Ok(Self { event, content })
     }
 
+    fn pinned_to(&self, app_version: &str) -> Self {
+        Self { event: self.event.clone().pinned_to(app_version), content: None }
+    }
+
     fn with_parent(&self, job: &Event) -> Self {
         Self { event: self.event.clone().parent(&Parent::new(&job.event)), content: None }
     }

@@ -23,6 +23,7 @@ use crate::{
 impl Shared {
     /// Turns leases into jobs. Each takes one of the `slot_count` slots that the caller holds, and the rest are freed.
     pub(super) fn deliver(self: &Arc<Self>, partition: u32, slot_count: usize, response: (wire::Leased, Bytes)) {
+        self.admission.update(&self.topic, partition, &response.0);
         let can_complete = response.0.can_complete;
         let (wire::Leased { leases: mut granted, queue_id, replay, other_groups, default_schema, .. }, payload) =
             response;

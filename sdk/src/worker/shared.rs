@@ -38,6 +38,7 @@ pub(crate) struct Shared {
     pub(super) results_topic: String,
     pub(super) denial: Denial,
     pub(super) approval: super::approval::Approval,
+    pub(super) admission: super::admission::Admission,
     pub(super) queue: Arc<QueueName>,
     pub(super) leases: Arc<Leases>,
     /// Job slots. Each job holds one until it is dropped.

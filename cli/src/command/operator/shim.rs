@@ -19,9 +19,9 @@ const NOT_READY_DELAY: Duration = Duration::from_secs(3);
 /// # Errors
 /// The configuration is invalid, or the cluster rejects the operator.
 pub async fn http(args: ConfigArgs, log: LogArgs) -> Result<(), Failure> {
-    let (config, rig) = HttpShimConfig::load_with_rig(&args.config).map_err(|error| args.failed(error))?;
+    let (config, extra) = HttpShimConfig::load_with_extra(&args.config).map_err(|error| args.failed(error))?;
     let (signals, operator) = start(&config, &args, log)?;
-    let shim = HttpShim::bind_with_rig(config, rig).await.map_err(|error| start_failure(&args, error))?;
+    let shim = HttpShim::bind_with_extra(config, extra).await.map_err(|error| start_failure(&args, error))?;
     let report = report_readiness(operator, shim.admin_address(), shim.metrics());
     let mut reported = Ok(());
     shim.run(async { reported = wait_for_stop(signals, report).await }).await.map_err(Failure::failed)?;
@@ -33,9 +33,9 @@ pub async fn http(args: ConfigArgs, log: LogArgs) -> Result<(), Failure> {
 /// # Errors
 /// As [`http`], or the service does not have the configured method.
 pub async fn grpc(args: ConfigArgs, log: LogArgs) -> Result<(), Failure> {
-    let (config, rig) = GrpcShimConfig::load_with_rig(&args.config).map_err(|error| args.failed(error))?;
+    let (config, extra) = GrpcShimConfig::load_with_extra(&args.config).map_err(|error| args.failed(error))?;
     let (signals, operator) = start(&config, &args, log)?;
-    let shim = GrpcShim::bind_with_rig(config, rig).await.map_err(|error| start_failure(&args, error))?;
+    let shim = GrpcShim::bind_with_extra(config, extra).await.map_err(|error| start_failure(&args, error))?;
     let report = report_readiness(operator, shim.admin_address(), shim.metrics());
     let mut reported = Ok(());
     shim.run(async { reported = wait_for_stop(signals, report).await }).await.map_err(Failure::failed)?;

@@ -47,7 +47,7 @@ pub struct ScoreArgs {
 impl ScoreArgs {
     /// # Errors
     /// An argument or the file of expected values is invalid.
-    pub(super) fn scoring(&self) -> Result<Option<Scoring>, Failure> {
+    pub(crate) fn scoring(&self) -> Result<Option<Scoring>, Failure> {
         let (scorer, command): (_, Option<Arc<dyn Scorer>>) = match (self.score.clone(), self.score_command.clone()) {
             (Some(expression), _) => (expression, None),
             (_, Some(script)) => {

@@ -61,7 +61,7 @@ pub struct StartArgs {
 }
 
 /// Parses a percentage into jobs per million.
-fn parse_sample(text: &str) -> Result<u32, String> {
+pub(crate) fn parse_sample(text: &str) -> Result<u32, String> {
     let percent = text.trim().trim_end_matches('%').trim_end().parse::<f64>().ok();
     if let Some(percent) = percent.filter(|percent| *percent > 0.0 && *percent <= 1.0 && !text.contains('%')) {
         eprintln!("arqon: --sample {text} is interpreted as {percent}% of the jobs");

@@ -41,6 +41,7 @@ pub(super) async fn register(
         None => return Ok(None),
     };
     let operator_id = format!("{operator_type}-work");
+    let queue = wire::AppQueue { topic: args.topic.clone(), group: args.group.clone() };
     let registration = wire::OperatorRegistration {
         operator_id: operator_id.clone(),
         operator_type: operator_type.to_owned(),
@@ -48,10 +49,17 @@ pub(super) async fn register(
         hardware_profile: args.hardware_profile.as_deref().unwrap_or("cpu").to_owned(),
         capabilities: args.labels.clone(),
         stage: "staging".to_owned(),
+        app: args.app.clone().unwrap_or_default(),
+        app_queues: Vec::from_iter(args.app.is_some().then_some(queue)),
         ..Default::default()
     };
     check_registration(&registration).map_err(|error| Failure::usage(format!("{flag}: {error}")))?;
     Ok(Some((operator_id, Presence::start(client, registration).await?)))
+}
+
+/// `APP@VERSION`, to which the jobs that the command submits are pinned. Empty without `--app`.
+pub(super) fn app_version(args: &WorkArgs) -> String {
+    args.app.as_ref().zip(args.operator.as_ref()).map(|(app, it)| format!("{app}@{}", it.version)).unwrap_or_default()
 }
 
 /// Why the command must not run for `job`, if it must not.

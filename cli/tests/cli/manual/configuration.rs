@@ -2,7 +2,7 @@
 
 use std::fmt::{Debug, Write};
 
-use arqon_operators::{GrpcMethod, RigKeys, ShimConfig};
+use arqon_operators::{ExtraKeys, GrpcMethod, RigKeys, ShimConfig};
 
 use super::{check_generated, documented, read};
 
@@ -86,7 +86,7 @@ fn the_configuration_reference_is_current() {
     let shield: arqon_shield::Config = toml::from_str(SHIELD).unwrap();
     let shim: ShimConfig = toml::from_str(SHIM).unwrap();
     let (node_file, shield_file) = ("spine/src/config.rs", "shield/src/config.rs");
-    let tables: [(&str, &str, &dyn Debug); 22] = [
+    let tables: [(&str, &str, &dyn Debug); 23] = [
         ("## Node\n\n`arqon node --config FILE`", node_file, &node),
         ("### `[listen]`", node_file, &node.listen),
         ("### `[[peers]]`", node_file, &node.peers[0]),
@@ -110,6 +110,11 @@ fn the_configuration_reference_is_current() {
             "## Shim\n\nAn adapter for a service: `arqon operator http --config FILE`",
             "operators/src/shim/config.rs",
             &shim,
+        ),
+        (
+            "A shim that is part of an [app](../guides/apps.md) takes this key:",
+            "operators/src/shim/extra_keys.rs",
+            &ExtraKeys::default(),
         ),
         ("`arqon operator grpc` also takes these keys:", "operators/src/grpc/config.rs", &GrpcMethod::default()),
         ("On an exclusive queue, shims also take these keys:", "operators/src/shim/rig_keys.rs", &RigKeys::default()),

@@ -110,7 +110,7 @@ pub async fn diff(
     options: DiffOptions,
     progress: ProgressFn<'_>,
 ) -> Result<Diff, Error> {
-    let mut diff = compare(client, control, name, options, false, progress).await?;
+    let mut diff = compare(client, control, name, options, false, &[], progress).await?;
     let mut shown: Vec<_> = diff.summary.shown_jobs().collect();
     shown.sort_by_key(|shown| shown.job);
     let mut inputs = Inputs::new(client, &diff.replay.spec.source);
@@ -120,13 +120,15 @@ pub async fn diff(
     Ok(diff)
 }
 
-/// As [`diff`]. For a promotion, the original results must be unambiguous and come from another version.
+/// As [`diff`]. For a promotion, the original results must be unambiguous and come from another version. Results of the
+/// `rolled_back` versions are no reference.
 pub(super) async fn compare(
     client: &Client,
     control: &mut Control,
     name: &str,
     options: DiffOptions,
     is_for_promotion: bool,
+    rolled_back: &[String],
     progress: ProgressFn<'_>,
 ) -> Result<Diff, Error> {
     let mut comparison = Comparison::new(options.parse_rules()?).map_err(Error::failed)?;
@@ -157,8 +159,9 @@ pub(super) async fn compare(
         add_replayed(client, baseline, Side::Baseline, &mut comparison).await?;
     }
     let baseline_version = baseline.map(|baseline| baseline.spec.version.clone());
-    let originals_info =
-        originals.add(&producers, &replayed, baseline_version.as_deref(), is_for_promotion, &mut comparison).await?;
+    let originals_info = originals
+        .add(&producers, &replayed, baseline_version.as_deref(), is_for_promotion, rolled_back, &mut comparison)
+        .await?;
     // Only the Spine knows which jobs a filter, sample or limit selected, but it reports how many.
     if !replay.selects_all_jobs() && replay.state.phase() == ReplayPhase::Done {
         comparison.add_missing(replay.completion().0.saturating_sub(replayed.jobs.len() as u64));
@@ -234,7 +237,7 @@ fn caveats(
     originals_info: &OriginalsInfo,
     replayed: &Replayed,
 ) -> Vec<String> {
-    let OriginalsInfo { skipped_count, baseline_mismatch_count, own_count, .. } = originals_info;
+    let OriginalsInfo { skipped_count, baseline_mismatch_count, own_count, rolled_back_count, .. } = originals_info;
     let (operator, ids) = (replay.operator(), Vec::from_iter(replayed.operators.iter().take(ID_COUNT_MAX)));
     let baseline_operator = baseline.map(Replay::operator).unwrap_or_default();
     let caveats = [
@@ -248,6 +251,7 @@ fn caveats(
             ids.len() > 1,
             format!("{operator} matches several operators, such as {ids:?}; select one with --operator ID@VERSION"),
         ),
+        (*rolled_back_count > 0, format!("{rolled_back_count} jobs that a rolled-back version ran were not compared")),
         (*skipped_count > 0, format!("{skipped_count} cancelled or expired jobs were not compared")),
         (
             *baseline_mismatch_count > 0,

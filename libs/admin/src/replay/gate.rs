@@ -51,7 +51,7 @@ pub async fn preview_promotion(
     if !diff.replay.has_ended() || (diff.originals_info.own_count == 0 && diff.groups.len() <= 1) {
         return check(diff, options);
     }
-    match compare(client, control, &diff.replay.spec.name, options.diff.clone(), true, &|_| {}).await {
+    match compare(client, control, &diff.replay.spec.name, options.diff.clone(), true, &[], &|_| {}).await {
         Err(error) if matches!(error.kind(), ErrorKind::InvalidArgument) => Ok(Some(error.to_string().into())),
         compared => check(&compared?, options),
     }

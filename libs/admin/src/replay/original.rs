@@ -26,6 +26,8 @@ pub(super) struct OriginalsInfo {
     pub producers: BTreeSet<(String, String)>,
     /// Jobs whose original result was produced by the replayed version itself.
     pub own_count: usize,
+    /// Jobs that were left out, because a rolled-back version produced their original result.
+    pub rolled_back_count: usize,
     /// Jobs that were cancelled or expired, and therefore not replayed.
     pub skipped_count: usize,
     /// Baseline jobs whose original result was produced by a version other than the baseline's.
@@ -89,13 +91,15 @@ impl<'a> OriginalResults<'a> {
     }
 
     /// Adds to `comparison` the original results of the jobs that were replayed, or should have been. With `skips_own`,
-    /// jobs whose original result came from the replayed version itself are left out.
+    /// jobs whose original result came from the replayed version itself are left out. So are those of the
+    /// `rolled_back` versions.
     pub(super) async fn add(
         &self,
         producers: &Producers,
         replayed: &Replayed,
         baseline_version: Option<&str>,
         skips_own: bool,
+        rolled_back: &[String],
         comparison: &mut Comparison,
     ) -> Result<OriginalsInfo, Error> {
         let counts =
@@ -106,11 +110,15 @@ impl<'a> OriginalResults<'a> {
                 && (replayed.operators.contains(id) || producers.operators.contains(id))
         };
         let (mut baseline_mismatch_count, mut own, mut producer_versions) = (0, HashSet::new(), BTreeSet::new());
+        let mut left_out = HashSet::new();
         let mut add = |job, outcome: Option<&Loaded>, cause: &Cause| {
             if is_own(cause) && skips_own {
                 return Ok(comparison.forget(job) && own.insert(job));
             }
-            if own.contains(&job) {
+            if rolled_back.contains(&cause.operator_version) {
+                return Ok(comparison.forget(job) && left_out.insert(job));
+            }
+            if own.contains(&job) || left_out.contains(&job) {
                 return Ok(false);
             }
             // If the baseline ran another version than the original, every difference between the two would count as
@@ -165,6 +173,7 @@ impl<'a> OriginalResults<'a> {
         Ok(OriginalsInfo {
             producers: producer_versions,
             own_count: own.len(),
+            rolled_back_count: left_out.len(),
             skipped_count: skipped.len(),
             baseline_mismatch_count,
         })

@@ -82,30 +82,16 @@ pub async fn promote(
         }
         _ => {}
     }
-    let compared = compare(client, control, name, options.diff.clone(), true, progress).await?;
-    compared.summary.rule_warnings.iter().for_each(|warning| progress(Progress::Warning(warning.to_string())));
-    let operator = compared.replay.operator();
+    let operator = target.operator();
     let blocked = |reason: String| Error::failed(format!("cannot promote {operator}: {reason}"));
-    if let Some(reason) = missing_approval(control, &compared.replay).await {
-        return Err(blocked(reason));
-    }
-    if let Some(reason) = promotion_blocker(&compared, &options)? {
-        return Err(blocked(reason));
-    }
+    let compared = check_replay(client, control, name, &options, &[], progress).await?.map_err(blocked)?;
     let earlier = list_promotions(control, &compared.replay.spec.source).await?.promotions;
     let mut promotion = wire::Promotion { retires: options.retire, ..promotion_for(&compared.replay) };
     let (producers, known) = (&compared.originals_info.producers, &compared.operators[..]);
     let last = earlier.iter().rfind(|other| other.operator_type == promotion.operator_type);
 
     if options.canary.is_some() && promotion.retires.is_empty() {
-        let is_active =
-            |id: &str, version: &str| wire::Promotion::admit(&earlier, &promotion.operator_type, id, version, true);
-        let produced = producers
-            .iter()
-            .filter(|(id, version)| !version.is_empty() && is_active(id, version))
-            .map(|(_, version)| version);
-        let old: BTreeSet<_> = produced.chain(last.map(|last| &last.version)).cloned().collect();
-        promotion.retires = old.into_iter().filter(|version| *version != promotion.version).collect();
+        promotion.retires = replaced_versions(&compared, &earlier);
     }
     let retirement = Retirement { promotion: &promotion, producers, known, earlier: &earlier };
     let warning = retirement.check().map_err(blocked)?;
@@ -122,11 +108,7 @@ pub async fn promote(
     {
         return Err(blocked(reason));
     }
-    warning
-        .into_iter()
-        .chain(not_compared_warning(&compared))
-        .chain(verdict_warnings(&compared.summary.verdict))
-        .for_each(|warning| progress(Progress::Warning(warning)));
+    warning.into_iter().chain(evidence_caveats(&compared)).for_each(|warning| progress(Progress::Warning(warning)));
 
     let is_new = last.is_none_or(|last| !last.has_effect_of(&promotion));
     if is_new {
@@ -139,6 +121,44 @@ pub async fn promote(
     };
     let canary = last_canary(control, &promotion).await?;
     Ok(Promoted { promotion, is_new, canary, rule_warnings: compared.summary.rule_warnings })
+}
+
+/// Compares the replay `name`. The inner error says why that comparison, or a missing approval, blocks a promotion.
+pub(crate) async fn check_replay(
+    client: &Client,
+    control: &mut Control,
+    name: &str,
+    options: &PromoteOptions,
+    rolled_back: &[String],
+    progress: ProgressFn<'_>,
+) -> Result<Result<Diff, String>, Error> {
+    let compared = compare(client, control, name, options.diff.clone(), true, rolled_back, progress).await?;
+    compared.summary.rule_warnings.iter().for_each(|warning| progress(Progress::Warning(warning.to_string())));
+    if let Some(reason) = missing_approval(control, &compared.replay).await {
+        return Ok(Err(reason));
+    }
+    Ok(promotion_blocker(&compared, options)?.map_or(Ok(compared), Err))
+}
+
+/// The last promoted version, and those that produced original results and are not retired yet.
+pub(crate) fn replaced_versions(compared: &Diff, earlier: &[wire::Promotion]) -> Vec<String> {
+    let wire::ReplaySpec { operator_type, version: new, .. } = &compared.replay.spec;
+    let last = earlier.iter().rfind(|other| other.operator_type == *operator_type);
+    let produced = compared
+        .originals_info
+        .producers
+        .iter()
+        .filter(|(id, version)| {
+            !version.is_empty() && wire::Promotion::admit(earlier, operator_type, id, version, true)
+        })
+        .map(|(_, version)| version);
+    let old: BTreeSet<_> = produced.chain(last.map(|last| &last.version)).cloned().collect();
+    old.into_iter().filter(|version| version != new).collect()
+}
+
+/// What a comparison that allows a promotion does not show.
+pub(crate) fn evidence_caveats(compared: &Diff) -> Vec<String> {
+    not_compared_warning(compared).into_iter().chain(verdict_warnings(&compared.summary.verdict)).collect()
 }
 
 /// Undoes the unfinished canary of the replay `name`, or else the last promotion of its operator and topic. Returns that
@@ -156,7 +176,7 @@ pub async fn undo_promotion(control: &mut Control, name: &str) -> Result<wire::P
 }
 
 /// The promotions and canaries of `topic`, or of all topics if it is empty.
-pub(super) async fn list_promotions(control: &mut Control, topic: &str) -> Result<wire::ListPromotionsResponse, Error> {
+pub(crate) async fn list_promotions(control: &mut Control, topic: &str) -> Result<wire::ListPromotionsResponse, Error> {
     let request = control.request(wire::ListPromotionsRequest { topic: topic.to_owned() });
     Ok(control.client().list_promotions(request).await?.into_inner())
 }

@@ -12,10 +12,12 @@ from .._core import Topic
 from ..client import BusClient
 from ..connection import Compression, Token, logger
 from ..errors import Invalid
+from ..operator import OperatorOptions, check_app
 from ..worker import labels_of
 from .calls import Call
 from .handler import Handler
-from .options import TaskOptions, apply, subscribe_options
+from .options import TaskOptions, apply, check_attempts, subscribe_options
+from .release import apply_when_live
 from .task import Task
 
 P = ParamSpec("P")
@@ -51,21 +53,39 @@ class App:
     """Turns functions into tasks, which `python -m arqonbus worker MODULE:app` runs.
 
     It takes the arguments of `BusClient.connect`, and connects on first use in each process.
+
+    `App("search", version=COMMIT)` gives all tasks that version, and `arqon app` releases them together. Without
+    `version`, the first argument is the URL.
     """
 
     def __init__(
         self,
-        url: str | Iterable[str] | None = None,
+        name_or_url: str | Iterable[str] | None = None,
+        /,
         *,
+        version: str | None = None,
+        url: str | Iterable[str] | None = None,
         token: Token | None = None,
         ca: str | os.PathLike[str] | bytes | None = None,
         wait: float = 0.0,
         timeout: float = 30.0,
         compression: Compression | None = None,
     ) -> None:
-        self._connect: Callable[[], BusClient] = lambda: BusClient.connect(
-            url, token=token, ca=ca, wait=wait, timeout=timeout, compression=compression
-        )
+        self.name: str | None = None
+        self.version: str | None = version
+        if version is not None or (name_or_url is not None and url is not None):
+            check_app(name_or_url, version)
+            self.name = str(name_or_url)
+        elif url is None:
+            url = name_or_url
+
+        def connect() -> BusClient:
+            if isinstance(url, str) and url is name_or_url and ":" not in url:
+                message = f"{url!r} is no address: the port is missing; if it is the app's name, also pass version="
+                raise Invalid(message, "INVALID", field="servers")
+            return BusClient.connect(url, token=token, ca=ca, wait=wait, timeout=timeout, compression=compression)
+
+        self._connect: Callable[[], BusClient] = connect
         self.tasks: dict[str, Task[..., Any, Any]] = {}
         self._clients: dict[int, BusClient] = {}
         """By process."""
@@ -120,9 +140,11 @@ class App:
     def start(self, *names: str, labels: Sequence[str] = (), replays: Replays | None = None) -> None:
         """Starts or restarts these tasks, or all, in the background of this process, as in a notebook."""
         self.stop(*names)
-        for task, operator in self._operators(names, labels, replays, THREAD_COUNT).items():
+        operators = self._operators(names, labels, replays, THREAD_COUNT)
+        for task, operator in operators.items():
             operator.start()
             self._running[task] = operator
+        apply_when_live(operators)
 
     def stop(self, *names: str) -> None:
         """Stops these started tasks, or all. Running jobs have 20 s to finish."""
@@ -171,9 +193,11 @@ class App:
         if (queue := task._queue()).exclusive:
             message = f"{queue.name} is exclusive, and a task records no pulses; use a handler with `job.fire`"
             raise Invalid(message, "INVALID", field="topic")
-        # A candidate for a replay must not change the live queue.
-        if options.get("replays") != "only":
-            apply(self.bus, task.name, queue, task._options)
+        # A candidate must not change the live queue. For a named app, only the bus knows whether it is one.
+        if self.name or options.get("replays") != "only":
+            check_attempts(queue, task._options)
+            if not self.name:
+                apply(self.bus, task.name, queue.name, task._options)
         is_batched, is_async = "batch_size" in options, inspect.iscoroutinefunction(task.function)
         parallelism = task._options.get(
             "parallelism", 1 if is_batched else COROUTINE_COUNT if is_async else thread_count
@@ -182,7 +206,10 @@ class App:
         operator = object.__new__(BusClient)
         operator._connection = self.bus._connection
         limits = {"max_parallel_jobs": parallelism}
-        operator.register_operator(task.name, task.name, version=task.version, labels=labels, resource_limits=limits)
+        registration: OperatorOptions = {"version": task.version, "labels": labels, "resource_limits": limits}
+        if self.name:
+            registration["app"] = self.name
+        operator.register_operator(task.name, task.name, **registration)
         operator._operator.subscribe(queue.name, handler.call, options)
         return operator
 

@@ -26,7 +26,7 @@ class TaskOptions(QueueChange, total=False):
     name: str
     """The operator type. Jobs go to `NAME.jobs`. Default: the function's name."""
     version: str
-    """Recorded on every result, and selects the workers of a replay. Default: `1`."""
+    """Recorded on every result, and selects the workers of a replay. Default: `1`. A named app sets it for all tasks."""
     schema: str
     """The schema name of its jobs, such as `count.job.v1`. Its workers declare it, and fail jobs with another."""
     needs: Sequence[str]
@@ -120,14 +120,17 @@ def open_queue(bus: BusClient, topic: str, options: TaskOptions) -> Topic:
     return queue
 
 
-def apply(bus: BusClient, name: str, queue: Topic, options: TaskOptions) -> None:
-    """Sets the limits and the schedule that a task declares. Without permission, they must be set already."""
+def check_attempts(queue: Topic, options: TaskOptions) -> None:
     topic, needed = queue.name, _retries(options) + 1
     if queue.attempts_max < needed:
         advice = f"run `arqon topic alter {topic} --attempts-max {needed}`"
         raise Invalid(
             f"retries: {topic} allows only {queue.attempts_max} attempts; {advice}", "INVALID", field="retries"
         )
+
+
+def apply(bus: BusClient, name: str, topic: str, options: TaskOptions) -> None:
+    """Sets the limits and the schedule that a task declares. Without permission, they must be set already."""
     settings, declared = bus.queue_settings(topic), normalized(_pick(options, *QueueChange.__annotations__))
     if change := {field: value for field, value in declared.items() if getattr(settings, field) != value}:
         try:

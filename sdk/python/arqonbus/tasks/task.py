@@ -40,7 +40,11 @@ class Task(Generic[P, R_co, Direct_co]):
         check(options)
         functools.update_wrapper(self, function, updated=())
         self.app, self.function, self._options = app, function, options
-        self.name, self.version = options.get("name") or function.__name__, options.get("version", "1")
+        self.name = options.get("name") or function.__name__
+        self.version = options.get("version", app.version or "1")
+        if app.version not in (None, self.version):
+            message = f"version: {self.name} has the version of its app, {app.name}@{app.version}; remove version="
+            raise Invalid(message, "INVALID", field="version")
         self.topic, self._job_options = f"{self.name}.jobs", job_options(options)
         if not NAME.fullmatch(self.name):
             raise Invalid(

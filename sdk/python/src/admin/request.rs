@@ -105,13 +105,24 @@ pub struct Canary {
     min_jobs: Option<u64>,
     grace_ms: Option<u64>,
     retry: bool,
+    score: Option<String>,
+    score_queue: Option<String>,
+    not_worse_by: Option<f64>,
+    #[serde(default)]
+    lower_is_better: bool,
 }
 
 impl Canary {
     fn options(&self) -> CanaryOptions {
-        let Self { share, max_extra_failures, max_latency_ratio, min_jobs, grace_ms, retry } = *self;
+        let Self { share, max_extra_failures, max_latency_ratio, min_jobs, grace_ms, retry, not_worse_by, .. } = *self;
+        let score = self.score.clone().map(|expression| wire::CanaryScore {
+            expression,
+            lower_is_better: self.lower_is_better,
+            topic: self.score_queue.clone().unwrap_or_default(),
+            ..Default::default()
+        });
         let grace = grace_ms.map(Duration::from_millis);
-        CanaryOptions { share, max_extra_failures, max_latency_ratio, min_jobs, grace, retry }
+        CanaryOptions { share, max_extra_failures, max_latency_ratio, min_jobs, grace, score, not_worse_by, retry }
     }
 }
 
@@ -217,7 +228,9 @@ impl Request {
                 json!(replay::canary_of(&mut control.await?, &name).await?.as_ref().map(replay::canary_document))
             }
             Self::Undo { name } => {
-                replay::promotion_document(&replay::undo_promotion(&mut control.await?, &name).await?)
+                let mut control = control.await?;
+                let undone = replay::undo_promotion(&mut control, &name).await?;
+                replay::undo_outcome(&mut control, &name, &undone).await.document(&undone)
             }
         })
     }

@@ -1,0 +1,74 @@
+//! `arqon app`: releases all queues of an app as one version.
+
+mod checks;
+mod release;
+mod replay;
+mod status;
+
+use arqon_proto::{check_tenant, lifecycle::check_version};
+
+use crate::Failure;
+
+/// Subcommands of `arqon app`.
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum AppCommand {
+    /// List apps and their live versions
+    #[command(after_help = "Example: arqon app list --json")]
+    List(status::ListArgs),
+    /// Show an app's versions and workers, and when the old workers can stop
+    #[command(after_help = "Example: arqon app status search")]
+    Status(status::StatusArgs),
+    /// Replay past jobs of all its queues on a version, and wait for them
+    #[command(after_help = "Example: arqon app replay search@2 --from 3d --limit-jobs 1000\n\n\
+        `arqon app promote` compares the results. The replays of versions that were released and have since\n\
+        been replaced are deleted; their manifests remain.")]
+    Replay(replay::ReplayArgs),
+    /// Promote a version on all its queues, if the replay of each one passes
+    #[command(after_help = "Examples:\n  arqon app promote search@2\n  \
+        arqon app promote search@2 --canary 5%\n  \
+        arqon app promote search@2 --if 'rank.jobs:data.changed_rate < 0.01' --without-replay mail.jobs\n\n\
+        Each queue's evidence is its newest replay on that version. The replaced version finishes the\n\
+        pipelines that it has started.")]
+    Promote(Box<release::PromoteArgs>),
+    /// Abort a canary, or return to the version before
+    #[command(after_help = "Example: arqon app undo search@2\n\n\
+        The open pipelines of the undone version continue on the live one.")]
+    Undo(release::UndoArgs),
+    /// Delete an app's releases, so that all its versions take live jobs
+    #[command(after_help = "Example: arqon app forget search --yes")]
+    Forget(release::ForgetArgs),
+}
+
+/// Runs the subcommand.
+///
+/// # Errors
+/// An argument is invalid, a release is blocked, or the cluster is unreachable or rejects the request.
+pub async fn app(command: AppCommand) -> Result<(), Failure> {
+    match command {
+        AppCommand::List(args) => status::list(args).await,
+        AppCommand::Status(args) => status::status(args).await,
+        AppCommand::Replay(args) => replay::replay(args).await,
+        AppCommand::Promote(args) => release::promote(*args).await,
+        AppCommand::Undo(args) => release::undo(args).await,
+        AppCommand::Forget(args) => release::forget(args).await,
+    }
+}
+
+pub(super) fn parse_name(text: &str) -> Result<String, String> {
+    check_tenant("app", text).map(|()| text.to_owned()).map_err(|error| error.to_string())
+}
+
+/// Parses `APP@VERSION`.
+fn parse_version(text: &str) -> Result<(String, String), String> {
+    let (app, version) = text.split_once('@').ok_or("expected APP@VERSION, such as search@2")?;
+    check_version(version).map_err(|error| error.to_string())?;
+    Ok((parse_name(app)?, version.to_owned()))
+}
+
+/// Parses `APP` or `APP@VERSION`.
+fn parse_optional_version(text: &str) -> Result<(String, Option<String>), String> {
+    if text.contains('@') {
+        return parse_version(text).map(|(app, version)| (app, Some(version)));
+    }
+    Ok((parse_name(text)?, None))
+}

@@ -1,0 +1,78 @@
+//! Replays all queues of an app on one version.
+
+use arqon_proto::wire::{AppPhase, AppStatus, ReplayChange};
+
+use super::evidence::has_earlier_results;
+use super::status::{describe, record, require_known, served_queues, version_in};
+use crate::replay::{Rate, Replay, StartOptions, start, until_done};
+use crate::{Connector, Control, Error, Point, Progress, ProgressFn};
+
+/// Which jobs of each queue to replay. The first three fields are as in [`StartOptions`].
+#[derive(Clone, Debug, Default)]
+pub struct ReplayOptions {
+    pub from: Option<Point>,
+    pub sample: Option<u32>,
+    pub limit_jobs: Option<u64>,
+    /// Also replays the jobs on the live version, to measure how much its results vary.
+    pub baseline: bool,
+    /// The queues to leave out.
+    pub skip: Vec<String>,
+}
+
+/// Replays each queue of the version that has earlier results, and waits for these replays.
+///
+/// # Errors
+/// The version has no worker, or a replay cannot be started or is cancelled.
+pub async fn replay(
+    connect: &dyn Connector,
+    app: &str,
+    version: &str,
+    options: ReplayOptions,
+    progress: ProgressFn<'_>,
+) -> Result<Vec<Replay>, Error> {
+    let client = connect.client().await?;
+    let mut control = connect.control().await?;
+    let app = describe(&mut control, app, false).await?;
+    let mut queues = served_queues(&app, version)?;
+    require_known(&queues, &options.skip)?;
+    queues.retain(|queue| !options.skip.contains(&queue.topic));
+    delete_superseded(&mut control, &app, progress).await?;
+    let live = version_in(&app, AppPhase::Live).map(|live| live.version.clone());
+    let mut replays = Vec::new();
+    for queue in queues {
+        if !has_earlier_results(&client, &app, version, &queue.topic).await? {
+            progress(Progress::Notice(format!("{} has no earlier results, and is not replayed", queue.topic)));
+            continue;
+        }
+        let one = StartOptions {
+            source: queue.topic,
+            operator: format!("{}@{version}", queue.operator_type),
+            from: options.from,
+            to: None,
+            name: String::new(),
+            filter: String::new(),
+            sample: options.sample,
+            rate: Rate::Max,
+            limit_jobs: options.limit_jobs,
+            hold_bytes: 0,
+            allow_effects: false,
+            baseline: options.baseline.then(|| live.clone()),
+        };
+        let (request, baseline) = one.resolve(connect).await?;
+        replays.extend(start(connect, request, baseline, |_| Ok::<(), Error>(()), progress).await?);
+    }
+    until_done(connect, &replays, progress).await
+}
+
+/// Deletes the replays on which versions were promoted that a later one has replaced. Their manifests remain. With a
+/// replay for each queue and release, an app would otherwise soon reach the tenant's limit.
+async fn delete_superseded(control: &mut Control, app: &AppStatus, progress: ProgressFn<'_>) -> Result<(), Error> {
+    let retired = app.versions.iter().map(record).filter(|it| it.phase() == AppPhase::Retired && !it.rolled_back);
+    let ids: Vec<_> = retired.flat_map(|it| &it.queues).map(|it| it.replay.clone()).collect();
+    for replay in Replay::list(control, progress).await? {
+        if ids.contains(&replay.id()) {
+            Replay::change(control, &replay.spec.name, ReplayChange::Delete, progress).await?;
+        }
+    }
+    Ok(())
+}

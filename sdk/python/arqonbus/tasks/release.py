@@ -1,0 +1,70 @@
+"""Applies the limits and schedules of a named app's tasks whenever their version becomes the live one."""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from collections.abc import Mapping
+from typing import Any
+
+from ..client import BusClient
+from ..connection import logger
+from ..errors import BusError, Closed
+from .options import apply
+from .task import Task
+
+POLL_SECONDS = 0.25
+RETRY_SECONDS = 10.0
+REPORT_TIMEOUT = 60.0
+"""Seconds that the bus may take to say whether a version is live. A Shield of 0.4.0 never does."""
+
+
+class Settings:
+    """The queue settings of one running task."""
+
+    def __init__(self, task: Task[..., Any, Any], client: BusClient) -> None:
+        self._task = task
+        self._client = client
+        self._started = time.monotonic()
+        self._due = 0.0
+        self._problem = ""
+
+    def update(self) -> bool:
+        """Applies them if that is due. Returns whether the task still runs."""
+        if (run := self._client._operator.run) is None:
+            return False
+        _, worker = run.workers[0]
+        now = time.monotonic()
+        if worker.live_jobs == "UNSPECIFIED" and now > self._started + REPORT_TIMEOUT:
+            self._report("it is unknown whether its version is live; check the connection, and upgrade any Shield")
+        elif worker.live_jobs != "ALL":
+            self._due = 0.0
+        elif now >= self._due:
+            try:
+                apply(self._client, self._task.name, self._task.topic, self._task._options)
+                self._due = math.inf
+                self._problem = ""
+            except Closed:
+                return False
+            except BusError as problem:
+                # Stopping would leave the queue without a worker, since no other version gets its jobs.
+                self._due = now + RETRY_SECONDS
+                self._report(str(problem))
+        return True
+
+    def _report(self, problem: str) -> None:
+        if problem != self._problem:
+            logger.error("the limits and schedule of %s are not applied yet: %s", self._task.name, problem)
+        self._problem = problem
+
+
+def apply_when_live(operators: Mapping[Task[..., Any, Any], BusClient]) -> None:
+    """Watches these started operators in a thread, until they have stopped. Does nothing for an app without a name."""
+
+    def watch(running: list[Settings]) -> None:
+        while running := [settings for settings in running if settings.update()]:
+            time.sleep(POLL_SECONDS)
+
+    if named := [Settings(task, client) for task, client in operators.items() if task.app.name]:
+        threading.Thread(target=watch, args=(named,), name="arqonbus-release", daemon=True).start()
