@@ -46,7 +46,7 @@ struct PollState {
     /// Whether the last response granted at least half of the requested jobs.
     hot: bool,
     not_before: Instant,
-    failing_since: Option<Instant>,
+    unregistered_since: Option<Instant>,
     /// The name of the next request, reused if the previous one got no response.
     request: WorkRequestId,
     /// False if the last empty response ruled out a watch.
@@ -66,7 +66,7 @@ impl PollState {
             is_extra: false,
             hot: false,
             not_before,
-            failing_since: None,
+            unregistered_since: None,
             request,
             can_watch: true,
             active_at: not_before,
@@ -103,6 +103,8 @@ pub(super) struct Poller {
     polls: FuturesUnordered<BoxFuture<'static, Polled>>,
     watches: FuturesUnordered<BoxFuture<'static, PollState>>,
     sender: mpsc::UnboundedSender<Result<Vec<Job>, Error>>,
+    /// Whether the client's heartbeat registers the operator again when it has expired.
+    has_heartbeat: bool,
 }
 
 impl Poller {
@@ -111,6 +113,7 @@ impl Poller {
         description: &wire::TopicDescription,
         slots: Slots,
         sender: mpsc::UnboundedSender<Result<Vec<Job>, Error>>,
+        has_heartbeat: bool,
     ) -> Self {
         let queue = shared.queue.clone();
         let poller = Self {
@@ -126,6 +129,7 @@ impl Poller {
             polls: FuturesUnordered::new(),
             watches: FuturesUnordered::new(),
             sender,
+            has_heartbeat,
         };
         poller.apply_settings(description);
         poller
@@ -318,7 +322,7 @@ impl Poller {
             Ok(response) => response,
             Err(error) => return self.on_error(state, error),
         };
-        state.failing_since = None;
+        state.unregistered_since = None;
         if self.shared.replays != Replays::Only {
             self.shared.approval.update(&self.queue.topic, state.partition, &response.0.not_approved);
         }
@@ -364,12 +368,14 @@ impl Poller {
             self.drop_extra(state.partition);
             return true;
         }
-        let since = *state.failing_since.get_or_insert_with(Instant::now);
         // A newly registered operator may not have reached every node, and a starting node knows no operators yet.
         let unregistered = matches!(&error, Error::Server { code: ErrorCode::TargetNotFound, field, .. }
             if self.shared.options.operator_id.as_ref() == Some(field));
         let request_timeout = self.shared.session.router.options.request_timeout;
-        let can_continue = error.is_transient() || (unregistered && since.elapsed() < request_timeout);
+        // An outage expires the operator, and must not use up its time to register again.
+        state.unregistered_since = unregistered.then(|| state.unregistered_since.unwrap_or_else(Instant::now));
+        let may_register = |since: Instant| self.has_heartbeat || since.elapsed() < request_timeout;
+        let can_continue = error.is_transient() || state.unregistered_since.is_some_and(may_register);
         if !can_continue || error.is_transient() {
             tracing::debug!(topic = self.queue.topic, partition = state.partition, %error, "lease request failed");
             // If the worker was dropped, its stop signal arrives next.

@@ -287,6 +287,29 @@ async fn unknown_operator_error_is_retried() {
 }
 
 #[tokio::test]
+async fn an_expired_operator_waits_for_its_heartbeat_beyond_the_request_timeout() {
+    struct Idle;
+    impl arqon_sdk::heartbeat::OperatorState for Idle {
+        fn running_jobs(&self) -> u32 {
+            0
+        }
+        fn announced(&self, _: bool) {}
+    }
+    let (bus, _) = bus_with(1, 1).await;
+    bus.state().create("system.control.operators", 1);
+    let options = Options { request_timeout: Duration::from_secs(8), ..Options::new(bus.servers(), "token") };
+    let client = Client::connect(options).await.unwrap();
+    let options = WorkerOptions { operator_id: Some("shim".into()), ..Default::default() };
+    let registration = wire::OperatorRegistration { instance: options.worker.clone(), ..Default::default() };
+    let _registered = client.heartbeat().join(registration, std::sync::Arc::new(Idle)).await.unwrap();
+    let expired = arqon_test_support::fake::error(ErrorCode::TargetNotFound, "operator \"shim\" has expired", "shim");
+    // The worker pauses for half a second after each.
+    bus.faults(Kind::Work, [(); 18].map(|()| Some(Fault::Refuse(expired.clone()))));
+    let mut worker = client.worker("x.jobs", options).await.unwrap();
+    assert_eq!(next(&mut worker).await.event.offset, 0);
+}
+
+#[tokio::test]
 async fn invalid_options_and_missing_permissions_are_reported() {
     let (bus, client) = bus_with(1, 1).await;
     let rejected = async |options| client.worker("x.jobs", options).await.unwrap_err().to_string();
