@@ -623,6 +623,8 @@ pub struct StampSource {
     pub cancelled: bool,
     #[prost(string, tag = "16")]
     pub operator: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "20")]
+    pub handover_to: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Stamp {
@@ -669,6 +671,10 @@ pub struct JobStamp {
     pub retry_of: ::core::option::Option<u64>,
     #[prost(message, repeated, tag = "13")]
     pub holds: ::prost::alloc::vec::Vec<ArtifactHold>,
+    #[prost(fixed64, tag = "20")]
+    pub pin: u64,
+    #[prost(bool, tag = "21")]
+    pub foreign_members: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JobOrigin {
@@ -1520,6 +1526,10 @@ pub struct Leased {
     pub can_complete: bool,
     #[prost(bool, tag = "10")]
     pub can_watch: bool,
+    #[prost(enumeration = "LiveJobs", tag = "11")]
+    pub live_jobs: i32,
+    #[prost(string, tag = "12")]
+    pub live_jobs_reason: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Complete {
@@ -1830,6 +1840,8 @@ pub struct DescribeJob {
     pub latest_runs_of: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, repeated, tag = "8")]
     pub unfired_of: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, optional, tag = "9")]
+    pub pipeline: ::core::option::Option<PipelineQuery>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CancelJob {
@@ -1882,6 +1894,68 @@ pub struct JobDescription {
     pub latest_runs: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, repeated, tag = "22")]
     pub unfired: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, optional, tag = "23")]
+    pub pipelines: ::core::option::Option<PipelineList>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PipelineQuery {
+    #[prost(uint64, repeated, tag = "1")]
+    pub jobs: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint32, optional, tag = "2")]
+    pub members_from: ::core::option::Option<u32>,
+    #[prost(bool, tag = "3")]
+    pub all_steps: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PipelineList {
+    #[prost(message, repeated, tag = "1")]
+    pub pipelines: ::prost::alloc::vec::Vec<Pipeline>,
+    #[prost(uint32, optional, tag = "2")]
+    pub next_member: ::core::option::Option<u32>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Pipeline {
+    #[prost(enumeration = "PipelineState", tag = "1")]
+    pub state: i32,
+    #[prost(message, repeated, tag = "2")]
+    pub steps: ::prost::alloc::vec::Vec<PipelineStep>,
+    #[prost(uint64, tag = "3")]
+    pub step_count: u64,
+    #[prost(string, tag = "4")]
+    pub reason: ::prost::alloc::string::String,
+    #[prost(bool, tag = "5")]
+    pub incomplete: bool,
+    #[prost(bool, tag = "6")]
+    pub has_joins: bool,
+    #[prost(bool, tag = "7")]
+    pub denied: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PipelineStep {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(uint64, tag = "3")]
+    pub offset: u64,
+    #[prost(string, tag = "4")]
+    pub job_id: ::prost::alloc::string::String,
+    #[prost(enumeration = "JobState", tag = "5")]
+    pub state: i32,
+    #[prost(uint64, tag = "6")]
+    pub time_ms: u64,
+    #[prost(message, optional, tag = "7")]
+    pub result: ::core::option::Option<ResultSummary>,
+    #[prost(uint32, tag = "8")]
+    pub attempt: u32,
+    #[prost(bool, tag = "9")]
+    pub follow_up: bool,
+    #[prost(bool, tag = "10")]
+    pub shared: bool,
+    #[prost(uint64, tag = "11")]
+    pub first_run: u64,
+    #[prost(uint32, tag = "12")]
+    pub member_count: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CancelledJobs {
@@ -1948,6 +2022,12 @@ pub struct ListJobs {
     pub unlinked_retries: bool,
     #[prost(uint64, optional, tag = "14")]
     pub end: ::core::option::Option<u64>,
+    #[prost(bool, tag = "15")]
+    pub pipelines: bool,
+    #[prost(bool, tag = "16")]
+    pub final_outcomes: bool,
+    #[prost(enumeration = "PipelineState", repeated, tag = "17")]
+    pub final_states: ::prost::alloc::vec::Vec<i32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct JobList {
@@ -1961,8 +2041,12 @@ pub struct JobList {
     pub end: u64,
     #[prost(uint64, repeated, tag = "5")]
     pub positions: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bool, tag = "6")]
+    pub followed: bool,
+    #[prost(uint32, tag = "7")]
+    pub unknown_count: u32,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct JobSummary {
     #[prost(uint32, tag = "1")]
     pub partition: u32,
@@ -1992,6 +2076,8 @@ pub struct JobSummary {
     pub retry_of: ::core::option::Option<u64>,
     #[prost(bool, tag = "14")]
     pub follow_up: bool,
+    #[prost(message, optional, tag = "15")]
+    pub pipeline: ::core::option::Option<Pipeline>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResultSummary {
@@ -2013,6 +2099,8 @@ pub struct ResultSummary {
     pub error: ::prost::alloc::string::String,
     #[prost(uint64, optional, tag = "9")]
     pub run_us: ::core::option::Option<u64>,
+    #[prost(bool, tag = "10")]
+    pub handover: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportJob {
@@ -2410,6 +2498,44 @@ impl WorkReplays {
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
+pub enum LiveJobs {
+    Unspecified = 0,
+    All = 1,
+    Draining = 2,
+    NotPromoted = 3,
+    Retired = 4,
+    Canary = 5,
+}
+impl LiveJobs {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "LIVE_JOBS_UNSPECIFIED",
+            Self::All => "LIVE_JOBS_ALL",
+            Self::Draining => "LIVE_JOBS_DRAINING",
+            Self::NotPromoted => "LIVE_JOBS_NOT_PROMOTED",
+            Self::Retired => "LIVE_JOBS_RETIRED",
+            Self::Canary => "LIVE_JOBS_CANARY",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "LIVE_JOBS_UNSPECIFIED" => Some(Self::Unspecified),
+            "LIVE_JOBS_ALL" => Some(Self::All),
+            "LIVE_JOBS_DRAINING" => Some(Self::Draining),
+            "LIVE_JOBS_NOT_PROMOTED" => Some(Self::NotPromoted),
+            "LIVE_JOBS_RETIRED" => Some(Self::Retired),
+            "LIVE_JOBS_CANARY" => Some(Self::Canary),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
 pub enum SilenceStep {
     Unspecified = 0,
     Claim = 1,
@@ -2439,6 +2565,41 @@ impl SilenceStep {
             "SILENCE_STEP_HOLD" => Some(Self::Hold),
             "SILENCE_STEP_DONE" => Some(Self::Done),
             "SILENCE_STEP_FAILED" => Some(Self::Failed),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum PipelineState {
+    Unknown = 0,
+    Open = 1,
+    Succeeded = 2,
+    Failed = 3,
+    Cancelled = 4,
+}
+impl PipelineState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unknown => "PIPELINE_STATE_UNKNOWN",
+            Self::Open => "PIPELINE_STATE_OPEN",
+            Self::Succeeded => "PIPELINE_STATE_SUCCEEDED",
+            Self::Failed => "PIPELINE_STATE_FAILED",
+            Self::Cancelled => "PIPELINE_STATE_CANCELLED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "PIPELINE_STATE_UNKNOWN" => Some(Self::Unknown),
+            "PIPELINE_STATE_OPEN" => Some(Self::Open),
+            "PIPELINE_STATE_SUCCEEDED" => Some(Self::Succeeded),
+            "PIPELINE_STATE_FAILED" => Some(Self::Failed),
+            "PIPELINE_STATE_CANCELLED" => Some(Self::Cancelled),
             _ => None,
         }
     }
@@ -2564,6 +2725,17 @@ pub struct OperatorRegistration {
     pub host: ::prost::alloc::string::String,
     #[prost(uint32, tag = "11")]
     pub pid: u32,
+    #[prost(string, tag = "12")]
+    pub app: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "13")]
+    pub app_queues: ::prost::alloc::vec::Vec<AppQueue>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppQueue {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub group: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct ResourceLimits {

@@ -1292,6 +1292,15 @@ pub struct PartitionState {
     pub kafka_groups: ::prost::alloc::vec::Vec<KafkaGroup>,
     #[prost(message, optional, tag = "19")]
     pub compaction: ::core::option::Option<CompactionState>,
+    #[prost(message, repeated, tag = "40")]
+    pub handover_targets: ::prost::alloc::vec::Vec<HandoverTarget>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HandoverTarget {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub end: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RigHistory {
@@ -1360,6 +1369,15 @@ pub struct JobsState {
     pub retries: ::prost::alloc::vec::Vec<u64>,
     #[prost(bytes = "bytes", tag = "16")]
     pub expiring: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "30")]
+    pub pins: ::prost::alloc::vec::Vec<PinState>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PinState {
+    #[prost(fixed64, tag = "1")]
+    pub pin: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub offsets: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LaneState {
@@ -1486,6 +1504,8 @@ pub struct JobScopeState {
     pub recoveries: u32,
     #[prost(bytes = "bytes", tag = "9")]
     pub cancelled: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "10")]
+    pub handover_end: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueueState {
@@ -1573,7 +1593,7 @@ pub struct PendingState {
 pub struct MetadataCommand {
     #[prost(
         oneof = "metadata_command::Command",
-        tags = "1, 2, 3, 4, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 40, 41, 42, 43, 50, 51, 52, 53, 54, 55, 60, 61, 62, 63, 70, 71, 72, 80, 90, 91, 100, 110, 115, 120"
+        tags = "1, 2, 3, 4, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 40, 41, 42, 43, 50, 51, 52, 53, 54, 55, 56, 57, 60, 61, 62, 63, 70, 71, 72, 80, 90, 91, 100, 110, 115, 120"
     )]
     pub command: ::core::option::Option<metadata_command::Command>,
 }
@@ -1637,6 +1657,10 @@ pub mod metadata_command {
         SetCanary(super::SetCanaryCommand),
         #[prost(message, tag = "55")]
         UpdateCanary(super::UpdateCanaryCommand),
+        #[prost(message, tag = "56")]
+        ChangeApp(super::ChangeAppCommand),
+        #[prost(message, tag = "57")]
+        EndDrain(super::EndDrainCommand),
         #[prost(message, tag = "60")]
         AddPolicy(super::AddPolicyCommand),
         #[prost(message, tag = "61")]
@@ -1761,6 +1785,10 @@ pub struct Promotion {
     pub matches_id: bool,
     #[prost(message, repeated, tag = "9")]
     pub retired_operators: ::prost::alloc::vec::Vec<RetiredOperator>,
+    #[prost(string, tag = "10")]
+    pub app: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "11")]
+    pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RetiredOperator {
@@ -1793,6 +1821,10 @@ pub struct Canary {
     pub counts: ::core::option::Option<CanaryCounts>,
     #[prost(bool, tag = "11")]
     pub hung: bool,
+    #[prost(message, optional, tag = "15")]
+    pub score: ::core::option::Option<CanaryScore>,
+    #[prost(string, tag = "16")]
+    pub baseline: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CanaryLimits {
@@ -1804,6 +1836,19 @@ pub struct CanaryLimits {
     pub min_jobs: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "4")]
     pub grace_ms: ::core::option::Option<u64>,
+    #[prost(uint32, optional, tag = "5")]
+    pub score_loss: ::core::option::Option<u32>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CanaryScore {
+    #[prost(string, tag = "1")]
+    pub expression: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub lower_is_better: bool,
+    #[prost(string, tag = "3")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "4")]
+    pub readable: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WorkerPool {
@@ -1816,12 +1861,51 @@ pub struct WorkerPool {
     #[prost(bool, tag = "4")]
     pub labels_unknown: bool,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CanaryCounts {
     #[prost(message, optional, tag = "1")]
     pub old: ::core::option::Option<AttemptCounts>,
     #[prost(message, optional, tag = "2")]
     pub canary: ::core::option::Option<AttemptCounts>,
+    #[prost(message, optional, tag = "3")]
+    pub outcomes: ::core::option::Option<CanaryOutcomes>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CanaryOutcomes {
+    #[prost(message, optional, tag = "1")]
+    pub old: ::core::option::Option<OutcomeCounts>,
+    #[prost(message, optional, tag = "2")]
+    pub canary: ::core::option::Option<OutcomeCounts>,
+    #[prost(message, repeated, tag = "3")]
+    pub cursors: ::prost::alloc::vec::Vec<CanaryCursor>,
+    #[prost(uint64, tag = "4")]
+    pub skipped: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OutcomeCounts {
+    #[prost(uint64, tag = "1")]
+    pub succeeded: u64,
+    #[prost(uint64, tag = "2")]
+    pub failed: u64,
+    #[prost(uint64, tag = "3")]
+    pub open: u64,
+    #[prost(uint64, tag = "4")]
+    pub unknown: u64,
+    #[prost(uint64, tag = "5")]
+    pub handovers: u64,
+    #[prost(uint64, tag = "6")]
+    pub scored: u64,
+    #[prost(uint64, tag = "7")]
+    pub score_sum: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CanaryCursor {
+    #[prost(uint64, optional, tag = "1")]
+    pub next_offset: ::core::option::Option<u64>,
+    #[prost(uint64, repeated, tag = "2")]
+    pub old_open: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "3")]
+    pub canary_open: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AttemptCounts {
@@ -1833,6 +1917,78 @@ pub struct AttemptCounts {
     pub run_times: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, optional, tag = "4")]
     pub p90_ms: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct App {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "3")]
+    pub versions: ::prost::alloc::vec::Vec<AppVersion>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AppVersion {
+    #[prost(string, tag = "1")]
+    pub version: ::prost::alloc::string::String,
+    #[prost(enumeration = "AppPhase", tag = "2")]
+    pub phase: i32,
+    #[prost(message, repeated, tag = "3")]
+    pub queues: ::prost::alloc::vec::Vec<Promotion>,
+    #[prost(uint64, tag = "4")]
+    pub since_ms: u64,
+    #[prost(string, tag = "5")]
+    pub replaces: ::prost::alloc::string::String,
+    #[prost(bool, tag = "6")]
+    pub adopted: bool,
+    #[prost(uint64, tag = "7")]
+    pub deadline_ms: u64,
+    #[prost(uint64, tag = "8")]
+    pub grace_ms: u64,
+    #[prost(string, tag = "9")]
+    pub reason: ::prost::alloc::string::String,
+    #[prost(bool, tag = "10")]
+    pub rolled_back: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeAppCommand {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub app: ::prost::alloc::string::String,
+    #[prost(enumeration = "AppChange", tag = "3")]
+    pub change: i32,
+    #[prost(message, optional, tag = "4")]
+    pub version: ::core::option::Option<AppVersion>,
+    #[prost(message, optional, tag = "5")]
+    pub adopted: ::core::option::Option<AppVersion>,
+    #[prost(message, repeated, tag = "6")]
+    pub canaries: ::prost::alloc::vec::Vec<Canary>,
+    #[prost(uint64, tag = "7")]
+    pub retry_of: u64,
+    #[prost(uint64, tag = "8")]
+    pub drain_ms: u64,
+    #[prost(uint64, tag = "9")]
+    pub drain_grace_ms: u64,
+    #[prost(string, tag = "10")]
+    pub reason: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "11")]
+    pub time_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndDrainCommand {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub app: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub version: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub since_ms: u64,
+    #[prost(string, tag = "5")]
+    pub reason: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "6")]
+    pub time_ms: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SetCanaryCommand {
@@ -2332,6 +2488,8 @@ pub struct MetadataState {
     pub restore_hold: ::core::option::Option<RestoreHold>,
     #[prost(message, repeated, tag = "31")]
     pub schema_digests: ::prost::alloc::vec::Vec<SchemaDigest>,
+    #[prost(message, repeated, tag = "32")]
+    pub apps: ::prost::alloc::vec::Vec<App>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SchemaDigest {
@@ -2647,6 +2805,76 @@ impl CanaryPhase {
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
+pub enum AppPhase {
+    NotPromoted = 0,
+    Live = 1,
+    Canary = 2,
+    Draining = 3,
+    Retired = 4,
+}
+impl AppPhase {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::NotPromoted => "APP_PHASE_NOT_PROMOTED",
+            Self::Live => "APP_PHASE_LIVE",
+            Self::Canary => "APP_PHASE_CANARY",
+            Self::Draining => "APP_PHASE_DRAINING",
+            Self::Retired => "APP_PHASE_RETIRED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "APP_PHASE_NOT_PROMOTED" => Some(Self::NotPromoted),
+            "APP_PHASE_LIVE" => Some(Self::Live),
+            "APP_PHASE_CANARY" => Some(Self::Canary),
+            "APP_PHASE_DRAINING" => Some(Self::Draining),
+            "APP_PHASE_RETIRED" => Some(Self::Retired),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum AppChange {
+    Unspecified = 0,
+    Promote = 1,
+    Canary = 2,
+    Undo = 3,
+    Forget = 4,
+}
+impl AppChange {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "APP_CHANGE_UNSPECIFIED",
+            Self::Promote => "APP_CHANGE_PROMOTE",
+            Self::Canary => "APP_CHANGE_CANARY",
+            Self::Undo => "APP_CHANGE_UNDO",
+            Self::Forget => "APP_CHANGE_FORGET",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "APP_CHANGE_UNSPECIFIED" => Some(Self::Unspecified),
+            "APP_CHANGE_PROMOTE" => Some(Self::Promote),
+            "APP_CHANGE_CANARY" => Some(Self::Canary),
+            "APP_CHANGE_UNDO" => Some(Self::Undo),
+            "APP_CHANGE_FORGET" => Some(Self::Forget),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
 pub enum ReplayPhase {
     Running = 0,
     Paused = 1,
@@ -2879,6 +3107,93 @@ pub struct ChangeCanaryRequest {
     pub retry_of: u64,
     #[prost(bool, tag = "5")]
     pub undo: bool,
+    #[prost(message, optional, tag = "6")]
+    pub score: ::core::option::Option<CanaryScore>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeAppRequest {
+    #[prost(string, tag = "1")]
+    pub app: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub version: ::prost::alloc::string::String,
+    #[prost(enumeration = "AppChange", tag = "3")]
+    pub change: i32,
+    #[prost(message, repeated, tag = "4")]
+    pub queues: ::prost::alloc::vec::Vec<Promotion>,
+    #[prost(string, repeated, tag = "5")]
+    pub removes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "6")]
+    pub replaces: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint32, tag = "7")]
+    pub share: u32,
+    #[prost(message, optional, tag = "8")]
+    pub limits: ::core::option::Option<CanaryLimits>,
+    #[prost(message, optional, tag = "9")]
+    pub score: ::core::option::Option<CanaryScore>,
+    #[prost(bool, tag = "10")]
+    pub retry: bool,
+    #[prost(uint64, optional, tag = "11")]
+    pub drain_ms: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "12")]
+    pub drain_grace_ms: ::core::option::Option<u64>,
+    #[prost(bool, tag = "13")]
+    pub dry_run: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeAppResponse {
+    #[prost(message, optional, tag = "1")]
+    pub app: ::core::option::Option<AppStatus>,
+    #[prost(bool, tag = "2")]
+    pub changed: bool,
+    #[prost(string, tag = "3")]
+    pub version: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "4")]
+    pub unserved: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListAppsRequest {
+    #[prost(string, tag = "1")]
+    pub app: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub with_jobs: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListAppsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub apps: ::prost::alloc::vec::Vec<AppStatus>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AppStatus {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub versions: ::prost::alloc::vec::Vec<AppVersionStatus>,
+    #[prost(message, repeated, tag = "3")]
+    pub canaries: ::prost::alloc::vec::Vec<Canary>,
+    #[prost(string, repeated, tag = "4")]
+    pub unserved: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AppVersionStatus {
+    #[prost(message, optional, tag = "1")]
+    pub record: ::core::option::Option<AppVersion>,
+    #[prost(message, repeated, tag = "2")]
+    pub queues: ::prost::alloc::vec::Vec<AppQueueStatus>,
+    #[prost(bool, optional, tag = "3")]
+    pub can_stop: ::core::option::Option<bool>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppQueueStatus {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub operator_type: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub worker_count: u32,
+    #[prost(uint64, optional, tag = "4")]
+    pub pinned_jobs: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "5")]
+    pub running_jobs: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListConsumerGroupsRequest {
@@ -3268,6 +3583,8 @@ pub struct PartitionStatus {
     pub layouts: ::prost::alloc::vec::Vec<Layout>,
     #[prost(uint32, tag = "40")]
     pub partition_count_min: u32,
+    #[prost(string, repeated, tag = "50")]
+    pub handover_targets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueueBacklog {
@@ -4377,6 +4694,54 @@ pub mod control_client {
                 .insert(GrpcMethod::new("arqonbus.v1.Control", "ChangeCanary"));
             self.inner.unary(req, path, codec).await
         }
+        pub async fn change_app(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangeAppRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeAppResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/arqonbus.v1.Control/ChangeApp",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("arqonbus.v1.Control", "ChangeApp"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn list_apps(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListAppsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListAppsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/arqonbus.v1.Control/ListApps",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("arqonbus.v1.Control", "ListApps"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn add_policy(
             &mut self,
             request: impl tonic::IntoRequest<super::AddPolicyRequest>,
@@ -5080,6 +5445,20 @@ pub mod control_server {
             &self,
             request: tonic::Request<super::ChangeCanaryRequest>,
         ) -> std::result::Result<tonic::Response<super::Canary>, tonic::Status>;
+        async fn change_app(
+            &self,
+            request: tonic::Request<super::ChangeAppRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeAppResponse>,
+            tonic::Status,
+        >;
+        async fn list_apps(
+            &self,
+            request: tonic::Request<super::ListAppsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListAppsResponse>,
+            tonic::Status,
+        >;
         async fn add_policy(
             &self,
             request: tonic::Request<super::AddPolicyRequest>,
@@ -6804,6 +7183,92 @@ pub mod control_server {
                     };
                     Box::pin(fut)
                 }
+                "/arqonbus.v1.Control/ChangeApp" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangeAppSvc<T: Control>(pub Arc<T>);
+                    impl<T: Control> tonic::server::UnaryService<super::ChangeAppRequest>
+                    for ChangeAppSvc<T> {
+                        type Response = super::ChangeAppResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChangeAppRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::change_app(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangeAppSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/arqonbus.v1.Control/ListApps" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListAppsSvc<T: Control>(pub Arc<T>);
+                    impl<T: Control> tonic::server::UnaryService<super::ListAppsRequest>
+                    for ListAppsSvc<T> {
+                        type Response = super::ListAppsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListAppsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::list_apps(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListAppsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/arqonbus.v1.Control/AddPolicy" => {
                     #[allow(non_camel_case_types)]
                     struct AddPolicySvc<T: Control>(pub Arc<T>);
@@ -8327,6 +8792,14 @@ pub struct FindResultsRequest {
     pub from: u64,
     #[prost(string, optional, tag = "14")]
     pub worker_group: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, tag = "15")]
+    pub for_steps: bool,
+    #[prost(uint64, repeated, tag = "16")]
+    pub moved_jobs: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bool, tag = "17")]
+    pub with_handovers: bool,
+    #[prost(uint64, tag = "18")]
+    pub hold_until_ms: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FindResultsAnswer {
@@ -8357,6 +8830,68 @@ pub struct FoundResults {
     pub job_end: u64,
     #[prost(bool, tag = "6")]
     pub of_worker_group: bool,
+    #[prost(message, repeated, tag = "7")]
+    pub links: ::prost::alloc::vec::Vec<ResultLink>,
+    #[prost(uint64, tag = "8")]
+    pub handover_end: u64,
+    #[prost(uint64, optional, tag = "9")]
+    pub held_ms: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResultLink {
+    #[prost(uint64, tag = "1")]
+    pub job: u64,
+    #[prost(string, tag = "2")]
+    pub link: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FindStepsRequest {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub steps: ::prost::alloc::vec::Vec<StepAddress>,
+    #[prost(uint64, tag = "3")]
+    pub search_from: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StepAddress {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    #[prost(string, optional, tag = "2")]
+    pub job_id: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FindStepsAnswer {
+    #[prost(oneof = "find_steps_answer::Answer", tags = "1, 2")]
+    pub answer: ::core::option::Option<find_steps_answer::Answer>,
+}
+/// Nested message and enum types in `FindStepsAnswer`.
+pub mod find_steps_answer {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Answer {
+        #[prost(message, tag = "1")]
+        Found(super::FoundSteps),
+        #[prost(message, tag = "2")]
+        Error(super::Error),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FoundSteps {
+    #[prost(message, repeated, tag = "1")]
+    pub steps: ::prost::alloc::vec::Vec<FoundStep>,
+    #[prost(uint64, tag = "2")]
+    pub handover_end: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FoundStep {
+    #[prost(message, optional, tag = "1")]
+    pub step: ::core::option::Option<PipelineStep>,
+    #[prost(string, tag = "2")]
+    pub link: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub parent_topic: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "4")]
+    pub search_from: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ScheduleStatesRequest {
@@ -8479,6 +9014,64 @@ pub struct CanaryObservation {
     #[prost(message, repeated, tag = "3")]
     pub pools: ::prost::alloc::vec::Vec<WorkerPool>,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CanaryResultsRequest {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(message, optional, tag = "2")]
+    pub canary: ::core::option::Option<Canary>,
+    #[prost(uint64, optional, tag = "3")]
+    pub next_offset: ::core::option::Option<u64>,
+    #[prost(uint32, tag = "4")]
+    pub handover_count_max: u32,
+    #[prost(uint64, repeated, tag = "5")]
+    pub offsets: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "6")]
+    pub results: ::prost::alloc::vec::Vec<CanaryResult>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CanaryResultsAnswer {
+    #[prost(oneof = "canary_results_answer::Answer", tags = "1, 2")]
+    pub answer: ::core::option::Option<canary_results_answer::Answer>,
+}
+/// Nested message and enum types in `CanaryResultsAnswer`.
+pub mod canary_results_answer {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Answer {
+        #[prost(message, tag = "1")]
+        Results(super::CanaryResults),
+        #[prost(message, tag = "2")]
+        Error(super::Error),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CanaryResults {
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<CanaryResult>,
+    #[prost(uint64, tag = "2")]
+    pub next_offset: u64,
+    #[prost(uint64, tag = "3")]
+    pub end_offset: u64,
+    #[prost(uint64, tag = "4")]
+    pub skipped: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CanaryResult {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    #[prost(uint64, tag = "2")]
+    pub job: u64,
+    #[prost(string, tag = "3")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(bool, tag = "4")]
+    pub canary: bool,
+    #[prost(bool, tag = "5")]
+    pub failed: bool,
+    #[prost(string, optional, tag = "6")]
+    pub link: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint32, optional, tag = "7")]
+    pub score: ::core::option::Option<u32>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RenewWorkerRequest {
     #[prost(uint64, tag = "1")]
@@ -8524,4 +9117,43 @@ pub mod compact_answer {
         #[prost(message, tag = "2")]
         Error(super::Error),
     }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ObserveAppRequest {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(message, optional, tag = "2")]
+    pub queue: ::core::option::Option<Promotion>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ObserveAppAnswer {
+    #[prost(oneof = "observe_app_answer::Answer", tags = "1, 2")]
+    pub answer: ::core::option::Option<observe_app_answer::Answer>,
+}
+/// Nested message and enum types in `ObserveAppAnswer`.
+pub mod observe_app_answer {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Answer {
+        #[prost(message, tag = "1")]
+        Observation(super::AppObservation),
+        #[prost(message, tag = "2")]
+        Error(super::Error),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppObservation {
+    #[prost(enumeration = "AppPhase", tag = "1")]
+    pub phase: i32,
+    #[prost(uint64, tag = "2")]
+    pub since_ms: u64,
+    #[prost(uint64, tag = "3")]
+    pub pinned_jobs: u64,
+    #[prost(uint64, tag = "4")]
+    pub pinned_end: u64,
+    #[prost(uint64, tag = "5")]
+    pub running_jobs: u64,
+    #[prost(bool, tag = "6")]
+    pub has_open_jobs: bool,
+    #[prost(bool, optional, tag = "7")]
+    pub gets_live_jobs: ::core::option::Option<bool>,
 }

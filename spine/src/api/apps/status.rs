@@ -9,7 +9,7 @@ use arqon_proto::{
 use futures_util::future::join_all;
 
 use crate::{
-    api::{authorize, listing::has_current_metadata, operators::OperatorApi},
+    api::{Listing, authorize, listing::has_current_metadata, operators::OperatorApi},
     apps::{AppWorkers, observe_jobs},
     error::Error,
     metadata::MetadataState,
@@ -76,7 +76,7 @@ impl OperatorApi {
         &self,
         session: &Session,
         request: wire::ListAppsRequest,
-    ) -> Result<wire::ListAppsResponse, Error> {
+    ) -> Result<Listing<wire::ListAppsResponse>, Error> {
         authorize(session, &request)?;
         self.router.require_started()?;
         let is_current = has_current_metadata(&self.router).await;
@@ -102,7 +102,7 @@ impl OperatorApi {
                 status
             });
         }
-        Ok(wire::ListAppsResponse { apps: join_all(calls).await })
+        Ok(Listing { response: wire::ListAppsResponse { apps: join_all(calls).await }, is_current })
     }
 
     async fn add_jobs(&self, app: &App, workers: &AppWorkers, status: &mut AppStatus) {

@@ -149,6 +149,13 @@ impl Search<'_> {
     async fn search_near(&self, job: u64, missing: &mut BTreeSet<u64>, found: &mut FoundResults) -> Result<(), Error> {
         let mut scanner = Scanner::new(self.replica, STEP_COUNT_MAX);
         let middle = self.bisect(&scanner, job).await?;
+        // One hop of a pipeline must cost less than running a step, or a follower never catches up.
+        if middle < self.end {
+            self.collect(&scanner.read_from(middle, 1).await?, missing, found)?;
+            if missing.is_empty() {
+                return Ok(());
+            }
+        }
         let (mut low, mut high) = (middle, middle);
         for _ in 0..WIDENING_COUNT_MAX {
             if high < self.end {

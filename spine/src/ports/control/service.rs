@@ -201,7 +201,6 @@ service! {
         promote_operator(PromoteOperatorRequest) -> PromoteOperatorResponse = operators.promote.await;
         change_canary(ChangeCanaryRequest) -> Canary = operators.change_canary.await;
         change_app(ChangeAppRequest) -> ChangeAppResponse = operators.change_app.await;
-        list_apps(ListAppsRequest) -> ListAppsResponse = operators.list_apps.await;
         list_promotions(ListPromotionsRequest) -> ListPromotionsResponse = operators.list_promotions;
         add_policy(AddPolicyRequest) -> AddPolicyResponse = policies.add.await;
         remove_policy(RemovePolicyRequest) -> ListPoliciesResponse = policies.remove.await;
@@ -234,6 +233,7 @@ service! {
     }
     listing_response {
         list_topics(ListTopicsRequest) -> ListTopicsResponse = topics.list.await;
+        list_apps(ListAppsRequest) -> ListAppsResponse = operators.list_apps.await;
         list_replays(ListReplaysRequest) -> ListReplaysResponse = replays.list.await;
         list_operators(ListOperatorsRequest) -> ListOperatorsResponse = operators.list.await;
         list_policies(ListPoliciesRequest) -> ListPoliciesResponse = policies.list.await;
