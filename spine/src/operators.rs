@@ -184,6 +184,11 @@ impl Operators {
         }
         let is_candidate = |entry: &&Entry| !is_other_version(session, &entry.registration);
         let others = || entries.siblings(&any).map(|(_, entry)| entry).filter(is_candidate);
+        // An app's versions share their operator ids, so a sibling says nothing about this process's version.
+        if !is_known && is_named_like_instance(id, worker) && others().any(|it| !it.registration.app.is_empty()) {
+            let message = format!("the registration of {worker:?} has not reached this node; retry shortly");
+            return Err(error(ErrorKind::Overloaded, message));
+        }
         let entry = entries
             .get(&key(worker))
             .or_else(|| entries.get(&any).filter(|entry| entry.live).filter(is_candidate))

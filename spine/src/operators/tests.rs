@@ -113,6 +113,8 @@ fn a_process_whose_registration_is_late_does_not_act_as_another_version() {
     operators.lock().siblings_mut(&key("")).flat_map(|(_, entry)| entry.unmatched.values_mut()).for_each(backdate);
     operators.follow(&first, seen(Instant::now()));
     assert!(operators.admit(&ada, "g1", "g1-00000000000b").is_ok());
+    operators.lock().siblings_mut(&key("")).for_each(|(_, entry)| entry.registration.app = "search".into());
+    assert_eq!(operators.admit(&ada, "g1", "g1-00000000000b").unwrap_err().kind, ErrorKind::Overloaded);
 }
 
 #[test]
