@@ -179,13 +179,14 @@ impl Operators {
         // A worker whose name matches no instance acts for any live instance.
         let any = key("");
         let is_known = entries.get(&key(worker)).is_some() || entries.get(&any).is_some_and(|entry| entry.live);
-        if !is_known && is_named_like_instance(id, worker) && may_be_registering(&mut entries, &any, worker) {
+        let is_missing = !is_known && is_named_like_instance(id, worker);
+        if is_missing && (entries.is_unlisted(&key(worker)) || may_be_registering(&mut entries, &any, worker)) {
             return Err(not_found("operator", id));
         }
         let is_candidate = |entry: &&Entry| !is_other_version(session, &entry.registration);
         let others = || entries.siblings(&any).map(|(_, entry)| entry).filter(is_candidate);
         // An app's versions share their operator ids, so a sibling says nothing about this process's version.
-        if !is_known && is_named_like_instance(id, worker) && others().any(|it| !it.registration.app.is_empty()) {
+        if is_missing && others().any(|it| !it.registration.app.is_empty()) {
             let message = format!("the registration of {worker:?} has not reached this node; retry shortly");
             return Err(error(ErrorKind::Overloaded, message));
         }

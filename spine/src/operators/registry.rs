@@ -12,6 +12,8 @@ use super::{DeadInstance, EXPIRY, Observation, OperatorKey};
 
 /// Instances that stay listed after they have expired or left. Those silent the longest are forgotten first.
 pub(super) const DEAD_COUNT_MAX: usize = 10_000;
+/// A running operator registers again well within this time.
+const UNLISTED_TIME: Duration = Duration::from_secs(120);
 
 /// The registration and liveness of one operator instance.
 pub(super) struct Entry {
@@ -52,6 +54,9 @@ pub(super) struct Registry {
     rosters: BTreeMap<(String, String), BTreeSet<OperatorKey>>,
     /// By tenant. None is 0.
     live_counts: BTreeMap<String, usize>,
+    /// Expired instances that are no longer listed. If only this node was cut off, their heartbeats arrive late, and
+    /// nothing tells them to register again.
+    unlisted: BTreeMap<OperatorKey, Entry>,
 }
 
 impl Registry {
@@ -102,6 +107,7 @@ impl Registry {
         roster: Option<&str>,
         seen: Observation,
     ) {
+        self.unlisted.remove(key);
         if let Some(entry) = self.entries.get_mut(key) {
             // Operators periodically send a registration in place of a heartbeat.
             if !entry.live || entry.registration != registration {
@@ -132,6 +138,11 @@ impl Registry {
         heartbeat: &wire::OperatorHeartbeat,
         seen: Observation,
     ) -> Option<DeadInstance> {
+        if heartbeat.leaving {
+            self.unlisted.remove(&key);
+        } else if seen.is_fresh {
+            self.relist(&key);
+        }
         let entry = self.entries.get_mut(&key)?;
         let was_live = entry.live;
         entry.renew(seen);
@@ -146,6 +157,12 @@ impl Registry {
 
     /// Applies a heartbeat to all instances of a roster.
     pub(super) fn renew_roster(&mut self, tenant: &str, name: &str, seen: Observation) {
+        if seen.is_fresh {
+            let late =
+                self.unlisted.iter().filter(|(key, it)| it.roster.as_deref() == Some(name) && key.tenant == tenant);
+            let late: Vec<_> = late.map(|(key, _)| key.clone()).collect();
+            late.iter().for_each(|key| self.relist(key));
+        }
         let mut changed = Vec::new();
         for key in self.rosters.get(&(tenant.to_owned(), name.to_owned())).into_iter().flatten() {
             let Some(entry) = self.entries.get_mut(key) else { continue };
@@ -158,6 +175,7 @@ impl Registry {
     }
 
     pub(super) fn expire(&mut self, now: Instant) -> Vec<DeadInstance> {
+        self.unlisted.retain(|_, entry| now.saturating_duration_since(entry.last_seen) < UNLISTED_TIME);
         let silent =
             self.iter().filter(|(_, entry)| entry.live && now.saturating_duration_since(entry.last_seen) >= EXPIRY);
         let silent: Vec<_> = silent.map(|(key, _)| key.clone()).collect();
@@ -190,8 +208,25 @@ impl Registry {
 
     /// Removes a dead instance.
     fn forget(&mut self, key: &OperatorKey) {
+        let roster = self.entries.get(key).and_then(|entry| entry.roster.clone());
         self.set_roster(key, None);
-        self.entries.remove(key);
+        if let Some(entry) = self.entries.remove(key)
+            && !entry.has_left
+            && self.unlisted.len() < DEAD_COUNT_MAX
+        {
+            self.unlisted.insert(key.clone(), Entry { roster, ..entry });
+        }
+    }
+
+    fn relist(&mut self, key: &OperatorKey) {
+        let Some(mut entry) = self.unlisted.remove(key) else { return };
+        let roster = entry.roster.take();
+        self.entries.insert(key.clone(), entry);
+        self.set_roster(key, roster.as_deref());
+    }
+
+    pub(super) fn is_unlisted(&self, key: &OperatorKey) -> bool {
+        self.unlisted.contains_key(key)
     }
 
     fn set_live(&mut self, key: &OperatorKey, live: bool) {

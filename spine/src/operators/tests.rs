@@ -102,6 +102,21 @@ fn instances_of_one_operator_expire_independently() {
 }
 
 #[test]
+fn a_late_heartbeat_restores_an_instance_that_expired_beside_a_live_one() {
+    let operators = Operators::default();
+    let ada = session("acme", "execute:genesis");
+    let stored = |batch: Batch| operators.rewrite(&ada, &batch, true).unwrap();
+    let start = Instant::now();
+    operators.follow(&stored(registration_of("genesis", "g1-00000000000a")), seen(start));
+    operators.follow(&stored(registration_of("genesis", "g1-00000000000b")), seen(start + EXPIRY));
+    let late = stored(heartbeat_of(false, "g1-00000000000a"));
+    assert_eq!(operators.expire(start + EXPIRY).len(), 1);
+    assert_eq!(operators.admit(&ada, "g1", "g1-00000000000a").unwrap_err().kind, ErrorKind::NotFound);
+    operators.follow(&late, seen(start + EXPIRY));
+    assert_eq!(operators.admit(&ada, "g1", "g1-00000000000a").unwrap().instance, "g1-00000000000a");
+}
+
+#[test]
 fn a_process_whose_registration_is_late_does_not_act_as_another_version() {
     let (operators, ada) = (Operators::default(), session("acme", "execute:genesis"));
     let first = operators.rewrite(&ada, &registration_of("genesis", "g1-00000000000a"), true).unwrap();
