@@ -200,8 +200,8 @@ impl Pipelines {
                 let last = open.last_result();
                 let (has_failed, score) = match open.state() {
                     PipelineState::Open => return true,
-                    PipelineState::Cancelled => return false,
-                    PipelineState::Unknown => {
+                    // Cancelling a canary's stuck pipelines must not make it look healthy.
+                    PipelineState::Cancelled | PipelineState::Unknown => {
                         counts.unknown += 1;
                         return false;
                     }
