@@ -72,6 +72,7 @@ async fn delete_superseded(control: &mut Control, app: &AppStatus, progress: Pro
     for replay in Replay::list(control, progress).await? {
         if ids.contains(&replay.id()) {
             Replay::change(control, &replay.spec.name, ReplayChange::Delete, progress).await?;
+            progress(Progress::Notice(format!("deleted the replay {}, whose version is retired", replay.spec.name)));
         }
     }
     Ok(())
