@@ -236,6 +236,13 @@ pub fn key_hash(key: &[u8]) -> Option<u64> {
     (!key.is_empty()).then(|| xxhash_rust::xxh3::xxh3_64(key).max(1))
 }
 
+/// Whether a canary with this `share`, in millionths, gets the job with this [`key_hash`].
+#[must_use]
+pub fn is_in_canary_share(share: u32, hash: u64) -> bool {
+    // The high bits, because the remainder of the same hash selects the partition.
+    ((hash >> 32) * 1_000_000) >> 32 < u64::from(share)
+}
+
 /// The hash that represents a fairness key. Never 0.
 #[must_use]
 pub fn share_of(fairness_key: &str) -> u32 {

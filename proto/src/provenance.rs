@@ -8,6 +8,9 @@ pub const INSTRUMENT_HEADER: &str = "arqonbus-instrument";
 pub const COMMIT_HEADER: &str = "arqonbus-commit";
 /// The job whose handler submitted this one, as `TOPIC/PARTITION/OFFSET/EVENT_ID`.
 pub const PARENT_HEADER: &str = "arqonbus-parent";
+/// The `EVENT_ID` of [`PARENT_HEADER`], on an unshared step or member that the parent is handing over to. The job is
+/// delivered only after its parent has ended, and is cancelled if the parent was.
+pub const STEP_OF_HEADER: &str = "arqonbus-step-of";
 /// The schema of a result that refers to another job, whose result counts instead.
 pub const HANDOVER_SCHEMA: &str = "arqonbus.handover.v1";
 /// That job, as `TOPIC/PARTITION/OFFSET/JOB_ID`.
@@ -27,6 +30,15 @@ pub struct JobLink<'a> {
 }
 
 impl<'a> JobLink<'a> {
+    /// The parent that a step waits for, and its event id. A [`STEP_OF_HEADER`] that a handler has copied from its own
+    /// job names another parent, and does not count.
+    #[must_use]
+    pub fn awaited_by(step: &crate::RecordRef<'a>) -> Option<(Self, [u8; 16])> {
+        let id = step.header(STEP_OF_HEADER)?;
+        let parent = Self::parse(step.header(PARENT_HEADER)?).filter(|parent| parent.id == id)?;
+        Some((parent, u128::from_str_radix(&id.replace('-', ""), 16).ok()?.to_be_bytes()))
+    }
+
     /// `None` if the text is malformed.
     #[must_use]
     pub fn parse(text: &'a str) -> Option<Self> {

@@ -675,6 +675,8 @@ pub struct JobStamp {
     pub pin: u64,
     #[prost(bool, tag = "21")]
     pub foreign_members: bool,
+    #[prost(bool, tag = "25")]
+    pub step: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JobOrigin {
@@ -1451,6 +1453,22 @@ pub struct TopicDescription {
     pub compaction: ::core::option::Option<::prost::alloc::boxed::Box<Compaction>>,
     #[prost(message, repeated, tag = "34")]
     pub schemas: ::prost::alloc::vec::Vec<Schema>,
+    #[prost(message, optional, boxed, tag = "35")]
+    pub app_versions: ::core::option::Option<::prost::alloc::boxed::Box<QueueVersions>>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QueueVersions {
+    #[prost(message, repeated, tag = "1")]
+    pub versions: ::prost::alloc::vec::Vec<QueueVersion>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueVersion {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, optional, tag = "2")]
+    pub canary_share: ::core::option::Option<u32>,
+    #[prost(string, repeated, tag = "3")]
+    pub worker_labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionDescription {
@@ -1503,6 +1521,8 @@ pub struct Work {
     pub reports_isolated_starts: bool,
     #[prost(string, repeated, tag = "17")]
     pub schemas: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "25")]
+    pub marks_steps: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Leased {
@@ -1905,6 +1925,8 @@ pub struct PipelineQuery {
     pub members_from: ::core::option::Option<u32>,
     #[prost(bool, tag = "3")]
     pub all_steps: bool,
+    #[prost(bool, tag = "10")]
+    pub hold: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PipelineList {
@@ -1956,6 +1978,10 @@ pub struct PipelineStep {
     pub first_run: u64,
     #[prost(uint32, tag = "12")]
     pub member_count: u32,
+    #[prost(bool, tag = "20")]
+    pub marked: bool,
+    #[prost(bool, tag = "21")]
+    pub unmarked_worker: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CancelledJobs {
@@ -2729,6 +2755,8 @@ pub struct OperatorRegistration {
     pub app: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "13")]
     pub app_queues: ::prost::alloc::vec::Vec<AppQueue>,
+    #[prost(string, tag = "14")]
+    pub app_topics: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppQueue {

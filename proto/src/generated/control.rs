@@ -215,6 +215,8 @@ pub struct LoadTest {
     pub latency_p99_us: u64,
     #[prost(uint64, tag = "11")]
     pub latency_max_us: u64,
+    #[prost(uint64, tag = "12")]
+    pub handover_count: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeOperatorVersionRequest {
@@ -1143,6 +1145,8 @@ pub struct QueueGrant {
     pub operator: ::prost::alloc::string::String,
     #[prost(bool, tag = "11")]
     pub any_order: bool,
+    #[prost(bool, tag = "15")]
+    pub unmarked: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueueAck {
@@ -1535,6 +1539,8 @@ pub struct QueueState {
     pub reports: ::prost::alloc::vec::Vec<JobReport>,
     #[prost(message, optional, tag = "13")]
     pub skips: ::core::option::Option<ReplaySkips>,
+    #[prost(uint64, tag = "20")]
+    pub unmarked_end: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PriorityNext {
@@ -2682,6 +2688,7 @@ pub enum JobEndKind {
     Cancelled = 1,
     Expired = 2,
     EffectUnknown = 3,
+    Stranded = 4,
 }
 impl JobEndKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2694,6 +2701,7 @@ impl JobEndKind {
             Self::Cancelled => "JOB_END_KIND_CANCELLED",
             Self::Expired => "JOB_END_KIND_EXPIRED",
             Self::EffectUnknown => "JOB_END_KIND_EFFECT_UNKNOWN",
+            Self::Stranded => "JOB_END_KIND_STRANDED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2703,6 +2711,7 @@ impl JobEndKind {
             "JOB_END_KIND_CANCELLED" => Some(Self::Cancelled),
             "JOB_END_KIND_EXPIRED" => Some(Self::Expired),
             "JOB_END_KIND_EFFECT_UNKNOWN" => Some(Self::EffectUnknown),
+            "JOB_END_KIND_STRANDED" => Some(Self::Stranded),
             _ => None,
         }
     }
@@ -3181,6 +3190,8 @@ pub struct AppVersionStatus {
     pub queues: ::prost::alloc::vec::Vec<AppQueueStatus>,
     #[prost(bool, optional, tag = "3")]
     pub can_stop: ::core::option::Option<bool>,
+    #[prost(string, repeated, tag = "4")]
+    pub declared: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppQueueStatus {
@@ -8852,6 +8863,8 @@ pub struct FindStepsRequest {
     pub steps: ::prost::alloc::vec::Vec<StepAddress>,
     #[prost(uint64, tag = "3")]
     pub search_from: u64,
+    #[prost(bool, tag = "10")]
+    pub hold: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StepAddress {
@@ -8859,6 +8872,8 @@ pub struct StepAddress {
     pub offset: u64,
     #[prost(string, optional, tag = "2")]
     pub job_id: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bytes = "bytes", tag = "10")]
+    pub event_id: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FindStepsAnswer {
@@ -8892,6 +8907,8 @@ pub struct FoundStep {
     pub parent_topic: ::prost::alloc::string::String,
     #[prost(uint64, optional, tag = "4")]
     pub search_from: ::core::option::Option<u64>,
+    #[prost(bool, tag = "10")]
+    pub held: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ScheduleStatesRequest {
