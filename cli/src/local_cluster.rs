@@ -23,7 +23,7 @@ use arqon_proto::{AUDIENCE_DEFAULT, Claims, TokenAlgorithm, TokenKeyPair, TokenS
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use self::ports::Ports;
+use self::ports::{Ports, Reservation};
 pub use self::process::{Process, die_with_parent};
 use crate::Failure;
 use crate::files::{file_failed, write_secret};
@@ -48,6 +48,7 @@ pub struct Layout {
     token: String,
     signing_key: Vec<u8>,
     is_new: bool,
+    reservations: Vec<Reservation>,
 }
 
 /// The addresses of one node, as `host:port`.
@@ -74,6 +75,7 @@ impl Layout {
         // The paths given to child processes and shown to the user are derived from this one.
         let data = data.canonicalize().map_err(|error| file_failed(data, &error))?;
         let is_new = !data.join("node-1.toml").exists();
+        let mut reservations = Vec::new();
         if is_new {
             if has_unrelated_files(&data)? {
                 return Err(Failure::failed(format!(
@@ -81,9 +83,21 @@ impl Layout {
                     data.display()
                 )));
             }
-            initialize(&data, node_count, prefer_default)?;
+            reservations = ports::find(node_count, prefer_default)?;
+            initialize(&data, &reservations)?;
         }
-        Self::read(data, node_count, is_new)
+        let mut layout = Self::read(data, node_count, is_new)?;
+        layout.reservations.append(&mut reservations);
+        Ok(layout)
+    }
+
+    /// Keeps other local clusters off this one's ports for about a minute after this process has exited.
+    ///
+    /// # Errors
+    /// A loopback connection failed.
+    pub fn extend_reservations(&self) -> Result<(), Failure> {
+        let extended = self.reservations.iter().try_for_each(Reservation::linger);
+        extended.map_err(|error| Failure::failed(error).at("cannot reserve the cluster's ports"))
     }
 
     /// The number of nodes of the cluster in `data`, if there is one.
@@ -119,7 +133,9 @@ impl Layout {
         let shield = shield.get("listen").and_then(toml::Value::as_str).unwrap_or_default();
         let shield = format!("ws://{shield}/v1/ws");
         let signing_key = read_text(&data.join("token.pem"))?.into_bytes();
-        let mut layout = Self { data, node_count, addresses, shield, token: String::new(), signing_key, is_new };
+        let reservations = addresses.iter().filter_map(|node| Reservation::of(&node.client)).collect();
+        let mut layout =
+            Self { data, node_count, addresses, shield, token: String::new(), signing_key, is_new, reservations };
         layout.add_kafka()?;
         layout.token = layout.mint("admin", "admin", &["admin:cluster"])?;
         write_secret(&layout.data.join("token"), layout.token.as_bytes())?;
@@ -407,8 +423,8 @@ fn has_unrelated_files(data: &Path) -> Result<bool, Failure> {
     Ok(false)
 }
 
-fn initialize(data: &Path, node_count: u16, prefer_default: bool) -> Result<(), Failure> {
-    let nodes = ports::find(node_count, prefer_default)?;
+fn initialize(data: &Path, reservations: &[Reservation]) -> Result<(), Failure> {
+    let nodes: Vec<Ports> = reservations.iter().map(|reservation| reservation.ports).collect();
     let pair = TokenKeyPair::generate().map_err(Failure::failed)?;
     write_secret(&data.join("cluster.secret"), random_hex().as_bytes())?;
     write_secret(&data.join("token.pem"), pair.private_key_pem.as_bytes())?;

@@ -65,6 +65,9 @@ pub async fn up(args: UpArgs) -> Result<(), Failure> {
     if let (true, Some(data)) = (args.prepare, &args.data) {
         let layout = Layout::open(data, node_count, false)?;
         args.archive.iter().try_for_each(|url| layout.set_archive(url, args.key_file.as_deref()))?;
+        if let Err(failure) = layout.extend_reservations() {
+            tracing::warn!("{failure}");
+        }
         return announce(&layout, &[], None, args.json);
     }
     let temporary;
@@ -75,8 +78,10 @@ pub async fn up(args: UpArgs) -> Result<(), Failure> {
             temporary.path().to_owned()
         }
     };
+    // Declared here, so that its ports stay reserved while the cluster starts and runs.
+    let layout;
     if let Some(url) = &args.archive {
-        let layout = Layout::open(&data, node_count, true)?;
+        layout = Layout::open(&data, node_count, true)?;
         layout.set_archive(url, args.key_file.as_deref())?;
         match args.restore_from {
             Some(url) => {

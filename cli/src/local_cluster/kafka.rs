@@ -55,7 +55,7 @@ fn free_address(node: &NodeAddresses) -> Result<String, Failure> {
     let client = node.client.parse::<SocketAddr>().ok().filter(|client| client.ip().is_loopback());
     match client.map(|client| SocketAddr::new(client.ip(), client.port().saturating_add(KAFKA_STEP))) {
         Some(address) if TcpListener::bind(address).is_ok() => Ok(address.to_string()),
-        _ => Ok(ports::find(1, false)?[0].client()),
+        _ => Ok(ports::find(1, false)?[0].ports.client()),
     }
 }
 

@@ -126,3 +126,18 @@ def test_a_missing_binary_says_how_to_install_it(monkeypatch: pytest.MonkeyPatch
     with monkeypatch.context() as without_packages, pytest.raises(FileNotFoundError, match="install ./deploy/wheel"):
         without_packages.setattr(sys, "path", [])
         LocalBus()
+
+
+def test_a_bus_keeps_its_ports_while_its_node_is_down(tmp_path: Path) -> None:
+    with LocalBus(tmp_path / "data", options=["--archive", tmp_path / "archive"]) as first:
+        try:
+            first._process.send_signal(signal.SIGSTOP)
+            for pidfd in first._pidfds:
+                signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+                exited = select.poll()
+                exited.register(pidfd, select.POLLIN)
+                assert exited.poll(TIMEOUT * 1000)
+            with LocalBus() as second:
+                assert second.url != first.url
+        finally:
+            first.kill()
