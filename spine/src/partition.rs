@@ -588,7 +588,7 @@ impl Partition {
 
     /// The latest runs of some jobs, with their results and handovers.
     pub(crate) async fn find_steps(&self, request: &wire::FindStepsRequest) -> Result<wire::FoundSteps, Error> {
-        queue::find_steps(self.replica(), request).await
+        self.parts.queue.find_steps(request).await
     }
 
     /// The members of a follow-up.

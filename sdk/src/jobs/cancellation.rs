@@ -1,6 +1,9 @@
 //! Cancels the open steps of a pipeline, and those of the members of its joins.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use arqon_proto::wire::{JobState, Pipeline, PipelineState, PipelineStep};
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
@@ -10,12 +13,17 @@ use super::{
     handle::{JobHandle, JobOutcome},
     pipeline::{Location, POLL_INTERVAL, Skipped, Steps, location_of},
 };
-use crate::{
-    error::{Error, timed_out},
-    job_scope::JobScope,
-};
+use crate::{error::Error, job_scope::JobScope};
 
 const CONCURRENT_COUNT: usize = 64;
+/// A chain gets this many rounds even if following it takes longer than the request timeout.
+const ROUND_COUNT_MIN: u32 = 4;
+/// A join that was submitted this long after the cancellation began shows that a recursion outruns it.
+const GROWTH_TIME_MAX: Duration = Duration::from_secs(60);
+
+const NOT_STOPPED: &str = "the pipeline has not stopped; pause this queue, and cancel again";
+const UNMARKED: &str = "it was cancelled, but whether it had submitted another step is unknown, because its worker \
+                        may not mark steps, as before 0.5.0; check with `arqon trace`";
 
 /// What [`JobHandle::cancel_pipeline`] has done.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -58,17 +66,20 @@ impl JobHandle {
     /// Cancels this job or the step that it has handed over to, and likewise the members of all its joins. A step or
     /// member with a job id of the caller's choice keeps running, because other pipelines may share it.
     ///
-    /// It needs permission to publish to the steps' queues, and to read them and their results. Check
-    /// [`CancelledPipeline::skipped`] before relying on it.
+    /// It needs permission to publish to the steps' queues, and to read them and their results. If
+    /// [`CancelledPipeline::skipped`] is empty, no further unshared step or member is delivered to a worker.
     ///
     /// # Errors
     /// Same as [`JobHandle::pipeline`]. Safe to call again, which cancels the rest.
     pub async fn cancel_pipeline(&self, reason: &str) -> Result<CancelledPipeline, Error> {
         JobScope::require_effects("cancel a job")?;
+        let latest = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default() + GROWTH_TIME_MAX;
         let mut progress = self.cancel_branch(self.pipeline().await?, reason).await?;
         let mut visited = BTreeSet::new();
         while let Some((location, follow_up)) = progress.follow_ups.pop_first() {
-            if visited.insert(location)
+            if Duration::from_millis(follow_up.time_ms) > latest {
+                progress.report.skipped.add(Some(&follow_up), NOT_STOPPED);
+            } else if visited.insert(location)
                 && let Err(error) = self.step(&follow_up).cancel_members(reason, &mut progress).await
             {
                 progress.skip(&follow_up, error)?;
@@ -111,13 +122,19 @@ impl JobHandle {
     }
 
     /// Cancels the last step until the broker reports none as open, since a step may hand over before it is cancelled.
+    /// The broker holds the successor of a step that it reports, so this takes three rounds however short the steps are.
     async fn cancel_steps(&self, mut pipeline: Pipeline, reason: &str, progress: &mut Progress) -> Result<(), Error> {
         if pipeline.has_joins && pipeline.step_count > 2 {
             pipeline = self.pipeline_with(Steps::FollowUps).await?;
         }
         let deadline = Instant::now() + self.router.options.request_timeout;
         let mut cancelled = None;
+        let mut is_unmarked = false;
+        let mut round_count = 0;
         loop {
+            if let [_, .., last] = &pipeline.steps[..] {
+                is_unmarked = !last.marked;
+            }
             let is_open = pipeline.state() == PipelineState::Open;
             let ended_count = pipeline.steps.len().saturating_sub(usize::from(is_open));
             for step in &pipeline.steps[..ended_count] {
@@ -131,6 +148,12 @@ impl JobHandle {
                     return Ok(());
                 }
                 Some(last) if is_open => last,
+                Some(last) if pipeline.state() == PipelineState::Cancelled => {
+                    if last.attempt > 0 && (is_unmarked || last.unmarked_worker) {
+                        progress.report.skipped.add(Some(last), UNMARKED);
+                    }
+                    return Ok(());
+                }
                 last => {
                     if pipeline.state() == PipelineState::Unknown && !self.is_acknowledged(last).await {
                         progress.report.skipped.add(last, &pipeline.reason);
@@ -138,8 +161,10 @@ impl JobHandle {
                     return Ok(());
                 }
             };
-            if Instant::now() >= deadline {
-                return Err(timed_out("cancel a pipeline", &format!("a step in {} is still open", last.topic)));
+            round_count += 1;
+            if round_count > ROUND_COUNT_MIN && Instant::now() >= deadline {
+                progress.report.skipped.add(Some(last), NOT_STOPPED);
+                return Ok(());
             }
             let step = self.step(last);
             if cancelled.replace(location_of(last)) == Some(location_of(last)) {

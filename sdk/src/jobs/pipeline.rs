@@ -54,13 +54,14 @@ pub(crate) fn location_of(step: &PipelineStep) -> Location {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Steps {
     Ends,
+    /// For a cancellation, so the broker also holds the successors of the open step.
     FollowUps,
     All,
 }
 
 impl Steps {
     fn query(self) -> PipelineQuery {
-        PipelineQuery { all_steps: self != Self::Ends, ..Default::default() }
+        PipelineQuery { all_steps: self != Self::Ends, hold: self == Self::FollowUps, ..Default::default() }
     }
 
     fn includes(self, index: usize, step: &PipelineStep) -> bool {
@@ -140,7 +141,9 @@ impl JobHandle {
                     let reason = format!("it is too long; pause {topic}, and continue at {topic}/{partition}/{offset}");
                     return Err(timed_out("follow a pipeline", &reason));
                 }
-                let rest = self.step(last).query(wanted.query(), 1).await?.pipelines.pop();
+                let mut query = wanted.query();
+                query.hold &= !last.shared;
+                let rest = self.step(last).query(query, 1).await?.pipelines.pop();
                 append(pipeline, rest.ok_or_else(|| Error::unexpected(self.location().0))?, wanted);
             }
         }

@@ -68,6 +68,7 @@ impl WorkerOptions {
             operator_id: self.operator_id.clone().unwrap_or_default(),
             lease_ms: self.lease.as_millis() as u32,
             labels,
+            marks_steps: true,
             ..Default::default()
         }
     }

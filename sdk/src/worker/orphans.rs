@@ -1,7 +1,7 @@
 //! Cancels the step of a job that was cancelled while it handed over.
 //!
 //! A worker submits the step first and stores the reference second. If a cancellation comes in between, the reference is
-//! refused, and only that worker knows the step.
+//! refused, and only that worker knows the step. The broker cancels a marked step too, but only once a worker asks for it.
 
 use arqon_proto::{
     provenance::{HANDOVER_HEADER, HANDOVER_SCHEMA, JobLink},

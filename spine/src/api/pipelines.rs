@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use arqon_proto::{
-    Feature, Need, Session,
+    Feature, Need, Session, Verb,
     limits::PIPELINE_COUNT_MAX,
     wire::{self, JobState, JobSummary, Outcome, Pipeline, PipelineState},
 };
@@ -44,6 +44,7 @@ impl<'a> PipelineReader<'a> {
             return self.members(partition, request.offset, from).await;
         }
         let start = |offset: u64| Trail::new(&request.topic, request.partition, offset);
+        let hold = query.hold && query.all_steps && query.jobs.is_empty();
         let trails = match query.jobs.len() {
             0 if query.all_steps => vec![start(request.offset).with_all_steps()],
             0 => vec![start(request.offset)],
@@ -53,7 +54,7 @@ impl<'a> PipelineReader<'a> {
                 return Err(invalid("jobs", message));
             }
         };
-        Ok(wire::PipelineList { pipelines: self.follow(trails).await, next_member: None })
+        Ok(wire::PipelineList { pipelines: self.follow(trails, hold).await, next_member: None })
     }
 
     async fn members(&self, partition: &Partition, offset: u64, from: u32) -> Result<wire::PipelineList, Error> {
@@ -65,14 +66,14 @@ impl<'a> PipelineReader<'a> {
             trails.push(Trail::at(at, offset, ownership.clone()));
         }
         let next_member = Some(from + trails.len() as u32).filter(|next| (*next as usize) < joined.jobs.len());
-        Ok(wire::PipelineList { pipelines: self.follow(trails).await, next_member })
+        Ok(wire::PipelineList { pipelines: self.follow(trails, false).await, next_member })
     }
 
     /// Adds the pipelines to a page of jobs, and applies the filters on final outcomes.
     pub(super) async fn complete(&self, request: &wire::ListJobs, page: &mut wire::JobList) {
         let start = |job: &JobSummary| Trail::new(&request.topic, job.partition, job.offset);
         let trails: Vec<_> = page.jobs.iter().filter(|job| has_handed_over(job)).map(start).collect();
-        let pipelines = self.follow(trails).await;
+        let pipelines = self.follow(trails, false).await;
         for (job, mut pipeline) in page.jobs.iter_mut().filter(|job| has_handed_over(job)).zip(pipelines) {
             pipeline.steps = pipeline.steps.pop().into_iter().collect();
             job.pipeline = Some(pipeline);
@@ -93,9 +94,10 @@ impl<'a> PipelineReader<'a> {
         page.followed = true;
     }
 
-    async fn follow(&self, mut trails: Vec<Trail>) -> Vec<Pipeline> {
+    async fn follow(&self, mut trails: Vec<Trail>, hold: bool) -> Vec<Pipeline> {
         let access = |from: &str, to: &str| self.may_read_results(from) && Need::AnyOfTopic(to).is_met_by(self.session);
-        let follower = Follower::new(self.router, &self.session.tenant).with_access(&access);
+        let may_hold = |queue: &str| hold && self.session.allows(Verb::Publish, queue);
+        let follower = Follower::new(self.router, &self.session.tenant).with_access(&access).with_holds(&may_hold);
         follower.advance(trails.iter_mut().collect(), FOLLOW_TIME).await;
         let mut pipelines: Vec<_> = trails.iter().map(Trail::describe).collect();
         let steps = pipelines.iter_mut().flat_map(|pipeline| &mut pipeline.steps);

@@ -52,9 +52,9 @@ pub(super) use self::{
         scheduler::Scheduler,
         schedules::{ScheduleRunner, overdue_ms},
     },
-    ending::expiry::expire_jobs,
+    ending::{expiry::expire_jobs, stranded::end_stranded_jobs},
     handle::QueueHandle,
-    inspection::steps::{find_steps, members_of},
+    inspection::steps::members_of,
     replays::progress as replay_progress,
     rig::with_lost_pulse,
 };

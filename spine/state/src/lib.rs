@@ -260,6 +260,7 @@ impl PartitionState {
                 }
                 if self.format < Feature::Pipelines.format() && raise.format >= Feature::Pipelines.format() {
                     self.results.assume_handovers();
+                    self.queues.assume_unmarked(header.base_offset.0);
                 }
                 self.format = self.format.max(raise.format);
             }

@@ -126,6 +126,7 @@ pub struct Queue {
     skips: Option<ReplaySkips>,
     /// The offset after the highest job that was granted out of order.
     any_order_end: u64,
+    unmarked_end: u64,
     /// The latest report of each outstanding job that has one, without its log.
     reports: BTreeMap<u64, JobReport>,
 }
@@ -178,6 +179,7 @@ impl Queue {
             job_count: 0,
             skips: None,
             any_order_end: 0,
+            unmarked_end: 0,
             reports: BTreeMap::new(),
         }
     }
@@ -215,6 +217,11 @@ impl Queue {
     /// The offset after the highest job that was granted out of order; 0 if none was.
     pub fn any_order_end(&self) -> u64 {
         self.any_order_end
+    }
+
+    /// From this offset on, jobs were granted only to workers that mark the steps which they hand over to.
+    pub fn unmarked_end(&self) -> u64 {
+        self.unmarked_end
     }
 
     /// The latest report on an outstanding job, with the latest progress of that attempt.
@@ -567,6 +574,11 @@ impl Queues {
         queue.reports.insert(report.offset, JobReport { log: String::new(), progress, time_ms, ..report });
     }
 
+    /// Grants from before format 18 do not say whether their workers mark steps.
+    pub(crate) fn assume_unmarked(&mut self, end: u64) {
+        self.groups.values_mut().for_each(|queue| queue.unmarked_end = end);
+    }
+
     /// Stops these jobs from being delivered to any group.
     pub(crate) fn withdraw(&mut self, jobs: impl Iterator<Item = u64> + Clone) {
         for queue in self.groups.values_mut() {
@@ -631,6 +643,10 @@ impl Queues {
                 }
                 if let Some(queue) = self.groups.get_mut(group) {
                     grant.ordered.iter().for_each(|job| queue.order.hold(*job));
+                    if grant.unmarked {
+                        let ends = grant.ranges.iter().map(|range| range.first.saturating_add(u64::from(range.count)));
+                        queue.unmarked_end = ends.fold(queue.unmarked_end, u64::max);
+                    }
                 }
                 &grant.ranges
             }
@@ -737,6 +753,7 @@ fn encode_queue(group: &str, queue: &Queue) -> QueueState {
         job_count: queue.job_count,
         skips: queue.skips.clone(),
         any_order_end: queue.any_order_end,
+        unmarked_end: queue.unmarked_end,
         reports: queue.reports.values().cloned().collect(),
     }
 }
@@ -746,6 +763,7 @@ fn decode_queue(state: QueueState, owners: &mut HashSet<Arc<LeaseOwner>>) -> Res
     queue.job_count = state.job_count;
     queue.skips.clone_from(&state.skips);
     queue.any_order_end = state.any_order_end;
+    queue.unmarked_end = state.unmarked_end;
     queue.reports = state.reports.into_iter().map(|report| (report.offset, report)).collect();
     queue.settled = Offsets::decode(state.floor, &state.settled, "settled jobs")?;
     queue.next_by_priority =

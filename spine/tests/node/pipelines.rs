@@ -3,7 +3,7 @@
 
 use arqon_proto::{
     BatchBuilder, Compression, Record,
-    provenance::{HANDOVER_HEADER, HANDOVER_SCHEMA, PARENT_HEADER},
+    provenance::{HANDOVER_HEADER, HANDOVER_SCHEMA, PARENT_HEADER, STEP_OF_HEADER},
     results_topic_of,
     wire::{self, JobState, Pipeline, PipelineQuery, PipelineState, frame::Body},
 };
@@ -212,6 +212,41 @@ async fn a_schedule_does_not_overlap_its_own_pipeline() {
     until("the schedule fires again", async || state().await.job_count == 2).await;
 }
 
+/// The schedule `clock` shows that firings are due, and that the leader looks at them.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiting_schedule_fires_once_its_pipeline_has_ended_even_after_a_restart() {
+    let (mut cluster, client) = start().await;
+    let set = async |name: &str, overlap: wire::ScheduleOverlap| {
+        let schedule = wire::Schedule {
+            name: name.into(),
+            topic: "a.jobs".into(),
+            cron: "* * * * * *".into(),
+            overlap: overlap.into(),
+            ..Default::default()
+        };
+        let change =
+            wire::ChangeSchedule { name: name.into(), change: Some(wire::change_schedule::Change::Set(schedule)) };
+        client.request(Body::ChangeSchedule(Box::new(change)), Vec::new()).await.unwrap();
+    };
+    let state = async |name: &str| {
+        let mut schedules = client.schedules().await.unwrap().into_iter();
+        schedules.find(|it| it.schedule.as_ref().unwrap().name == name).unwrap().state.unwrap_or_default()
+    };
+    set("sync", wire::ScheduleOverlap::Wait).await;
+    hand_over(&client, "a.jobs", "b.jobs", STEP_ID).await;
+    hand_over(&client, "b.jobs", "c.jobs", STEP_ID).await;
+    cluster.stop(0).await;
+    cluster.restart(0).await;
+    cluster.wait_ready().await;
+
+    set("clock", wire::ScheduleOverlap::Allow).await;
+    until("firings are due", async || state("clock").await.job_count >= 2).await;
+    let waiting = state("sync").await;
+    assert_eq!((waiting.job_count, waiting.skipped_count), (1, 0));
+    finish(&client, "c.jobs", Record::default()).await;
+    until("the schedule fires again", async || state("sync").await.job_count == 2).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn open_pipelines_hold_their_handovers_and_joins_hold_later_steps() {
     let (cluster, client) = start().await;
@@ -240,5 +275,69 @@ async fn open_pipelines_hold_their_handovers_and_joins_hold_later_steps() {
     finish(&client, "e.jobs", Record::default()).await;
     for (topic, _) in held {
         until(topic, async || status(topic).await.log_start == 1).await;
+    }
+}
+
+/// Asks once for jobs, and returns their offsets.
+async fn take(client: &Client, queue: &str, marks_steps: bool) -> Vec<u64> {
+    let work = wire::Work {
+        topic: queue.into(),
+        group: "g".into(),
+        worker: "w".into(),
+        jobs_max: 9,
+        wait_ms: 1_000,
+        lease_ms: 600_000,
+        marks_steps,
+        ..Default::default()
+    };
+    let (answer, _) = client.request(Body::Work(work), Vec::new()).await.unwrap();
+    let Body::Leased(leased) = answer else { panic!("{answer:?}") };
+    leased.leases.iter().map(|lease| lease.offset).collect()
+}
+
+/// Submits the first job of a.jobs, and returns a step that waits for it.
+async fn submit_parent(client: &Client) -> NewEvent {
+    let mut parent = plain();
+    parent.id = Some([0x77; 16]);
+    submit(client, "a.jobs", parent).await;
+    let id = "7".repeat(32);
+    plain().job_id(STEP_ID).header(PARENT_HEADER, format!("a.jobs/0/0/{id}")).header(STEP_OF_HEADER, id)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_step_of_a_crashed_worker_never_starts_after_a_cancellation_and_a_restart() {
+    let (mut cluster, client) = start().await;
+    let step = submit_parent(&client).await;
+    until("the parent runs", async || take(&client, "a.jobs", true).await == [0]).await;
+    submit(&client, "b.jobs", step).await;
+    // Without the parent's event id, a job learns nothing about it.
+    submit(&client, "b.jobs", plain().header(PARENT_HEADER, "a.jobs/0/0/1").header(STEP_OF_HEADER, "1")).await;
+    until("only the other job runs", async || take(&client, "b.jobs", true).await == [1]).await;
+    let report = client.job_at("a.jobs", 0, 0).unwrap().cancel_pipeline("").await.unwrap();
+    assert_eq!((report.count, report.skipped.count), (1, 0));
+
+    cluster.stop(0).await;
+    cluster.restart(0).await;
+    cluster.wait_ready().await;
+    until("the step is cancelled", async || {
+        assert!(!take(&client, "b.jobs", true).await.contains(&0));
+        pipeline(&client, "b.jobs", 0).await.state() == PipelineState::Cancelled
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_held_step_starts_late_and_its_cancellation_is_unproven_with_an_older_worker() {
+    let (_cluster, client) = start().await;
+    submit(&client, "b.jobs", submit_parent(&client).await).await;
+    let held_at = std::time::Instant::now();
+    query(&client, "a.jobs", 0, PipelineQuery { all_steps: true, hold: true, ..Default::default() }).await;
+    finish(&client, "a.jobs", reference(&format!("b.jobs/0/0/{STEP_ID}"))).await;
+    until("the hold ends", async || take(&client, "b.jobs", false).await == [0]).await;
+    assert!(held_at.elapsed().as_secs() >= 5);
+    assert_eq!(pipeline(&client, "b.jobs", 0).await.steps[0].attempt, 1);
+    for count in [1, 0] {
+        let report = client.job_at("a.jobs", 0, 0).unwrap().cancel_pipeline("").await.unwrap();
+        assert_eq!((report.count, report.skipped.count), (count, 1));
     }
 }

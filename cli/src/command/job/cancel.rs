@@ -52,8 +52,8 @@ pub async fn cancel(args: CancelArgs) -> Result<(), Failure> {
 async fn cancel_pipeline(job: &JobHandle, args: &CancelArgs) -> Result<(), Failure> {
     let position = position(job);
     let CancelledPipeline { count, shared_count, skipped, .. } = job.cancel_pipeline(&args.reason).await?;
-    let state = job.pipeline().await?.state();
-    let cancelled = skipped.count == 0 && (count > 0 || state == PipelineState::Cancelled);
+    let state = if count + skipped.count == 0 { Some(job.pipeline().await?.state()) } else { None };
+    let cancelled = skipped.count == 0 && (count > 0 || state == Some(PipelineState::Cancelled));
     if args.json {
         let document = json!({
             "job": position.to_string(),
@@ -76,7 +76,7 @@ async fn cancel_pipeline(job: &JobHandle, args: &CancelArgs) -> Result<(), Failu
         true if args.json => Ok(()),
         true if count == 0 => change::unchanged(format_args!("the pipeline {position} is already cancelled")),
         true => output::line(summary),
-        false if state == PipelineState::Open => Err(Failure::failed(format!(
+        false if state == Some(PipelineState::Open) => Err(Failure::failed(format!(
             "cannot cancel {position}: its open step is shared; find it with `arqon job show`, and cancel it directly"
         ))),
         false => Err(Failure::failed(format!("cannot cancel {position}: the pipeline has already finished"))),

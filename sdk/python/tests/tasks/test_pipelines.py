@@ -162,6 +162,61 @@ def test_a_job_cancelled_between_its_step_and_its_reference_leaves_nothing(app, 
     assert states(bus, parent) == states(bus, tree.total) == {"cancelled": 1}
 
 
+@pytest.mark.parametrize("has_follow_up", [False, True])
+def test_members_without_a_stored_reference_run_only_after_a_retry(app, bus, tree, monkeypatch, has_follow_up):
+    submit_join = BusClient.submit_join
+
+    def submit_and_vanish(client, topic, members, **options):
+        monkeypatch.undo()
+        submit_join(client, topic, members, **options) if has_follow_up else client.publish_many(topic, members)
+        raise Retry(600)
+
+    @app.task
+    def parent(x: int) -> Call[int]:
+        return tree.total.join([tree.leaf.call(x), tree.leaf.options(job_id="shared").call(100)])
+
+    monkeypatch.setattr(BusClient, "submit_join", submit_and_vanish)
+    app.start()
+    jobs = parent.map([1], name="run")
+    eventually(lambda: states(bus, parent)["retrying"])
+    assert jobs.cancel_pipelines().cancelled == 1
+    eventually(lambda: states(bus, tree.leaf) == {"cancelled": 1, "succeeded": 1})
+    eventually(lambda: states(bus, tree.total)["cancelled"] == has_follow_up)
+    assert tree.ran == [100]
+    assert parent.map([1], name="run").results() == [101]
+
+
+@pytest.mark.parametrize("is_member", [False, True])
+def test_an_endless_chain_of_instant_steps_ends_at_the_cancelled_step(app, bus, tree, is_member):
+    ran = []
+
+    @app.task(partitions=2)
+    def loop(number: int) -> Call[int]:
+        ran.append(number)
+        return loop.call(number + 1)
+
+    app.start(loop.name)
+    job = (tree.total.join([loop.call(1)]) if is_member else loop.call(1)).submit()
+    eventually(lambda: len(ran) > 10)
+    assert job.cancel_pipeline().cancelled == 1 + is_member
+    eventually(lambda: not list(bus.list_jobs(loop.topic, state="open")))
+    (first,) = bus.list_jobs(loop.topic, filter="data.number == 1")
+    pipeline = bus.job_at(loop.topic, first.partition, first.offset).pipeline()
+    assert pipeline.state == "cancelled" and max(ran) <= pipeline.step_count
+
+
+def test_a_child_with_the_headers_of_a_step_does_not_wait_for_that_step(app, tree):
+    @app.task
+    def forward(is_step: bool) -> int | Call[int]:
+        if not is_step:
+            return forward.call(True)
+        headers = {"arqonbus-step-of": current_job().event.headers["arqonbus-step-of"]}
+        return tree.leaf.options(headers=headers).submit(7).result(120)
+
+    app.start(forward.name, tree.leaf.name)
+    assert forward.submit(False).result() == 7
+
+
 # One answer of the broker has 250 steps.
 @pytest.mark.parametrize("count", [5, pytest.param(260, marks=pytest.mark.full)])
 def test_a_task_with_one_slot_and_key_order_hands_over_to_itself_until_it_is_cancelled(app, bus, count):

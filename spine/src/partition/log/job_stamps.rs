@@ -93,6 +93,7 @@ pub(super) fn check_batch(
         }
         let options = if is_jobs_topic { parse_options(record, times_ms).map_err(Invalid::Job)? } else { None };
         let options = options.and_then(|options| without_unsupported_pin(replica, options));
+        let options = if is_jobs_topic && !is_rewritten { with_step_mark(replica, record, options) } else { options };
         if !is_rewritten && is_of_queue(replica) {
             check_artifacts(replica, record, session).map_err(Invalid::Job)?;
         }
@@ -140,6 +141,7 @@ fn may_publish(session: Option<&Session>, topic: &str) -> bool {
 fn check_stamps<'a>(replica: &Replica, jobs: impl Iterator<Item = &'a JobStamp> + Clone) -> Result<(), Error> {
     let feature = |job: &JobStamp| match job {
         _ if job.pin != 0 => Feature::Apps,
+        _ if job.step => Feature::Pipelines,
         _ if job.retry_of.is_some() => Feature::RetryLinks,
         _ if !job.holds.is_empty() => Feature::ArtifactHolds,
         _ if job.artifacts_ms > 0 => Feature::Artifacts,
@@ -204,6 +206,13 @@ fn without_unsupported_pin(replica: &Replica, stamp: JobStamp) -> Option<JobStam
         return Some(stamp);
     }
     Some(JobStamp { pin: 0, ..stamp }).filter(|stamp| *stamp != JobStamp::default())
+}
+
+fn with_step_mark(replica: &Replica, record: &RecordRef<'_>, stamp: Option<JobStamp>) -> Option<JobStamp> {
+    if JobLink::awaited_by(record).is_none() || replica.settings().format < Feature::Pipelines.format() {
+        return stamp;
+    }
+    Some(JobStamp { step: true, ..stamp.unwrap_or_default() })
 }
 
 fn check_scheduled_count<'a>(replica: &Replica, mut jobs: impl Iterator<Item = &'a JobStamp>) -> Result<(), Error> {

@@ -28,6 +28,7 @@ pub(crate) struct Follower<'a> {
     source: &'a dyn StepSource,
     tenant: &'a str,
     access: Access<'a>,
+    may_hold: Option<&'a (dyn Fn(&str) -> bool + Sync)>,
 }
 
 /// The answers of one advance. Pipelines that merge, such as the steps of one chain, are asked about once.
@@ -46,12 +47,17 @@ fn any_link(_from: &str, _to: &str) -> bool {
 
 impl<'a> Follower<'a> {
     pub(crate) fn new(source: &'a dyn StepSource, tenant: &'a str) -> Self {
-        Self { source, tenant, access: &any_link }
+        Self { source, tenant, access: &any_link, may_hold: None }
     }
 
     /// Follows only the links that a client may.
     pub(crate) fn with_access(self, access: Access<'a>) -> Self {
         Self { access, ..self }
+    }
+
+    /// Holds the successors of an open, unshared step in the queues that `may_hold` accepts. Meant for a single trail.
+    pub(crate) fn with_holds(self, may_hold: &'a (dyn Fn(&str) -> bool + Sync)) -> Self {
+        Self { may_hold: Some(may_hold), ..self }
     }
 
     /// Of the jobs that had ended before this call, none from the returned offset on has handed over. It reads no log.
@@ -68,8 +74,12 @@ impl<'a> Follower<'a> {
         while !trails.is_empty() {
             let new: BTreeSet<Target> =
                 trails.iter().map(|trail| &trail.target).filter(|it| !visited.0.contains_key(*it)).cloned().collect();
+            let hold = self.may_hold.is_some_and(|may_hold| {
+                trails.iter().all(|trail| trail.may_own_target() && may_hold(&trail.target.at.topic))
+            });
             let hop_deadline = Instant::now() + ANSWER_TIMEOUT;
-            let questions: Vec<_> = questions(new).into_iter().map(|targets| self.ask(targets, hop_deadline)).collect();
+            let questions: Vec<_> =
+                questions(new).into_iter().map(|targets| self.ask(targets, hold, hop_deadline)).collect();
             let answers: Vec<_> = stream::iter(questions).buffer_unordered(CONCURRENT_COUNT).collect().await;
             visited.0.extend(answers.into_iter().flatten());
             trails
@@ -83,9 +93,12 @@ impl<'a> Follower<'a> {
     }
 
     /// Returns nothing if the partition does not answer.
-    async fn ask(&self, targets: Vec<Target>, deadline: Instant) -> Vec<(Target, Arc<FoundStep>)> {
-        let steps = targets.iter().map(|it| StepAddress { offset: it.offset, job_id: it.job_id.clone() }).collect();
-        let request = FindStepsRequest { steps, search_from: targets[0].search_from, ..Default::default() };
+    async fn ask(&self, targets: Vec<Target>, hold: bool, deadline: Instant) -> Vec<(Target, Arc<FoundStep>)> {
+        let steps = targets
+            .iter()
+            .map(|it| StepAddress { offset: it.offset, job_id: it.job_id.clone(), ..Default::default() })
+            .collect();
+        let request = FindStepsRequest { steps, search_from: targets[0].search_from, hold, ..Default::default() };
         let answer = timeout_at(deadline, self.source.find_steps(self.tenant, &targets[0].at, request)).await;
         let Ok(Ok(mut found)) = answer else { return Vec::new() };
         found.steps.resize_with(targets.len(), FoundStep::default);

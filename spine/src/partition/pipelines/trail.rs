@@ -97,6 +97,12 @@ impl Trail {
         self.state().is_some_and(|state| state != PipelineState::Open)
     }
 
+    /// Whether the target is unshared, as far as its link shows.
+    pub(super) fn may_own_target(&self) -> bool {
+        let step = PipelineStep { job_id: self.target.job_id.clone().unwrap_or_default(), ..Default::default() };
+        !self.ownership.is_shared(&step, "")
+    }
+
     /// The last step that was reached.
     pub(crate) fn last(&self) -> Option<&PipelineStep> {
         self.steps.last()?.0.step.as_ref()

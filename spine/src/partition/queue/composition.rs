@@ -1,6 +1,8 @@
 //! Jobs that become due later: after a delay (`scheduler.rs`), by a cron expression (`schedules.rs`), or when other
-//! jobs have ended (`joins.rs`).
+//! jobs have ended (`joins.rs`). The steps of pipelines wait for their parents (`step_gate.rs`, `step_holds.rs`).
 
 pub(super) mod joins;
 pub(super) mod scheduler;
 pub(super) mod schedules;
+pub(super) mod step_gate;
+pub(super) mod step_holds;

@@ -14,13 +14,13 @@ use tokio::{
 
 use super::{
     JobQuery,
-    composition::joins::Joins,
+    composition::{joins::Joins, step_gate, step_holds::StepHolds},
     ending::notices::Recipient,
     inspection::{
         describe::{describe, unfired},
         ends,
         explain::WaitingJob,
-        job_log,
+        job_log, steps,
     },
     requests::{
         Cancel, DeleteGroup, Labels, Pause, PollKind, Presence, Request, Settle, SettleKind, WorkReply, WorkRequest,
@@ -76,13 +76,14 @@ pub(crate) struct QueueHandle {
     replica: Arc<Replica>,
     requests: mpsc::Sender<Request>,
     joins: Arc<Joins>,
+    holds: Arc<StepHolds>,
 }
 
 impl QueueHandle {
     /// Creates the handle, and the receiver for the queue task.
     pub(crate) fn new(replica: Arc<Replica>, joins: Arc<Joins>) -> (Self, mpsc::Receiver<Request>) {
         let (requests, receiver) = mpsc::channel(REQUEST_COUNT_MAX);
-        (Self { replica, requests, joins }, receiver)
+        (Self { replica, requests, joins, holds: Arc::default() }, receiver)
     }
 
     /// Leases jobs to a worker, waiting up to `wait_ms` for some. The returned batches may also contain other jobs.
@@ -149,16 +150,26 @@ impl QueueHandle {
             replays,
             isolates: request.isolates,
             reports_isolated_starts: request.reports_isolated_starts,
+            marks_steps: request.marks_steps,
             labels: Labels::new(request.labels),
             not_ready: truncated(&request.not_ready, REASON_SIZE_MAX).replace(char::is_control, " "),
             reply,
         };
         self.send(Request::Work { group: request.group, waiting })?;
-        tokio::select! {
+        let (mut leased, mut batches, receipt) = tokio::select! {
             biased;
             leased = response => leased.unwrap_or_else(|_| Err(self.replica.not_leader())),
             () = self.replica.quorum_lost() => Err(self.replica.not_leader()),
+        }?;
+        if let Some(granted) = receipt.with_steps() {
+            Box::pin(step_gate::filter(&self.replica, self, granted, &mut leased.leases, &mut batches)).await?;
         }
+        Ok((leased, batches, receipt))
+    }
+
+    /// See [`wire::FindStepsRequest`].
+    pub(crate) async fn find_steps(&self, request: &wire::FindStepsRequest) -> Result<wire::FoundSteps, Error> {
+        steps::find_steps(&self.replica, &self.holds, request).await
     }
 
     /// The workers and running jobs of the version that `promotion` promotes, and of the others.
@@ -181,6 +192,13 @@ impl QueueHandle {
         let (reply, response) = oneshot::channel();
         self.send(Request::ObserveApp(Box::new(queue), reply))?;
         response.await.map_err(|_| self.replica.not_leader())
+    }
+
+    /// For each retired `APP@VERSION`, the original offsets of its steps that no worker will get. Empty if unknown.
+    pub(crate) async fn stranded_jobs(&self) -> Vec<(String, RoaringTreemap)> {
+        let (reply, response) = oneshot::channel();
+        let _ = self.send(Request::FindStranded(reply));
+        response.await.unwrap_or_default()
     }
 
     /// Settles jobs; the answer names the leases that were lost.

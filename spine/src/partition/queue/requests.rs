@@ -115,6 +115,8 @@ pub(crate) struct WorkRequest {
     pub(crate) isolates: bool,
     /// Whether it reports the start of each such job.
     pub(crate) reports_isolated_starts: bool,
+    /// Whether it marks the steps that it hands over to.
+    pub(crate) marks_steps: bool,
     pub(crate) labels: Labels,
     /// Why the worker asks for no jobs; usually empty.
     pub(crate) not_ready: String,
@@ -222,6 +224,8 @@ pub(crate) enum Request {
     ObserveCanary(Box<wire::Promotion>, oneshot::Sender<wire::CanaryObservation>),
     /// Answered with the jobs of an app's version. Dropped when this replica does not lead.
     ObserveApp(Box<wire::Promotion>, oneshot::Sender<wire::AppObservation>),
+    /// Answered with the jobs that no app version can run. Dropped when this replica does not lead.
+    FindStranded(oneshot::Sender<Vec<(String, roaring::RoaringTreemap)>>),
     /// Answered with the worker's leases that were cancelled. Dropped when this replica does not lead.
     PollNotices(Recipient, oneshot::Sender<Vec<wire::LeaseRef>>),
     ExpireOperator(DeadInstance),
@@ -304,6 +308,7 @@ impl Request {
             | Self::Explain(..)
             | Self::ObserveCanary(..)
             | Self::ObserveApp(..)
+            | Self::FindStranded(_)
             | Self::AddGroup(_)
             | Self::ExpireOperator(_)
             | Self::Disconnected(_)

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 pub(crate) use self::reading::preload;
 use super::{
     candidates::{Selector, Target},
-    job_batch::JobBatch,
+    job_batch::{GrantStamp, JobBatch},
     schema_routing::SchemaRouting,
     waiting::WorkerQueue,
 };
@@ -65,6 +65,10 @@ pub(crate) struct Granted {
     start: Option<u64>,
     /// Whether undelivered jobs before these stay undelivered.
     any_order: bool,
+    /// Whether the worker may hand over without marking its steps.
+    unmarked: bool,
+    /// The live jobs among them that wait for their parents, by current offset, ascending.
+    pub steps: Vec<(u64, GrantStamp)>,
     /// The replay that the jobs belong to; `None` for live jobs.
     pub replay: Option<wire::ReplayLease>,
 }
@@ -83,6 +87,7 @@ impl Granted {
             ordered: self.ordered.clone(),
             request: owner.request.0,
             any_order: self.any_order,
+            unmarked: self.unmarked,
         }
     }
 }

@@ -28,6 +28,7 @@ pub(crate) struct GrantStamp {
     pub expires_ms: u64,
     pub order: u64,
     pub hops: u32,
+    pub is_step: bool,
     /// The offset at which the job was first published, if it has been rewritten since.
     pub first: Option<u64>,
 }
@@ -59,6 +60,7 @@ impl JobBatch {
             expires_ms: job.map_or(0, |job| job.expires_ms),
             order: job.map_or(0, |job| job.order),
             hops: source.hops,
+            is_step: job.is_some_and(|job| job.step),
             first: job.and_then(|job| Some(job.origin?.first)),
         };
         let index = offset - self.batch.header.base_offset.0;

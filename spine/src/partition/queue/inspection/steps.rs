@@ -24,6 +24,7 @@ use crate::{
         Replica,
         log::records::{read_batch_containing, read_record},
         pipelines::Ownership,
+        queue::composition::step_holds::StepHolds,
     },
 };
 
@@ -35,6 +36,7 @@ struct Run {
     /// Where it was read.
     offset: u64,
     id: String,
+    event_id: [u8; 16],
     parent_topic: String,
     time_ms: u64,
     stamp: JobStamp,
@@ -51,7 +53,11 @@ struct Job {
 }
 
 /// See [`FindStepsRequest`].
-pub(crate) async fn find_steps(replica: &Replica, request: &FindStepsRequest) -> Result<FoundSteps, Error> {
+pub(crate) async fn find_steps(
+    replica: &Replica,
+    holds: &StepHolds,
+    request: &FindStepsRequest,
+) -> Result<FoundSteps, Error> {
     if replica.class != TopicClass::Jobs {
         return Ok(FoundSteps::default());
     }
@@ -65,6 +71,7 @@ pub(crate) async fn find_steps(replica: &Replica, request: &FindStepsRequest) ->
     let wanted = request.steps.iter().map(|address| address.offset).collect();
     let mut runs = Runs { replica, wanted, known: BTreeMap::new() };
     let mut steps = Vec::new();
+    let mut new_holds = BTreeSet::new();
     // The states are read first, so that a job that is settled by then has its result in the search.
     for address in &request.steps {
         let Some(job) = runs.linked(address).await? else {
@@ -72,6 +79,10 @@ pub(crate) async fn find_steps(replica: &Replica, request: &FindStepsRequest) ->
             continue;
         };
         let step = describe(replica, &job, address);
+        // A hold is set before the search and read after it, so it applies to any result that this search misses.
+        if request.hold && !matches!(step.state(), JobState::Done | JobState::Gone) && holds.insert(step.offset) {
+            new_holds.insert(step.offset);
+        }
         if step.state() != JobState::Scheduled {
             let has_moved = job.latest.as_ref().is_none_or(|run| run.stamp.due_ms > 0 || run.stamp.origin.is_some());
             search.jobs.push(step.offset);
@@ -83,6 +94,13 @@ pub(crate) async fn find_steps(replica: &Replica, request: &FindStepsRequest) ->
     }
     if !search.jobs.is_empty() {
         add_results(replica, search, &mut steps).await?;
+    }
+    for found in &mut steps {
+        let Some(step) = &found.step else { continue };
+        if step.result.is_some() && new_holds.contains(&step.offset) {
+            holds.remove(step.offset);
+        }
+        found.held = holds.contains(step.offset);
     }
     Ok(FoundSteps { steps, ..Default::default() })
 }
@@ -107,6 +125,8 @@ fn describe(replica: &Replica, job: &Job, address: &StepAddress) -> PipelineStep
         attempt: groups.iter().map(|group| group.attempt).max().unwrap_or(0),
         time_ms: job.latest.as_ref().map_or(0, |run| run.time_ms),
         follow_up: job.latest.as_ref().is_some_and(|run| run.stamp.join),
+        marked: job.first.as_ref().is_some_and(|run| run.stamp.step),
+        unmarked_worker: state.live_queues().any(|(_, queue)| current < queue.unmarked_end()),
         member_count: job.latest.as_ref().map_or(0, |run| run.member_count),
         ..Default::default()
     }
@@ -158,6 +178,11 @@ impl Runs<'_> {
     /// The job that a link names. If another is at its offset, as after a restore, it is looked up by its id.
     async fn linked(&mut self, address: &StepAddress) -> Result<Option<Job>, Error> {
         let job = self.job_at(address.offset).await?;
+        if job.is_some() && !address.event_id.is_empty() {
+            let is_named =
+                self.run_at(address.offset).await?.is_some_and(|run| run.event_id[..] == address.event_id[..]);
+            return Ok(job.filter(|_| is_named));
+        }
         let Some(id) = &address.job_id else { return Ok(job) };
         let is_linked = match &job {
             Some(job) if job.first.as_ref().is_some_and(|first| first.id == *id) => true,
@@ -227,6 +252,7 @@ impl Runs<'_> {
             let run = Run {
                 offset,
                 id: record.header(JOB_ID_HEADER).unwrap_or("").to_owned(),
+                event_id: record.id,
                 parent_topic: record
                     .header(PARENT_HEADER)
                     .and_then(JobLink::parse)

@@ -4,11 +4,15 @@
 use arqon_proto::wire;
 use tokio::sync::mpsc;
 
+use crate::partition::queue::delivery::job_batch::GrantStamp;
+
 /// The leases in one response.
 pub(crate) struct GrantedLeases {
     pub group: String,
     pub queue_id: u64,
     pub ranges: Vec<wire::OffsetRange>,
+    /// Those that wait for their parents, by current offset, ascending.
+    pub steps: Vec<(u64, GrantStamp)>,
 }
 
 /// Accompanies a response with jobs. Dropping it before [`Self::confirm`] requeues them.
@@ -18,6 +22,11 @@ impl Receipt {
     /// A receipt for a response without jobs.
     pub(crate) fn empty() -> Self {
         Self(None)
+    }
+
+    /// The grant, if it has steps whose parents must be checked before it is delivered.
+    pub(crate) fn with_steps(&self) -> Option<&GrantedLeases> {
+        self.0.as_ref().map(|(_, granted)| granted).filter(|granted| !granted.steps.is_empty())
     }
 
     /// Confirms that the jobs have reached the worker, or may have.

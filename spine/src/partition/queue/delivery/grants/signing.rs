@@ -45,7 +45,11 @@ impl Grants<'_> {
         }
         // All tokens of a grant lie in one buffer.
         let mut tokens = BytesMut::with_capacity(jobs.len() * (key.token_size(&claims) + OFFSET_GROWTH));
-        let reports_started = self.replica.machine.lock().state.format() >= Feature::DeliveryHistory.format();
+        let format = self.replica.machine.lock().state.format();
+        let reports_started = format >= Feature::DeliveryHistory.format();
+        let unmarked = !waiting.marks_steps && format >= Feature::Pipelines.format();
+        let steps = jobs.iter().filter(|(_, stamp)| stamp.is_step && replay.is_none());
+        let steps = steps.map(|(job, stamp)| (job.offset, *stamp)).collect();
         let lease =
             |&(Candidate { offset, attempt, started, is_suspect, .. }, grant_stamp): &(Candidate, GrantStamp)| {
                 (claims.hops, claims.first) = (grant_stamp.hops, grant_stamp.first);
@@ -72,7 +76,7 @@ impl Grants<'_> {
             results_topic: replay.spec().results.clone(),
             effects: replay.spec().effects,
         });
-        Granted { leases, batches, ranges, ordered, queue_id, start, any_order, replay }
+        Granted { leases, batches, ranges, ordered, queue_id, start, any_order, unmarked, steps, replay }
     }
 
     /// The claims that all tokens of a grant share.
