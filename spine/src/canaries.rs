@@ -4,16 +4,21 @@
 //!   queue leaders --first attempts, workers--> watch.rs --------------------+--counts, rollback--> metadata
 //!   results -------> pipelines.rs --final outcomes, scores--> outcomes.rs --'
 //!
-//!   counts.rs: the statistics    score.rs: validates and authorizes a score
+//!   counts.rs: the statistics    score.rs: validates and authorizes a score    baseline.rs: chooses the old version
 //! ```
 
+mod baseline;
 mod counts;
 mod outcomes;
 mod pipelines;
 mod score;
 mod watch;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use arqon_proto::{
     Feature,
@@ -25,15 +30,16 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
+pub(crate) use self::{
+    baseline::healthiest_version,
+    score::{check_score_applies, checked_score},
+    watch::add_pools,
+};
 use self::{
     counts::Counts,
     outcomes::OutcomeWatch,
     pipelines::Pipelines,
     watch::{KEY_HINT, Observed, Rollback, Watch},
-};
-pub(crate) use self::{
-    score::{check_score_applies, checked_score},
-    watch::add_pools,
 };
 use crate::{
     audit::AuditLog,
@@ -124,6 +130,10 @@ struct Watched {
     pipelines: Pipelines,
     outcomes: OutcomeWatch,
     observed_at: Instant,
+    /// Whether the last round saw workers of the old version on this queue.
+    has_old_workers: bool,
+    /// The same for any queue of its app.
+    app_has_old_workers: bool,
     /// `None` if changes are to be stored at once.
     stored_at: Option<Instant>,
 }
@@ -139,6 +149,8 @@ impl Watched {
             outcomes: OutcomeWatch::new(pipelines.counts(), sibling_count),
             pipelines,
             observed_at: Instant::now(),
+            has_old_workers: false,
+            app_has_old_workers: false,
             stored_at: Some(Instant::now()),
         }
     }
@@ -149,6 +161,8 @@ impl Watched {
         let elapsed = std::mem::replace(&mut self.observed_at, Instant::now()).elapsed().min(OBSERVE_TIMEOUT);
         let limits = canary.limits.unwrap_or_default();
         let total = self.pipelines.counts();
+        self.has_old_workers =
+            observed.pools.iter().any(|seen| !seen.canary && canary.pools.iter().any(|it| it.group == seen.group));
         let by_attempts = self.watch.update(&limits, observed, elapsed);
         let by_outcomes = self.outcomes.update(canary, &total, elapsed);
         let rollback = by_attempts.or(by_outcomes.map(|reason| Rollback::new(format!("{reason} ({KEY_HINT})"))));
@@ -171,9 +185,16 @@ impl CanaryMonitor {
                 continue;
             };
             let (published, monitor, mut rounds) = (self.router.metadata.published(), &self, Vec::new());
+            let mut served_apps = BTreeSet::new();
+            for canary in published.state.canaries() {
+                if all.get(&(term, canary.id)).is_some_and(|watched| watched.has_old_workers) {
+                    served_apps.insert((&canary.tenant, &canary.promotion().app));
+                }
+            }
             for canary in published.state.canaries().iter().filter(|canary| canary.is_running()) {
                 let mut watched =
                     all.remove(&(term, canary.id)).unwrap_or_else(|| Watched::new(canary, published.state.canaries()));
+                watched.app_has_old_workers = served_apps.contains(&(&canary.tenant, &canary.promotion().app));
                 rounds.push(async move {
                     monitor.check(canary, &mut watched, term).await;
                     ((term, canary.id), watched)
@@ -239,7 +260,8 @@ impl CanaryMonitor {
         let is_followed = has_outcomes && !canary.pools.is_empty();
         // This comes first, because a cancelled round would lose what `observe` has taken.
         let is_current = !is_followed || watched.pipelines.collect(&self.router, canary).await;
-        let observed = observe(&self.router, tenant, canary.id, promotion).await;
+        let mut observed = observe(&self.router, tenant, canary.id, promotion).await;
+        observed.expects_workers = observed.is_complete && watched.app_has_old_workers && !self.is_stopped(canary);
         let (rollback, objection) = watched.update(canary, &observed);
         let rollback = self.lost_approval(canary).or(rollback);
         let pools = watched.watch.pools.clone();
@@ -281,6 +303,12 @@ impl CanaryMonitor {
             }
         }
         verdict
+    }
+
+    fn is_stopped(&self, canary: &wire::Canary) -> bool {
+        let published = self.router.metadata.published();
+        let mut stops = published.state.operator_stops();
+        stops.any(|stop| stop.tenant == canary.tenant && stop.operator_type == canary.promotion().operator_type)
     }
 
     /// Approvals name a type. A canary that names an operator id is rolled back for having no approved workers.

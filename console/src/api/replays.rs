@@ -158,7 +158,7 @@ fn canary_options(call: &Call) -> Result<Option<CanaryOptions>, Error> {
         share,
         max_extra_failures: call.parse("max_extra_failures_percent", fraction)?,
         max_latency_ratio: call.parse("max_latency_ratio", |text| text.trim().parse::<f64>())?,
-        min_jobs: call.number("canary_min_jobs", 1..=u64::MAX)?,
+        min_jobs: call.number("canary_min_jobs", 0..=u64::MAX)?,
         grace: call.parse("canary_grace", parse_span)?,
         retry: call.flag("retry")?,
         score,

@@ -1,9 +1,12 @@
-"""Canaries of a task that hands over: final outcomes and scores."""
+"""Canaries, version reports and load tests of a task that hands over: final outcomes and scores."""
 
+import json
 import time
+import urllib.request
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -33,6 +36,7 @@ class Trial:
         for app in apps:
             stack.callback(app.stop)
         self.steps = apps[0]
+        self.old = apps[1]
 
         @self.steps.task(name=f"step-{self.name}")
         def step(divisor: int) -> float:
@@ -98,6 +102,137 @@ def test_open_pipelines_block_completion_and_their_failures_count_after_a_crash(
         status = cluster.run("replay", "status", trial.replay)
         assert "steps that they handed over to" in status
         assert "final outcomes: new: 0 succeeded" in status
+
+
+def test_cancelled_pipelines_are_unknown_and_block_completion(trial: Trial) -> None:
+    trial.promote(0.999999, min_jobs=1)
+    trial.steps.stop()
+    trial.old.stop()
+    call = trial.task.submit(1)
+    wait_until(lambda: trial.count("open"))
+    call.cancel_pipeline()
+    wait_until(lambda: not trial.count("open"))
+    assert [trial.count(name) for name in ("succeeded", "failed", "unknown")] == [0, 0, 1]
+    with pytest.raises(BusError, match="1 to unknown ones"):
+        trial.promote(1)
+
+
+def test_a_version_report_judges_its_slo_by_final_outcomes(trial: Trial, local_bus: LocalBus) -> None:
+    name = f"{trial.name}@2"
+    describe = ("operator", "describe", name, "--topic", trial.task.topic)
+
+    def expect(state: str, **outcomes: int) -> None:
+        def is_reported() -> bool:
+            [report] = json.loads(local_bus.run(*describe, "--json"))["versions"]
+            if {key: count for key, count in report["outcomes"].items() if count} != outcomes:
+                return False
+            assert (report["errors"], report["slo_state"], report["final_slo_state"]) == (0, "met", state)
+            return True
+
+        wait_until(is_reported)
+
+    local_bus.run("operator", "approve", name, "--stage", "staging", "--slo-success", "99%")
+    trial.bus.replays.promote(trial.replay, retire=["1"])
+    trial.old.stop()
+    trial.task.submit(1).result(TIMEOUT)
+    expect("met", succeeded=1)
+    trial.steps.stop()
+    trial.task.submit(0)
+    expect("unknown", succeeded=1, open=1)
+    trial.steps.start()
+    expect("violated", succeeded=1, failed=1)
+    assert "violated (success)" in local_bus.run(*describe)
+
+    with urllib.request.urlopen(f"{local_bus.info['console']}/metrics", timeout=TIMEOUT) as response:
+        labels = f'tenant="local",operator_type="{trial.name}",version="2",kind="live"'
+        assert f"arqon_operator_version_handovers_total{{{labels}}} 2\n" in response.read().decode()
+
+
+def test_the_load_test_of_an_app_passes_with_handovers_only_for_its_own_step(local_bus: LocalBus) -> None:
+    name = f"t{uuid.uuid4().hex[:8]}"
+    app = App(name, version="1", url=local_bus.url, token=local_bus.token)
+
+    @app.task(name=f"step-{name}")
+    def step() -> int:
+        return 1
+
+    @app.task(name=name)
+    def first() -> Call[int]:
+        return step.call()
+
+    load_test = ("operator", "load-test", f"{name}@1", "--worker-timeout", "2m")
+    with ExitStack() as stack:
+        stack.callback(app.stop)
+        app.start(replays="also")
+        first.submit().result(TIMEOUT)
+        with pytest.raises(BusError, match=r"outcome is unknown.*--step-only"):
+            local_bus.run(*load_test)
+        assert "load test" not in local_bus.run("operator", "describe", name, "--topic", first.topic)
+        assert "1 handed over (final outcome unknown)" in local_bus.run(*load_test, "--step-only")
+
+
+def test_the_handovers_of_a_load_test_confirm_no_slo(trial: Trial, local_bus: LocalBus, tmp_path: Path) -> None:
+    name = f"{trial.name}@2"
+    approve = ("operator", "approve", name, "--stage", "staging", "--slo-success", "1%")
+    local_bus.run(*approve)
+    record = json.loads(local_bus.run("operator", "load-test", name, "--worker-timeout", "2m", "--json"))
+    assert [record["load_test"][key] for key in ("jobs", "errors", "handovers")] == [1, 0, 1]
+    assert [record["slo_evidence"][key]["sufficient"] for key in ("success", "final_success")] == [True, False]
+
+    local_bus.run("export", str(tmp_path), "--only", f"operator/{name}")
+    local_bus.run("operator", "withdraw", name, "--forget")
+    local_bus.run("apply", "-f", str(tmp_path))
+    assert "it is unknown whether 1% succeed" in local_bus.run(*approve)
+
+
+def test_an_app_canary_needs_jobs_to_complete_and_workers_for_an_added_task(local_bus: LocalBus) -> None:
+    name = f"t{uuid.uuid4().hex[:8]}"
+
+    def start(stack: ExitStack, version: str, task: str) -> App:
+        app = App(name, version=version, url=local_bus.url, token=local_bus.token)
+        stack.callback(app.stop)
+
+        @app.task(name=task)
+        def run() -> int:
+            return 1
+
+        app.start()
+        return app
+
+    def promote(version: str, *options: str) -> bool:
+        try:
+            local_bus.run("app", "promote", f"{name}@{version}", *options)
+        except BusError as error:
+            # Workers may not have registered yet, or be between two requests.
+            if "it is unknown whether " + name in str(error) or time.monotonic() > deadline:
+                raise
+            return False
+        return True
+
+    def status() -> str:
+        return local_bus.run("app", "status", name)
+
+    deadline = time.monotonic() + TIMEOUT
+    canary = ("--canary", "99.9999%", "--canary-grace", "1h", "--without-replay", f"{name}.jobs")
+    with ExitStack() as stack:
+        bus = start(stack, "1", name).bus
+        wait_until(lambda: promote("1"))
+        start(stack, "2", name)
+        wait_until(lambda: promote("2", *canary))
+        for options in [], ["--canary", "100%"]:
+            with pytest.raises(BusError, match="has run 0 jobs on its busiest queue, and needs 10"):
+                wait_until(partial(promote, "2", *options))
+        for _ in range(3):
+            wait_until(lambda: bus.submit(f"{name}.jobs", {}).result(TIMEOUT).operator_version == "2")
+        wait_until(lambda: "new: 3 jobs" in status())
+        wait_until(lambda: promote("2", "--canary", "100%", "--canary-min-jobs", "3", "--max-latency-ratio", "1e6"))
+
+        start(stack, "3", name)
+        added = start(stack, "3", f"added-{name}")
+        wait_until(lambda: promote("3", *canary, "--without-replay", f"added-{name}.jobs"))
+        added.stop()
+        wait_until(lambda: promote("3", "--canary", "50%", "--canary-grace", "5s"))
+        wait_until(lambda: "it had no workers" in status())
 
 
 def test_a_score_on_the_last_step_rolls_back_a_worse_version_and_completes_an_equal_one(trial: Trial) -> None:

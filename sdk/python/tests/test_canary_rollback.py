@@ -151,8 +151,9 @@ def test_the_failures_of_a_third_version_do_not_excuse_a_canary(trial: Trial) ->
     assert old["failures"] == old["outcomes"]["failed"] == 0
 
     trial.promote("--undo")
-    with pytest.raises(BusError, match="compared with one version"):
-        trial.promote("--canary", "50%", "--retry", "--retire", "1", "--retire", "3")
+    started = json.loads(trial.promote("--canary", "50%", "--retry", "--retire", "1", "--retire", "3", "--json"))
+    assert started["canary"]["old_versions"] == ["1"]
+    assert started["canary"]["retires"] == ["1", "3"]
 
 
 @pytest.mark.full

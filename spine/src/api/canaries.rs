@@ -11,7 +11,7 @@ use super::{
     operators::{OperatorApi, live_operators},
 };
 use crate::{
-    canaries::{add_pools, check_score_applies, checked_score, observe},
+    canaries::{add_pools, check_score_applies, checked_score, healthiest_version, observe},
     error::{Error, ErrorKind, error, invalid, not_found},
     metadata::complete_limits,
     state::truncated,
@@ -106,16 +106,36 @@ impl OperatorApi {
         }
         published.state.check_canary_start(tenant, &promotion, retry_of)?;
         self.check_workers(session, &mut promotion)?;
-        let baseline = self.find_baseline(tenant, &promotion)?;
         let pools = self.find_pools(tenant, &promotion).await?;
+        let baseline = self.find_baseline(tenant, &promotion, &pools).await?;
         Ok(wire::Canary { promotion: Some(promotion), pools, baseline, score, ..asked })
     }
 
     /// The one to compare with, if `promotion` retires several versions. A broken one must not lower the bar.
-    pub(super) fn find_baseline(&self, tenant: &str, promotion: &wire::Promotion) -> Result<String, Error> {
+    pub(super) async fn find_baseline(
+        &self,
+        tenant: &str,
+        promotion: &wire::Promotion,
+        pools: &[wire::WorkerPool],
+    ) -> Result<String, Error> {
+        let mut versions = self.baseline_candidates(tenant, promotion);
+        if versions.len() < 2 {
+            return Ok(versions.pop().unwrap_or_default());
+        }
+        let canary = wire::Canary {
+            tenant: tenant.to_owned(),
+            promotion: Some(promotion.clone()),
+            pools: pools.to_vec(),
+            ..Default::default()
+        };
+        Box::pin(healthiest_version(&self.router, &canary, versions)).await
+    }
+
+    /// Of the running versions that `promotion` retires, the last that was promoted, or else all.
+    fn baseline_candidates(&self, tenant: &str, promotion: &wire::Promotion) -> Vec<String> {
         let published = self.router.metadata.published();
         if promotion.retires.len() < 2 || published.state.require_feature(Feature::CanaryOutcomes).is_err() {
-            return Ok(String::new());
+            return Vec::new();
         }
         let earlier = published.state.promotions().filter(|(of, it)| *of == tenant && it.topic == promotion.topic);
         let earlier: Vec<_> = earlier.map(|(_, it)| it.clone()).collect();
@@ -124,19 +144,35 @@ impl OperatorApi {
                 && wire::Promotion::admit(&earlier, &it.operator_type, &it.operator_id, &it.version, true)
         };
         let workers = live_operators(&self.operators, tenant, is_replaced);
-        let mut versions: BTreeSet<_> = workers.into_iter().filter_map(|it| Some(it.registration?.version)).collect();
-        if let Some(promoted) = earlier.iter().rfind(|it| versions.contains(&it.version)) {
-            return Ok(promoted.version.clone());
+        let versions: BTreeSet<_> = workers.into_iter().filter_map(|it| Some(it.registration?.version)).collect();
+        match earlier.iter().rfind(|it| versions.contains(&it.version)) {
+            Some(promoted) => vec![promoted.version.clone()],
+            None => versions.into_iter().collect(),
         }
-        if versions.len() < 2 {
-            return Ok(versions.pop_first().unwrap_or_default());
+    }
+
+    /// Checks that an app's canary has run enough jobs to be completed. Call it after the review of its `running`
+    /// records, which stores their counts. One queue is enough, since a task may run only once a month.
+    pub(super) async fn require_canary_jobs(
+        &self,
+        running: &[&wire::Canary],
+        limits: Option<wire::CanaryLimits>,
+    ) -> Result<(), Error> {
+        let Some(first) = running.first() else { return Ok(()) };
+        let count_min = complete_limits(limits, first.limits)?.min_jobs();
+        self.router.metadata.refresh().await;
+        let published = self.router.metadata.published();
+        let latest = published.state.canaries().iter().filter(|it| running.iter().any(|known| known.id == it.id));
+        let count = latest.filter_map(|it| Some(it.counts.as_ref()?.canary.as_ref()?.jobs)).max().unwrap_or(0);
+        if count >= count_min {
+            return Ok(());
         }
+        let wire::Promotion { app, version, .. } = first.promotion();
         let message = format!(
-            "a canary is compared with one version, but the versions {versions:?} serve {} and none is promoted; stop \
-             the workers of all but one, or name one with --retire",
-            promotion.topic
+            "it is unknown whether {app}@{version} works: its canary has run {count} jobs on its busiest queue, and \
+             needs {count_min}; wait for more, raise its share, or pass --canary-min-jobs {count} together with --canary"
         );
-        Err(invalid("promotion", message))
+        Err(invalid("min_jobs", message))
     }
 
     /// The workers of the groups that have both versions.

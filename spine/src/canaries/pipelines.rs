@@ -87,6 +87,15 @@ impl Pipelines {
         }
     }
 
+    /// Starts again, `count` results earlier in each partition. `None` if one of them has never answered.
+    pub(super) fn rewound(self, count: u64) -> Option<Self> {
+        let mut cursors = Vec::new();
+        for cursor in self.cursors {
+            cursors.push(Cursor { next_offset: Some(cursor.next_offset?.saturating_sub(count)), ..Default::default() });
+        }
+        Some(Self { cursors, ..Self::new(&Canary::default()) })
+    }
+
     pub(super) fn counts(&self) -> Outcomes {
         let mut counts = self.counts.map(|side| wire::OutcomeCounts { open: 0, ..side });
         for open in self.cursors.iter().flat_map(|cursor| cursor.open.values()) {

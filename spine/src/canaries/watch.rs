@@ -30,6 +30,8 @@ pub(crate) struct Observed {
     pub pools: Vec<WorkerPool>,
     /// Whether all of them have responded.
     pub is_complete: bool,
+    /// Whether missing workers count against the canary in a group that has no old version to compare with.
+    pub expects_workers: bool,
 }
 
 #[derive(Debug)]
@@ -86,6 +88,8 @@ pub(super) struct Watch {
     pub pools: Vec<WorkerPool>,
     /// The other queues of its app.
     sibling_count: usize,
+    /// The groups that an app's canary serves on this queue. Those without pools are new in its version.
+    groups: Vec<String>,
     short: Window,
     long: Window,
     slow_window_count: u32,
@@ -99,13 +103,21 @@ pub(super) struct Watch {
 
 impl Watch {
     pub(super) fn new(canary: &Canary, sibling_count: usize) -> Self {
-        Self { total: canary.counts.clone().into(), pools: canary.pools.clone(), sibling_count, ..Default::default() }
+        let promotion = canary.promotion();
+        let groups = if promotion.app.is_empty() { Vec::new() } else { promotion.groups.clone() };
+        Self {
+            total: canary.counts.clone().into(),
+            pools: canary.pools.clone(),
+            sibling_count,
+            groups,
+            ..Default::default()
+        }
     }
 
     /// Adds a round that was observed `elapsed` after the previous one.
     pub(super) fn update(&mut self, limits: &CanaryLimits, observed: &Observed, elapsed: Duration) -> Option<Rollback> {
         let exceeded = self.check_counts(limits, observed, elapsed);
-        let absent = self.check_workers(Duration::from_millis(limits.grace_ms()), &observed.pools, elapsed);
+        let absent = self.check_workers(Duration::from_millis(limits.grace_ms()), observed, elapsed);
         self.check_progress(limits, observed, elapsed).or(exceeded.or(absent).map(Rollback::new))
     }
 
@@ -156,10 +168,15 @@ impl Watch {
         reason.or_else(with_overdue).map(|reason| format!("{reason} ({KEY_HINT})"))
     }
 
-    fn check_workers(&mut self, grace: Duration, seen: &[WorkerPool], elapsed: Duration) -> Option<String> {
+    fn check_workers(&mut self, grace: Duration, observed: &Observed, elapsed: Duration) -> Option<String> {
+        let seen = &observed.pools;
         add_pools(&mut self.pools, seen);
         let (missing, without_workers) = (std::mem::take(&mut self.missing), std::mem::take(&mut self.without_workers));
         let longer = |time: Option<&Duration>| time.map_or(Duration::ZERO, |time| *time + elapsed);
+        let mut absent = BTreeMap::new();
+        for group in self.groups.iter().filter(|group| !has_workers(seen, group, true)) {
+            absent.insert(group.clone(), observed.expects_workers);
+        }
         for pool in &self.pools {
             let group = &pool.group;
             if has_workers(seen, group, pool.canary) {
@@ -167,11 +184,14 @@ impl Watch {
                     self.missing.insert(pool.clone(), longer(missing.get(pool)));
                 }
             } else if pool.canary {
-                // While both versions are absent, as after a restart or an operator stop, the clock stands still.
-                let before = without_workers.get(group);
-                let time = if has_workers(seen, group, false) { Some(longer(before)) } else { before.copied() };
-                self.without_workers.extend(time.map(|time| (group.clone(), time)));
+                absent.insert(group.clone(), has_workers(seen, group, false));
             }
+        }
+        for (group, is_expected) in absent {
+            // While both versions are absent, as after a restart or an operator stop, the clock stands still.
+            let before = without_workers.get(&group);
+            let time = if is_expected { Some(longer(before)) } else { before.copied() };
+            self.without_workers.extend(time.map(|time| (group, time)));
         }
         self.pools.retain(|pool| self.missing.get(pool).is_none_or(|time| *time < grace));
         let (group, _) = self.without_workers.iter().find(|(_, time)| **time >= grace)?;
@@ -286,6 +306,17 @@ mod tests {
             observed
         };
         assert_eq!(rollback(restart).unwrap().0, 130);
+    }
+
+    #[test]
+    fn the_grace_period_of_an_added_task_runs_while_workers_are_expected_and_restarts_with_one() {
+        let mut watch = Watch { groups: vec![String::new()], ..Default::default() };
+        let rolled_back_at = (1..=300).find(|at| {
+            let pools = Vec::from_iter((*at == 119).then(|| WorkerPool { canary: true, ..Default::default() }));
+            let observed = Observed { pools, expects_workers: *at >= 100, ..Default::default() };
+            watch.update(&CANARY_LIMITS_DEFAULT, &observed, Duration::from_secs(1)).is_some()
+        });
+        assert_eq!(rolled_back_at, Some(150));
     }
 
     #[test]
