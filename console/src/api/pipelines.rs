@@ -136,6 +136,15 @@ pub(super) fn skipped_text(skipped: &Skipped, verb: &str) -> Option<String> {
     (skipped.count > 0).then(|| format!("{} of the steps cannot be {verb}, such as {example}", skipped.count))
 }
 
+/// Names the app versions that will run the retries.
+pub(super) async fn warn_of_pins(call: &Call, failed: &arqon_sdk::FailedJobs) -> Result<(), Error> {
+    for pin in failed.pins().await?.keys() {
+        call.warnings
+            .add(format!("retries stay on {pin} until it is retired; `arqon job retry --live` uses the live version"));
+    }
+    Ok(())
+}
+
 pub(super) async fn retry(call: Call) -> Result<Value, Error> {
     call.require(Need::Topic(Verb::Publish, call.required("topic")?)).await?;
     let failed = call.client().failed_steps(&jobs::named(&call)?).await?.refire(true);
@@ -147,6 +156,7 @@ pub(super) async fn retry(call: Call) -> Result<Value, Error> {
         return Err(Error::with_code("FAILED", skipped.as_deref().unwrap_or("only a failed pipeline can be retried")));
     }
     skipped.into_iter().for_each(|text| call.warnings.add(text));
+    warn_of_pins(&call, &failed).await?;
     let changed = failed.retry().await?;
     Ok(json!({ "changed": changed }))
 }

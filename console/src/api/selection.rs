@@ -166,6 +166,9 @@ pub(super) async fn retry(call: Call) -> Result<Value, Error> {
     let failed = select_failed(&call, topic, &filter).await?.refire(call.flag("refire")?);
     warn_of(&call, failed.filter_error());
     pipelines::skipped_text(failed.skipped(), "retried").into_iter().for_each(|text| call.warnings.add(text));
+    if call.flag("pipeline")? {
+        pipelines::warn_of_pins(&call, &failed).await?;
+    }
     let changed = if is_confirmed { failed.retry().await? } else { 0 };
     Ok(
         json!({ "matched": failed.count(), "may_have_fired": failed.may_have_fired(), "changed": changed, "until": until }),

@@ -209,6 +209,7 @@ class Client:
         host: str = "",
         app: str = "",
         app_queues: Sequence[tuple[str, str]] = (),
+        app_topics: str = "",
     ) -> Pending[Presence]:
         """Registers the operator and sends heartbeats for the lifetime of the `Presence`."""
 
@@ -639,6 +640,10 @@ def may_have_fired(client: Client, topic: str, ends: list[Event]) -> Pending[lis
 @final
 class FailedJobs:
     @staticmethod
+    def unfinished(
+        client: Client, topic: str, partition: int, jobs: list[int], refire: bool
+    ) -> Pending[FailedJobs]: ...
+    @staticmethod
     def of_pipeline(client: Client, job: JobHandle, refire: bool) -> Pending[FailedJobs]: ...
     @property
     def skipped(self) -> tuple[int, str | None]: ...
@@ -648,7 +653,8 @@ class FailedJobs:
     def may_have_fired(self) -> int: ...
     @property
     def filter_error(self) -> str | None: ...
-    def retry(self) -> Pending[int]: ...
+    def pins(self) -> Pending[dict[str, int]]: ...
+    def retry(self, live: bool) -> Pending[int]: ...
 
 def submit_join(
     client: Client,

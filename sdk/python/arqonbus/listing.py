@@ -12,7 +12,7 @@ from . import _core
 from ._effects import require_effects
 from .connection import Connection, logger
 from .dispatcher import outcome
-from .errors import Invalid, NotFound
+from .errors import BusError, Invalid, NotFound
 from .event import millis
 from .handles import AsyncJobHandle, JobHandle
 from .pipelines import PipelineStep
@@ -98,7 +98,7 @@ class FailedJobsBase:
 
     @property
     def skipped(self) -> int:
-        """How many steps of pipelines cannot be retried, because they were cancelled, have expired or are unknown."""
+        """How many steps of pipelines cannot be retried, because they or their members were cancelled, expired or lost."""
         return self._core.skipped[0]
 
     @property
@@ -118,21 +118,40 @@ class FailedJobsBase:
 class FailedJobs(FailedJobsBase):
     """Failed and dead-lettered jobs that are selected for a retry."""
 
-    def retry(self) -> int:
+    def retry(self, *, live: bool = False) -> int:
         """Submits each job again, without its delay, expiry and id, and returns the number of new jobs.
 
-        Each run is retried only once.
+        Each run is retried only once. An app's step stays on its pipeline's version, unless `live` is set.
         """
         require_effects("retry jobs")
-        return self._core.retry().wait()
+        if not live:
+            warn_of_pins(self._core.pins().wait())
+        return self._core.retry(live).wait()
 
 
 class AsyncFailedJobs(FailedJobsBase):
     """The asyncio version of `FailedJobs`."""
 
-    async def retry(self) -> int:
+    async def retry(self, *, live: bool = False) -> int:
         require_effects("retry jobs")
-        return await outcome(self._core.retry())
+        if not live:
+            warn_of_pins(await outcome(self._core.pins()))
+        return await outcome(self._core.retry(live))
+
+
+def retry_all(steps: FailedJobs, live: bool) -> int:
+    """Retries the steps of pipelines, and then raises an error if others cannot be retried."""
+    count = steps.retry(live=live)
+    skipped, example = steps._core.skipped
+    if skipped:
+        raise BusError(f"steps retried: {count}; steps that cannot be: {skipped}, such as {example}", "INCOMPLETE")
+    return count
+
+
+def warn_of_pins(pins: dict[str, int], remedy: str = "live=True") -> None:
+    """Logs which app versions will run retries."""
+    for pin, count in pins.items():
+        logger.warning("retries that stay on %s until it is retired: %d; %s uses the live version", pin, count, remedy)
 
 
 def warn_of_fired(topic: str, count: int, refire: bool) -> None:
@@ -187,6 +206,12 @@ class Pager:
     def request(self, core: _core.Client) -> _core.Pending[Response]:
         count = min(self._remaining or PAGE_COUNT_MAX, PAGE_COUNT_MAX)
         return _core.list_jobs(core, self._topic, self._filter, count, self._cursor)
+
+    def stop_following(self) -> bool:
+        """Continues without `pipeline=True`, and returns whether that was set."""
+        was_following: bool = self._filter["pipeline"]
+        self._filter["pipeline"] = False
+        return was_following
 
     def advance(self, response: Response) -> JobPage:
         jobs, self._cursor, filter_error, unknown_count = response

@@ -24,6 +24,7 @@ from .listing import JobFilter, ListedJob, Pager, warn_of_fired
 from .parents import child_marker
 from .process import guard_exit
 from .progress import Progress, ProgressLine
+from .resumption import resume
 from .sweep_point import SweepPoint
 
 if TYPE_CHECKING:
@@ -71,6 +72,8 @@ class SweepJob:
     """The last part of its id. Clients up to 0.3.0 retry a point under the next number, without a link."""
     awaited_run: tuple[int, int] | None = None
     """The existing run whose result it waits for, if it was not submitted."""
+    is_resumed: bool | None = None
+    """Whether its pipeline continues at a later step, so that the job is not retried. `None` until that was tried."""
 
 
 class CancelCounts(NamedTuple):
@@ -132,6 +135,8 @@ class SweepBase(ABC):
         """How many of the successful results so far each operator version has produced."""
         self._parameters: Iterator[Parameters] | None = iter(parameters)
         self._waiting: dict[int, SweepJob] = {}
+        self._to_resume: list[tuple[SweepJob, tuple[int, int]]] = []
+        """Waiting jobs whose earlier run has failed at a later step."""
         self._occurrences: Counter[str] = Counter()
         self._client, self._listing = core, Pager(topic, None, {})
         self._listed: dict[str, tuple[int, int]] = {}
@@ -233,7 +238,7 @@ class SweepBase(ABC):
     def _await(self, job: SweepJob, run: tuple[int, int]) -> None:
         """Waits for a listed run instead of submitting the job."""
         job.awaited_run, self._waiting[job.number] = run, job
-        handle = self._client.job(self.topic, *run, self._listed_ms[run])
+        handle = self._client.job(self.topic, *run, self._listed_ms.get(run, 0))
         if outcome := handle.sweep_result().start(self._mailbox, job.number):
             self._ready.append((job.number, outcome))
 
@@ -253,11 +258,36 @@ class SweepBase(ABC):
         except (JobFailed, NoResult) as problem:
             error, is_outdated = problem, problem.code != "SETTLED"
         try:
-            if job.job_id and earlier_run and is_outdated and not self._is_cancelled:
-                await self._retry(job, ended, error is None, *earlier_run)
+            if job.job_id and earlier_run and is_outdated and not self._is_cancelled and not job.is_resumed:
+                is_later_step = self._is_from_later_step(ended, earlier_run)
+                is_rerun = error is None or (is_later_step and self._operator_version not in (None, version))
+                if is_later_step and not is_rerun and job.is_resumed is None:
+                    job.has_outcome = False
+                    self._waiting[job.number] = job
+                    self._to_resume.append((job, earlier_run))
+                else:
+                    await self._retry(job, ended, is_rerun, *earlier_run)
         finally:
             if job.number not in self._waiting:
                 self._end(job, ended if isinstance(ended, _core.Event) else None, error, version)
+
+    def _is_from_later_step(self, ended: _core.Event | str, run: tuple[int, int]) -> bool:
+        cause = None if isinstance(ended, str) else ended.cause
+        return cause is not None and (cause.topic, cause.partition, cause.offset) != (self.topic, *run)
+
+    async def _resume(self) -> None:
+        """Resumes pipelines together, and waits for their jobs again."""
+        runs = [self._client.job(self.topic, *run, self._listed_ms.get(run, 0)) for _, run in self._to_resume]
+        try:
+            own = set() if self._is_cancelled else await resume(self._all, self._client, runs, self._refire)
+        except BusError as problem:
+            if problem.retryable:
+                return
+            raise
+        for job, run in self._to_resume:
+            job.is_resumed = job.has_outcome = (self.topic, *run) not in own
+            self._await(job, run)
+        self._to_resume.clear()
 
     async def _retry(
         self, job: SweepJob, ended: _core.Event | str, is_rerun: bool, partition: int, offset: int
@@ -290,14 +320,14 @@ class SweepBase(ABC):
         """Continues the listing, newest first, to this job or its end. Returns `False` if the cluster cannot list jobs."""
         while job_id not in self._listed and not self._listing.is_finished:
             try:
-                (page,) = await self._all([self._listing.request(self._client)])
+                page = await self._next_page(self._listing)
             except BusError as problem:
                 if problem.code == "UPGRADE_UNFINISHED":
                     return False
                 if problem.retryable:
                     continue
                 raise
-            for listed in self._listing.advance(page).jobs:
+            for listed in page:
                 if not listed.job_id.startswith((f"{self._name}/", "retry-")):
                     continue
                 if listed.state not in FINISHED:
@@ -307,9 +337,20 @@ class SweepBase(ABC):
                     self._listed_ms.setdefault(run, listed.time_ms)
         return True
 
+    async def _next_page(self, pager: Pager) -> list[ListedJob]:
+        try:
+            (page,) = await self._all([pager.request(self._client)])
+        except BusError as problem:
+            if problem.code == "UPGRADE_UNFINISHED" and pager.stop_following():
+                return []
+            raise
+        # A job whose final outcome is unknown here is still retried when its result arrives.
+        jobs, cursor, filter_error, _ = page
+        return pager.advance((jobs, cursor, filter_error, 0)).jobs
+
     def _is_outdated(self, run: ListedJob) -> bool:
         if run.state == "succeeded":
-            return self._operator_version not in (None, run.operator_version)
+            return run.final_state in FAILED or self._operator_version not in (None, run.operator_version)
         return run.state in FAILED
 
     def _count_version(self, version: str) -> None:
@@ -357,7 +398,7 @@ class SweepBase(ABC):
                 self._bar = None
             return False
         self._line.refresh()
-        while not self._ready:
+        while not self._ready and not self._to_resume:
             self._ready.extend(self._mailbox.take())
             if not self._ready:
                 await self._wait_readable(self._mailbox)
@@ -370,6 +411,8 @@ class SweepBase(ABC):
                     problem.add_note(REPEAT_NOTE)
                 self._fatal_error = problem
                 raise
+        if self._to_resume:
+            await self._resume()
         return True
 
     async def _wait(self, is_ready: Callable[[], bool]) -> bool:
@@ -472,13 +515,12 @@ class SweepBase(ABC):
 
     async def _retry_candidates(self) -> set[str]:
         """The ids of the jobs whose latest run has failed, or has a result of another version than the one wanted."""
-        wanted: JobFilter = {"state": FAILED + ["succeeded"] * bool(self._operator_version)}
+        wanted: JobFilter = {"state": FAILED + ["succeeded"] * bool(self._operator_version), "pipeline": True}
         if not self._awaits_listed:
             wanted["since"] = timedelta(days=1)
         pager, outdated, latest_runs = Pager(self.topic, None, wanted), set(), dict(self._listed)
         while not pager.is_finished:
-            (page,) = await self._all([pager.request(self._client)])
-            for listed in pager.advance(page).jobs:
+            for listed in await self._next_page(pager):
                 if self._is_outdated(listed):
                     outdated.add((listed.partition, listed.offset))
                 if listed.job_id.startswith(f"{self._name}/"):

@@ -148,6 +148,19 @@ impl FailedJobs {
         Ok(Pending::new(async move { Ok(Self(ProcessLocal::new(client.failed_steps(&job).await?.refire(refire)))) }))
     }
 
+    #[staticmethod]
+    fn unfinished(client: &Client, topic: String, partition: u32, jobs: Vec<u64>, refire: bool) -> PyResult<Pending> {
+        let client = client.inner()?.clone();
+        Ok(Pending::new(async move {
+            Ok(Self(ProcessLocal::new(client.unfinished_steps(&topic, partition, &jobs).await?.refire(refire))))
+        }))
+    }
+
+    fn pins(&self) -> PyResult<Pending> {
+        let failed = self.0.get()?.clone();
+        Ok(Pending::new(async move { failed.pins().await }))
+    }
+
     #[getter]
     fn skipped(&self) -> PyResult<(u64, Option<String>)> {
         let skipped = self.0.get()?.skipped();
@@ -169,8 +182,8 @@ impl FailedJobs {
         Ok(self.0.get()?.filter_error().map(str::to_owned))
     }
 
-    fn retry(&self) -> PyResult<Pending> {
-        let failed = self.0.get()?.clone();
+    fn retry(&self, live: bool) -> PyResult<Pending> {
+        let failed = self.0.get()?.clone().live(live);
         Ok(Pending::new(async move { failed.retry().await }))
     }
 }

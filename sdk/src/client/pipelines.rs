@@ -20,6 +20,8 @@ use crate::{
     },
 };
 
+const BLOCKED_JOIN: &str = "one of its members cannot be retried";
+
 /// The last steps of failed pipelines.
 #[derive(Default)]
 struct Failures {
@@ -28,20 +30,25 @@ struct Failures {
     unread: Vec<PipelineStep>,
     /// For the other follow-ups: the failed steps of their members.
     members: BTreeMap<Location, Vec<Location>>,
+    /// Follow-ups with a member that has no successful result and cannot be retried.
+    blocked: BTreeSet<Location>,
     skipped: Skipped,
+    /// See [`Client::unfinished_steps`].
+    resumes: bool,
 }
 
 impl Failures {
     /// Returns the pipeline's last step, if that is to be retried.
     fn add(&mut self, mut pipeline: Pipeline) -> Option<Location> {
-        let outcome = final_outcome(&pipeline);
+        let is_retried = self.resumes
+            || (pipeline.state() == PipelineState::Failed && final_outcome(&pipeline) != wire::Outcome::Expired);
         match (pipeline.state(), pipeline.steps.pop()) {
             // Members may have failed while the join waits for others.
             (PipelineState::Open, Some(step)) if step.follow_up && step.state() == wire::JobState::Scheduled => {
                 self.unread.push(step);
             }
             (PipelineState::Open | PipelineState::Succeeded, _) => {}
-            (PipelineState::Failed, Some(step)) if outcome != wire::Outcome::Expired => {
+            (PipelineState::Failed | PipelineState::Cancelled, Some(step)) if is_retried => {
                 let location = location_of(&step);
                 if step.follow_up {
                     self.unread.push(step.clone());
@@ -56,19 +63,25 @@ impl Failures {
         None
     }
 
-    /// Removes the steps that wait for none of the others, by topic. A follow-up that was retried before its members
-    /// would run at once, and fail again.
-    fn take_ready(&mut self) -> BTreeMap<String, Vec<PipelineStep>> {
-        self.members.retain(|_, members| members.iter().any(|member| self.steps.contains_key(member)));
-        let mut ready = BTreeMap::<String, Vec<PipelineStep>>::new();
-        for (location, step) in std::mem::take(&mut self.steps) {
-            if self.members.contains_key(&location) {
-                self.steps.insert(location, step);
-            } else {
-                ready.entry(location.0).or_default().push(step);
-            }
+    fn members_of(&self, step: &Location) -> &[Location] {
+        self.members.get(step).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// Removes the steps that wait for none of the others. A follow-up that was retried before its members would run at
+    /// once, and fail again.
+    fn take_ready(&mut self) -> Vec<PipelineStep> {
+        let is_ready = |step: &&Location| !self.members_of(step).iter().any(|member| self.steps.contains_key(member));
+        let ready = Vec::from_iter(self.steps.keys().filter(is_ready).cloned());
+        ready.iter().filter_map(|step| self.steps.remove(step)).collect()
+    }
+
+    /// Whether one of a step's members needs [`FailedJobs::refire`], which `added` says for the steps that can be retried.
+    /// `None` if one of them cannot be retried at all.
+    fn needs_refire(&self, step: &Location, added: &BTreeMap<Location, bool>) -> Option<bool> {
+        if self.blocked.contains(step) {
+            return None;
         }
-        ready
+        self.members_of(step).iter().try_fold(false, |needs, member| added.get(member).map(|own| needs || *own))
     }
 }
 
@@ -111,7 +124,7 @@ impl Client {
 
     /// Selects the step at which the pipeline of `job` has failed. If that is the follow-up of a join, the failed steps
     /// of its members are selected too, and retried first. So are those of a join that still waits. No step that
-    /// succeeded is selected.
+    /// succeeded is selected, and no join with a member that cannot be retried: see [`FailedJobs::skipped`].
     ///
     /// ```no_run
     /// # async fn example(client: arqon_sdk::Client, job: arqon_sdk::JobHandle) -> Result<(), arqon_sdk::Error> {
@@ -124,6 +137,20 @@ impl Client {
     pub async fn failed_steps(&self, job: &JobHandle) -> Result<FailedJobs, Error> {
         let mut failures = Failures::default();
         failures.add(job.pipeline().await?);
+        self.select_failures(failures, None).await
+    }
+
+    /// Like [`Client::failed_steps`], for a caller that asks again for the jobs at these offsets of one partition. It also
+    /// selects cancelled and expired steps, which keep their delay and expiry time. A dead letter stays open, unless it is
+    /// all that remains of its step.
+    ///
+    /// # Errors
+    /// Same as [`Client::failed_steps`].
+    pub async fn unfinished_steps(&self, topic: &str, partition: u32, jobs: &[u64]) -> Result<FailedJobs, Error> {
+        let mut failures = Failures { resumes: true, ..Default::default() };
+        for pipeline in self.pipelines(topic, partition, jobs).await? {
+            failures.add(pipeline);
+        }
         self.select_failures(failures, None).await
     }
 
@@ -179,14 +206,22 @@ impl Client {
             }
         }
         let mut selected = FailedJobs::new(self.clone(), filter_error, std::mem::take(&mut failures.skipped));
+        let mut added = BTreeMap::<Location, bool>::new();
         while !failures.steps.is_empty() {
             let ready = failures.take_ready();
             if ready.is_empty() {
                 // Members may be shared, so joins can wait for each other.
                 failures.members.clear();
             }
-            for (topic, steps) in ready {
-                selected.add_steps(&topic, steps).await?;
+            let mut groups = BTreeMap::<(String, bool), Vec<PipelineStep>>::new();
+            for step in ready {
+                match failures.needs_refire(&location_of(&step), &added) {
+                    Some(needs_refire) => groups.entry((step.topic.clone(), needs_refire)).or_default().push(step),
+                    None => selected.skip(&step, BLOCKED_JOIN),
+                }
+            }
+            for ((topic, needs_refire), steps) in groups {
+                added.extend(selected.add_steps(&topic, steps, needs_refire, failures.resumes).await?);
             }
         }
         Ok(selected)
@@ -199,7 +234,15 @@ impl Client {
         while let Some(from) = next {
             let page = job.member_pipelines(from).await?;
             next = page.next_member.filter(|next| *next > from);
-            failed.extend(page.pipelines.into_iter().filter_map(|member| failures.add(member)));
+            for member in page.pipelines {
+                let may_succeed =
+                    member.denied || matches!(member.state(), PipelineState::Open | PipelineState::Succeeded);
+                match failures.add(member) {
+                    Some(step) => failed.push(step),
+                    None if may_succeed => {}
+                    None => _ = failures.blocked.insert(location_of(follow_up)),
+                }
+            }
         }
         failures.members.insert(location_of(follow_up), failed);
         Ok(())
@@ -220,7 +263,18 @@ mod tests {
             ..Default::default()
         };
         for expected in [3, 1, 2, 0] {
-            assert_eq!(failures.take_ready()[""], [step(expected)]);
+            assert_eq!(failures.take_ready(), [step(expected)]);
+        }
+    }
+
+    #[test]
+    fn a_join_is_retried_only_together_with_all_its_failed_members() {
+        let at = |offset: u64| -> Location { (String::new(), 0, offset) };
+        let failures = Failures { members: [(at(0), vec![at(1), at(2)])].into(), ..Default::default() };
+        assert_eq!(failures.needs_refire(&at(0), &BTreeMap::from([(at(1), true)])), None);
+        for has_fired in [false, true] {
+            let added = BTreeMap::from([(at(1), has_fired), (at(2), false)]);
+            assert_eq!(failures.needs_refire(&at(0), &added), Some(has_fired));
         }
     }
 }

@@ -5,7 +5,10 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use arqon_proto::{Outcome, limits, parse_retry_id, previous_sweep_id, wire};
+use arqon_proto::{
+    APP_VERSION_HEADER, DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, Outcome, limits, parse_retry_id, previous_sweep_id,
+    wire,
+};
 use wire::{ErrorCode, frame::Body};
 
 use super::Client;
@@ -14,7 +17,7 @@ use crate::{
     event::{Event, Events, NewEvent, Origin},
     jobs::listing,
     jobs::listing::JobFilter,
-    jobs::pipeline::Skipped,
+    jobs::pipeline::{Location, Skipped, location_of},
     large_payload,
     producer::{Producer, ProducerOptions},
 };
@@ -23,6 +26,7 @@ const OUTCOMES: [Outcome; 2] = [Outcome::Failed, Outcome::DeadLettered];
 /// Jobs that one selection may have.
 const JOB_COUNT_MAX: usize = 10_000_000;
 const FETCH_SIZE: u32 = 256 << 10;
+const DEAD_REASON_HEADER: &str = "arqonbus-dead-reason";
 
 /// Failed jobs that are selected for a retry. Created by [`Client::failed_jobs`], [`Client::failed_pipelines`] and
 /// [`Client::failed_steps`].
@@ -33,6 +37,9 @@ pub struct FailedJobs {
     phases: Vec<Phase>,
     skipped: Skipped,
     refire: bool,
+    live: bool,
+    /// Cancelled and expired runs. Their delay may not have passed, and their expiry time still applies.
+    timed: BTreeSet<Location>,
     filter_error: Option<String>,
 }
 
@@ -40,13 +47,31 @@ pub struct FailedJobs {
 struct Phase {
     topic: String,
     may_have_fired: bool,
+    /// Whether its jobs are joins of members that may have fired.
+    needs_refire: bool,
     /// By partition and current offset: the original offsets of the runs with a failed result.
     failed: BTreeMap<u32, BTreeMap<u64, u64>>,
     /// By partition of the dead-letter topic: the offsets of open dead letters.
     dead_letters: BTreeMap<u32, Vec<u64>>,
+    /// By partition and offset of those dead letters: the partition and original offset of their runs.
+    dead_runs: BTreeMap<(u32, u64), (u32, u64)>,
+    /// How many of those are pinned to each app version.
+    dead_pins: BTreeMap<String, u64>,
 }
 
 impl Phase {
+    fn runs(&self) -> Vec<Location> {
+        let mut runs = Vec::from_iter(self.dead_runs.values().copied());
+        for (partition, offsets) in &self.failed {
+            runs.extend(offsets.values().map(|offset| (*partition, *offset)));
+        }
+        runs.into_iter().map(|(partition, offset)| (self.topic.clone(), partition, offset)).collect()
+    }
+
+    fn is_selected(&self, refire: bool) -> bool {
+        refire || !(self.may_have_fired || self.needs_refire)
+    }
+
     fn count(&self) -> u64 {
         self.failed.values().map(BTreeMap::len).chain(self.dead_letters.values().map(Vec::len)).sum::<usize>() as u64
     }
@@ -140,11 +165,11 @@ impl Client {
             may_have_fired,
             ..Default::default()
         });
-        let mut dead = BTreeMap::<(u32, u64), usize>::new();
+        let mut dead = BTreeMap::<(u32, u64), (usize, (u32, u64))>::new();
         for ((partition, offset), run) in runs {
             let phase = 2 * usize::from(run.is_follow_up) + usize::from(fired.contains(&run.current_offset));
             if run.is_dead {
-                dead.insert((partition, run.current_offset), phase);
+                dead.insert((partition, run.current_offset), (phase, (partition, offset)));
             } else {
                 phases[phase].failed.entry(partition).or_default().insert(run.current_offset, offset);
             }
@@ -153,8 +178,13 @@ impl Client {
             let mut letters = self.dead_letters(topic).await?.with_payload_references();
             while let Some(letter) = letters.next().await? {
                 let cause = letter.cause.filter(|cause| jobs.is_named_by(&cause.topic, &cause.topic_id));
-                if let Some(&phase) = cause.and_then(|cause| dead.get(&(cause.partition, cause.offset))) {
-                    phases[phase].dead_letters.entry(letter.partition).or_default().push(letter.offset);
+                if let Some(&(phase, run)) = cause.and_then(|cause| dead.get(&(cause.partition, cause.offset))) {
+                    let phase = &mut phases[phase];
+                    phase.dead_letters.entry(letter.partition).or_default().push(letter.offset);
+                    phase.dead_runs.insert((letter.partition, letter.offset), run);
+                    if let Some(pin) = letter.headers.get(APP_VERSION_HEADER) {
+                        *phase.dead_pins.entry(pin.clone()).or_default() += 1;
+                    }
                 }
             }
         }
@@ -235,17 +265,31 @@ impl Client {
 
 impl FailedJobs {
     pub(super) fn new(client: Client, filter_error: Option<String>, skipped: Skipped) -> Self {
-        Self { client, phases: Vec::new(), skipped, refire: false, filter_error }
+        Self { client, phases: Vec::new(), skipped, refire: false, live: false, timed: BTreeSet::new(), filter_error }
     }
 
-    /// Adds failed steps in `topic`, to be retried after all that were added before.
-    pub(super) async fn add_steps(&mut self, topic: &str, steps: Vec<wire::PipelineStep>) -> Result<(), Error> {
+    pub(super) fn skip(&mut self, step: &wire::PipelineStep, reason: &str) {
+        self.skipped.add(Some(step), reason);
+    }
+
+    /// Adds failed steps in `topic`, to be retried after all that were added before. Returns those that can be retried,
+    /// each with whether that needs [`Self::refire`]. For `resumes`, see [`Client::unfinished_steps`].
+    pub(super) async fn add_steps(
+        &mut self,
+        topic: &str,
+        steps: Vec<wire::PipelineStep>,
+        needs_refire: bool,
+        resumes: bool,
+    ) -> Result<Vec<(Location, bool)>, Error> {
         let since = steps.iter().map(|step| UNIX_EPOCH + Duration::from_millis(step.time_ms)).min();
         let unlinked = self.client.unlinked_retries(topic, &JobFilter { since, ..Default::default() }).await?;
         let mut runs = FailedRuns::new();
         for step in steps {
             let Some(result) = &step.result else { continue };
-            let is_dead = result.outcome() == wire::Outcome::DeadLettered;
+            let is_dead = result.outcome() == wire::Outcome::DeadLettered && !(resumes && step.time_ms > 0);
+            if matches!(result.outcome(), wire::Outcome::Cancelled | wire::Outcome::Expired) {
+                self.timed.insert(location_of(&step));
+            }
             let job_id = step.job_id.clone();
             let run = FailedRun {
                 job_id,
@@ -268,8 +312,13 @@ impl FailedJobs {
             self.skipped
                 .add(None, format_args!("a step in {topic}: its dead letter was dropped or is no longer retained"));
         }
-        self.phases.extend(phases);
-        Ok(())
+        let mut added = Vec::new();
+        for mut phase in phases {
+            phase.needs_refire = needs_refire;
+            added.extend(phase.runs().into_iter().map(|run| (run, !phase.is_selected(false))));
+            self.phases.push(phase);
+        }
+        Ok(added)
     }
 
     /// The number of selected jobs in each queue.
@@ -306,8 +355,39 @@ impl FailedJobs {
         Self { refire, ..self }
     }
 
+    /// Whether the retries lose their pins, so that they are routed like new jobs: to an app's live version or its canary.
+    #[must_use]
+    pub fn live(self, live: bool) -> Self {
+        Self { live, ..self }
+    }
+
+    /// How many of the selected jobs are pinned to each `APP@VERSION`. Without [`Self::live`], that version runs their
+    /// retries until it is retired, even if a newer one is live. This reads the jobs.
+    ///
+    /// # Errors
+    /// No permission to read their topics, or a timeout.
+    pub async fn pins(&self) -> Result<BTreeMap<String, u64>, Error> {
+        let mut counts = BTreeMap::<String, u64>::new();
+        for phase in self.selected() {
+            for (pin, count) in &phase.dead_pins {
+                *counts.entry(pin.clone()).or_default() += *count;
+            }
+            for (partition, offsets) in &phase.failed {
+                let mut next = 0;
+                while let Some((first, _)) = offsets.range(next..).next() {
+                    let jobs;
+                    (jobs, next) = self.read(&phase.topic, *partition, *first, offsets).await?;
+                    for pin in jobs.iter().filter_map(|job| job.headers.get(APP_VERSION_HEADER)) {
+                        *counts.entry(pin.clone()).or_default() += 1;
+                    }
+                }
+            }
+        }
+        Ok(counts)
+    }
+
     fn selected(&self) -> Vec<&Phase> {
-        self.phases.iter().filter(|phase| phase.count() > 0 && (self.refire || !phase.may_have_fired)).collect()
+        self.phases.iter().filter(|phase| phase.count() > 0 && phase.is_selected(self.refire)).collect()
     }
 
     /// See [`crate::JobPage::filter_error`].
@@ -329,13 +409,20 @@ impl FailedJobs {
         for phase in self.selected() {
             let topic = phase.topic.as_str();
             let producer = self.client.producer(topic, ProducerOptions::default()).await?;
+            if self.live && !phase.dead_pins.is_empty() {
+                count += self.resubmit_pinned_letters(&producer, phase).await?;
+            }
             count += self.client.handle_dead_letters_at(topic, &phase.dead_letters, true).await?;
             for (partition, offsets) in &phase.failed {
                 let mut next = 0;
                 while let Some((first, _)) = offsets.range(next..).next() {
                     let jobs;
                     (jobs, next) = self.read(topic, *partition, *first, offsets).await?;
-                    count += self.resubmit(&producer, jobs, offsets).await?;
+                    let jobs = jobs
+                        .into_iter()
+                        .map(|job| ((phase.topic.clone(), *partition, offsets[&job.offset]), job))
+                        .collect();
+                    count += self.resubmit(&producer, jobs).await?;
                 }
             }
         }
@@ -372,19 +459,37 @@ impl FailedJobs {
         Ok((jobs, last.header.next_offset().0))
     }
 
-    async fn resubmit(
-        &self,
-        producer: &Producer,
-        jobs: Vec<Event>,
-        originals: &BTreeMap<u64, u64>,
-    ) -> Result<u64, Error> {
+    /// The broker's own retry would keep their pins. It then finds them retried, and only closes them.
+    async fn resubmit_pinned_letters(&self, producer: &Producer, phase: &Phase) -> Result<u64, Error> {
+        let mut count = 0;
+        let mut letters = self.client.dead_letters(&phase.topic).await?.with_payload_references();
+        while let Some(mut letter) = letters.next().await? {
+            let Some(&(partition, offset)) = phase.dead_runs.get(&(letter.partition, letter.offset)) else { continue };
+            if letter.headers.contains_key(APP_VERSION_HEADER) {
+                letter.headers.remove(DEAD_REASON_HEADER);
+                count += self.resubmit(producer, vec![((phase.topic.clone(), partition, offset), letter)]).await?;
+            }
+        }
+        Ok(count)
+    }
+
+    async fn resubmit(&self, producer: &Producer, jobs: Vec<(Location, Event)>) -> Result<u64, Error> {
         let mut deliveries = Vec::new();
-        for job in jobs {
-            let Event { schema, key, payload, r#type: event_type, traceparent, .. } = job;
-            let (schema, headers) = (schema.to_string(), job.headers.into_iter().collect());
-            let again = NewEvent { id: None, schema, key, payload, headers, event_type, traceparent };
-            let again = large_payload::renew_artifacts(&self.client.session, &job.topic, again).await?;
-            deliveries.push(producer.send(again.retry_of((&*job.topic, job.partition, originals[&job.offset]))).await?);
+        for (run, job) in jobs {
+            let Event { schema, key, payload, r#type: event_type, traceparent, mut headers, .. } = job;
+            if self.live {
+                headers.remove(APP_VERSION_HEADER);
+            }
+            let times = [DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER].map(|name| headers.remove_entry(name));
+            let headers = headers.into_iter().collect();
+            let again =
+                NewEvent { id: None, schema: schema.to_string(), key, payload, headers, event_type, traceparent };
+            let again = large_payload::renew_artifacts(&self.client.session, &run.0, again).await?;
+            let mut again = again.retry_of((run.0.as_str(), run.1, run.2));
+            if self.timed.contains(&run) {
+                again.headers.extend(times.into_iter().flatten());
+            }
+            deliveries.push(producer.send(again).await?);
         }
         let mut count = 0;
         for delivery in deliveries {

@@ -1,12 +1,19 @@
 //! `arqon job retry`.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use arqon_proto::wire::{AppPhase, AppStatus};
 use arqon_sdk::{FailedJobs, JobFilter};
 use serde_json::json;
 
 use super::filter::{FilterArgs, naming_flag, warn_of};
 use super::{EventPosition, escaped};
-use crate::connect::Connect;
+use crate::connect::ConnectControl;
 use crate::{Failure, change, confirm, output};
+
+/// A retry does not need the control plane, so it does not wait long for it.
+const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Arguments of `arqon job retry`.
 #[derive(Clone, Debug, clap::Args)]
@@ -22,8 +29,11 @@ pub struct RetryArgs {
     /// Follow handovers: retry the step at which each job has failed, and before a failed join its failed members
     #[arg(long)]
     pipeline: bool,
+    /// Run the retries on their app's live version or canary, instead of the version that started their pipeline
+    #[arg(long)]
+    live: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectControl,
     /// Print one JSON document
     #[arg(long)]
     json: bool,
@@ -34,11 +44,11 @@ pub struct RetryArgs {
 /// Retries the failed and dead-lettered jobs that match.
 ///
 /// # Errors
-/// The user did not confirm, the filter is invalid, or the cluster is unreachable or rejects the request. It is safe to
-/// run the command again.
+/// The user did not confirm, the filter is invalid, a step cannot be retried, or the cluster is unreachable or rejects the
+/// request. It is safe to run the command again.
 pub async fn retry(args: RetryArgs) -> Result<(), Failure> {
     let topic = &args.topic;
-    let failed = select(&args).await?.refire(args.refire);
+    let failed = select(&args).await?.refire(args.refire).live(args.live);
     warn_of(failed.filter_error());
     let fired = failed.may_have_fired();
     output::warn_of_fired(fired, args.refire, "left out");
@@ -46,6 +56,8 @@ pub async fn retry(args: RetryArgs) -> Result<(), Failure> {
     if let Some(example) = &skipped.example {
         eprintln!("arqon: {} cannot be retried, such as {}", output::counted(skipped.count, "step"), escaped(example));
     }
+    let pins = if args.live { BTreeMap::new() } else { failed.pins().await? };
+    warn_of_pins(&args.connect, &pins).await;
     let matched = failed.count();
     let mut counted = output::counted(matched, if args.pipeline { "failed step" } else { "failed job" });
     if args.pipeline {
@@ -61,12 +73,17 @@ pub async fn retry(args: RetryArgs) -> Result<(), Failure> {
         let mut document = json!({ "topic": topic, "matched": matched, "count": count, "may_have_fired": fired });
         if args.pipeline {
             document["queues"] = json!(failed.counts_by_topic());
+            document["pins"] = json!(pins);
             document["skipped"] = json!(skipped.count);
         }
         change::json(document, Some(count > 0))?;
     }
     match (count, matched.saturating_sub(count)) {
-        (0, 0) if skipped.count > 0 => Err(Failure::failed(format!("no step of {topic} was retried"))),
+        _ if skipped.count > 0 => Err(Failure::failed(format!(
+            "retried {} of {topic}, and left out {}; submit those pipelines again, or repeat their named map",
+            output::counted(count, "step"),
+            skipped.count
+        ))),
         _ if args.json => Ok(()),
         (0, 0) if fired > 0 => change::unchanged(format_args!("all matching jobs of {topic} may have fired")),
         (0, 0) => change::unchanged(format_args!("{topic} has no matching failed jobs or open dead letters")),
@@ -76,6 +93,39 @@ pub async fn retry(args: RetryArgs) -> Result<(), Failure> {
             output::line(format_args!("retried {count} of {counted} of {topic}; {earlier} already retried"))
         }
     }
+}
+
+/// Names the versions that will run retries although they are not live.
+async fn warn_of_pins(connect: &ConnectControl, pins: &BTreeMap<String, u64>) {
+    if pins.is_empty() {
+        return;
+    }
+    let apps = tokio::time::timeout(CONTROL_TIMEOUT, list_apps(connect)).await.ok().flatten().unwrap_or_default();
+    for (pin, count) in pins {
+        let detail = match phase_of(&apps, pin) {
+            Some(AppPhase::Draining) => "which was replaced and is draining",
+            None => "unless that version is retired",
+            Some(_) => continue,
+        };
+        eprintln!(
+            "arqon: warning: {} will run on {}, {detail}; pass --live to retry on the live version",
+            output::counted(*count, "job"),
+            escaped(pin)
+        );
+    }
+}
+
+async fn list_apps(connect: &ConnectControl) -> Option<Vec<AppStatus>> {
+    let mut control = connect.control().await.ok()?;
+    arqon_admin::app::list(&mut control, false, &|_| ()).await.ok()
+}
+
+/// `None` if the app is not listed.
+fn phase_of(apps: &[AppStatus], pin: &str) -> Option<AppPhase> {
+    let (name, version) = pin.split_once('@')?;
+    let app = apps.iter().find(|app| app.name == name)?;
+    let record = app.versions.iter().filter_map(|it| it.record.as_ref()).find(|it| it.version == version);
+    Some(record.map_or(AppPhase::Retired, arqon_proto::wire::AppVersion::phase))
 }
 
 async fn select(args: &RetryArgs) -> Result<FailedJobs, Failure> {

@@ -7,23 +7,26 @@ import json
 from collections import Counter
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from threading import Lock
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from uuid import UUID
 from weakref import WeakKeyDictionary
 
 from .. import _core
 from .._effects import scoped_job
 from ..client import BusClient
 from ..connection import logger
-from ..errors import AccessDenied, OffsetOutOfRange
+from ..errors import AccessDenied, BusError, OffsetOutOfRange
 from ..event import JobOptions, new_event
 from ..handles import HANDOVER_SCHEMA, AsyncJobHandle, JobHandle, JobReport, JobState
-from ..job import Execution, JobMessage, current
+from ..job import Execution, JobMessage, current, run_blocking
+from ..listing import retry_all
 from ..parents import child
 from ..pipelines import CancelledPipeline, Pipeline
+from ..resumption import Location, resume, retry_steps
 from ..sweep_base import RERUN_HEADER
 
 if TYPE_CHECKING:
@@ -33,6 +36,9 @@ R_co = TypeVar("R_co", covariant=True)
 
 HANDOVER_HEADER = "arqonbus-handover"
 RETRY_OF_HEADER = "arqonbus-retry-of"
+MEMBERS_HEADER = "arqonbus-members"
+"""On the follow-up of a join: the digest of its calls, in their order."""
+STEP_OF_HEADER = "arqonbus-step-of"
 SHOWN_INPUT_SIZE_MAX = 64 << 10
 """A reference has the digest of a larger input."""
 CLOCK_SKEW = timedelta(seconds=15)
@@ -83,9 +89,13 @@ class TaskHandle(Generic[R_co]):
         """Like `cancel`, but also for the members of joins. See `JobHandle.cancel_pipeline`."""
         return self._job.cancel_pipeline(reason)
 
-    def retry_pipeline(self) -> int:
-        """Resumes a failed pipeline at its failed steps, and returns their count. `result()` then waits for those."""
-        count = self._task.app.bus.failed_steps(self._job).retry()
+    def retry_pipeline(self, *, live: bool = False) -> int:
+        """Resumes a failed pipeline at its failed steps, and returns their count. `result()` then waits for those.
+
+        With `live`, they run on the app's live version instead of the pipeline's. Raises `BusError` with the code
+        `INCOMPLETE` if a step cannot be retried, after retrying the others.
+        """
+        count = retry_all(self._task.app.bus.failed_steps(self._job), live)
         self._job = self._task.job(self.reference)._job
         return count
 
@@ -114,10 +124,19 @@ class Call(Generic[R_co]):
     def submit(self) -> TaskHandle[R_co]:
         """Returns once the job is stored. In a task, a retry that makes the same call gets the same job, unless that has failed."""
         origin = Origin.of_caller(self.task.app.bus)
-        job_id = self.task._job_options.get("job_id") or (origin.next_id(self._digest()) if origin else None)
-        job = self._submit(job_id)
-        if origin and origin.is_repeated and "job_id" not in self.task._job_options and _has_failed_before(job):
-            job = self._submit(job_id, retry_of=job)
+        if origin is None or self.task._job_options.get("job_id"):
+            job_id = self.task._job_options.get("job_id")
+            return TaskHandle(self.task, self._submit(job_id, self._members(job_id)))
+        job_id = origin.next_id(self._digest())
+        members = self._members(job_id)
+        if members:
+            # The same members in another order give another result.
+            job_id = "child-" + _digest(f"{job_id} {self._members_digest()}".encode())
+        if origin.is_repeated:
+            self._retry_members(members)
+        job = self._submit(job_id, members)
+        if origin.is_repeated and self._resume([job]):
+            job = self._submit(job_id, members, retry_of=job)
         return TaskHandle(self.task, job)
 
     async def submit_async(self) -> TaskHandle[R_co]:
@@ -127,8 +146,13 @@ class Call(Generic[R_co]):
         members = "".join(sorted(member._digest() for member in self.members or ()))
         return _digest(f"{self.task.topic} {members} ".encode() + self.payload)
 
+    def _members_digest(self) -> str:
+        return _digest("".join(member._digest() for member in self.members or ()).encode())
+
     def _options(self, job_id: str | None, retry_of: JobHandle | None = None) -> JobOptions:
         options = self.task._job_options
+        if self.members is not None:
+            options = options | {"headers": {**options.get("headers", {}), MEMBERS_HEADER: self._members_digest()}}
         if retry_of is None:
             return {"job_id": job_id, **options} if job_id else options
         topic, partition, offset = retry_of.location
@@ -137,22 +161,52 @@ class Call(Generic[R_co]):
         headers[RETRY_OF_HEADER] = f"{topic}/{partition}/{offset}"
         return options | {"job_id": f"retry-{partition}-{offset}", "headers": headers}
 
-    def _submit(self, job_id: str | None, retry_of: JobHandle | None = None) -> JobHandle:
-        """Submits the job. As the retry of a join, it first retries the members that have failed."""
+    def _members(self, name: str | None) -> list[_core.NewEvent]:
+        """The jobs of a join. Their ids are by content, because the next attempt may list them in another order."""
+        ids = Origin(_digest(name.encode()), 0) if name and self.members else None
+        return [
+            new_event(it.payload, **it._options(ids.next_id(it._digest()) if ids else None))
+            for it in self.members or ()
+        ]
+
+    def _submit(
+        self, job_id: str | None, members: list[_core.NewEvent], retry_of: JobHandle | None = None
+    ) -> JobHandle:
         bus, topic = self.task.app.bus, self.task._queue().name
         if self.members is None:
             return bus.submit(topic, self.payload, **self._options(job_id, retry_of))
-        # Ids by content, because the next attempt may list the members in another order.
-        ids = Origin(_digest(job_id.encode()), 0) if job_id else None
-        members = [
-            new_event(it.payload, **it._options(ids.next_id(it._digest()) if ids else None)) for it in self.members
-        ]
         queue = (self.members[0] if self.members else self).task._queue()
-        for member, receipt in zip(self.members, bus.publish_many(queue.name, members) if retry_of else ()):
-            if _has_failed_before(run := bus.job(receipt)):
-                member._submit(None, retry_of=run)
         follow_up = new_event(self.payload, **self._options(job_id, retry_of))
         return bus.submit_join(queue.name, members, then=topic, then_payload=follow_up).follow_up
+
+    def _retry_members(self, members: list[_core.NewEvent]) -> None:
+        """Submits the members that are missing, and retries or resumes those that have failed."""
+        if not self.members:
+            return
+        bus = self.task.app.bus
+        runs = [bus.job(receipt) for receipt in bus.publish_many(self.members[0].task._queue().name, members)]
+        if _retry_stored(bus, [run for run in runs if run.receipt and run.receipt.duplicate]):
+            return
+        failed = self.members[0]._resume(runs)
+        for member, run in zip(self.members, runs, strict=True):
+            if run.location in failed:
+                member._submit(None, [], retry_of=run)
+
+    def _resume(self, jobs: list[JobHandle]) -> set[Location]:
+        """Resumes the failed pipelines of earlier jobs of this task, and returns the jobs that must run again."""
+        client = self.task.app.bus._connection.core
+        ended = [it._core for it in jobs if (not it.receipt or it.receipt.duplicate) and it.status().state == "done"]
+        try:
+            failed = run_blocking(resume(_gather, client, ended))
+        except AccessDenied as problem:
+            logger.warning("jobs of %s are not retried, because their outcome is unknown: %s", self.task.topic, problem)
+            return set()
+        if self.task._queue().exclusive:
+            fired = {it.location for it in ended if it.location in failed and _may_have_fired(client, it)}
+            if fired:
+                logger.warning("jobs that may have fired need `arqon job retry %s --refire`", self.task.topic)
+            failed -= fired
+        return failed
 
     def _hand_over(self, job: JobMessage) -> _core.NewEvent:
         """Starts this call once for `job`, and returns the reference that is that job's result.
@@ -163,10 +217,19 @@ class Call(Generic[R_co]):
         is_shown = len(self.payload) <= SHOWN_INPUT_SIZE_MAX
         step |= {"input": json.loads(self.payload)} if is_shown else {"input_digest": _digest(self.payload)}
         if self.members is not None:
-            digest = _digest("".join(member._digest() for member in self.members).encode())
-            step["joined"] = {"count": len(self.members), "digest": digest}
-        headers = {HANDOVER_HEADER: self._start_step(job)} if job.has_effects else {}
+            step["joined"] = {"count": len(self.members), "digest": self._members_digest()}
+        headers = {HANDOVER_HEADER: self._as_step_of(job)._start_step(job)} if job.has_effects else {}
         return new_event({"handover": step}, schema=HANDOVER_SCHEMA, headers=headers, outcome="succeeded")
+
+    def _as_step_of(self, job: JobMessage) -> Call[R_co]:
+        """Marks this call and its members, so that they wait for the result of `job`. Shared jobs must not wait."""
+        options = self.task._job_options
+        # A replay's result is not that of its job.
+        if options.get("job_id") or cast(Execution, job._execution).job.replay:
+            return self
+        headers = {**(options.get("headers") or {}), STEP_OF_HEADER: str(UUID(bytes=job.event.id))}
+        members = self.members and [member._as_step_of(job) for member in self.members]
+        return replace(self, task=self.task.options(headers=headers), members=members)
 
     def _start_step(self, job: JobMessage) -> str:
         bus, topic = self.task.app.bus, self.task._queue().name
@@ -177,14 +240,42 @@ class Call(Generic[R_co]):
         step = next(bus.list_jobs(topic, job_id=job_id, since=since, limit=1), None) if origin.is_repeated else None
         parent = scoped_job.set(job.event)
         try:
+            members = self._members(job_id)
             if step is None:
-                return "/".join(map(str, (*self._submit(job_id).location, job_id)))
-            run = bus.job_at(topic, step.partition, step.latest_run or step.offset)
-            if _is_retry(job.event) and _has_failed_before(run):
-                self._submit(job_id, retry_of=run)
+                if _is_retry(job.event):
+                    self._retry_members(members)
+                return "/".join(map(str, (*self._submit(job_id, members).location, job_id)))
+            self._reuse_step(job, bus.job_at(topic, step.partition, step.latest_run or step.offset), members)
             return f"{topic}/{step.partition}/{step.offset}/{job_id}"
         finally:
             scoped_job.reset(parent)
+
+    def _reuse_step(self, job: JobMessage, run: JobHandle, members: list[_core.NewEvent]) -> None:
+        """Keeps the step that `job` has started before. A retry of `job` also retries what has failed of it."""
+        differs = self._differs_from(run)
+        if _is_retry(job.event):
+            # The bus may no longer deduplicate the members' ids, so they are found through their follow-up.
+            if members and not differs and _retry_stored(self.task.app.bus, [run]):
+                return
+            if self._resume([run]):
+                self._retry_members(members)
+                self._submit(None, members, retry_of=run)
+                return
+        if differs:
+            message = "%s keeps its step %s/%d/%d, which has other arguments; submit a new job to use the new ones"
+            logger.warning(message, job._execution, *run.location)
+
+    def _differs_from(self, run: JobHandle) -> bool:
+        """Whether a stored job is known to have other arguments than this call."""
+        bus = self.task.app.bus
+        # A job that cannot be read or parsed is still the step.
+        with suppress(BusError, ValueError):
+            if (event := _read_run(bus, *run.location)) is not None:
+                # A worker of 0.4.0 sets no digest.
+                if event.headers.get(MEMBERS_HEADER) not in (None, self._members_digest()):
+                    return True
+                return bool(json.loads(event.payload or bus.resolve_payload(event).payload) != json.loads(self.payload))
+        return False
 
     def __repr__(self) -> str:
         return f"Call({self.task.name})"
@@ -235,32 +326,44 @@ def _is_retry(run: _core.Event) -> bool:
     return RETRY_OF_HEADER in run.headers or (run.cause is not None and run.cause.topic.endswith(".dead"))
 
 
-def _has_failed_before(job: JobHandle) -> bool:
-    """Whether the job existed already, and it or its last step has failed."""
-    if (job.receipt and not job.receipt.duplicate) or job.status().state != "done":
-        return False
-    try:
-        _, ended = job._core.follow(None, 0.0).wait()
-    except AccessDenied as problem:
-        logger.warning("%s is not retried, because its outcome is unknown: %s", job, problem)
-        return False
-    return isinstance(ended, _core.Event) and ended.job_error is not None
+async def _gather(pendings: Sequence[_core.Pending[Any]]) -> list[Any]:
+    return [pending.wait() for pending in pendings]
+
+
+def _retry_stored(bus: BusClient, jobs: list[JobHandle]) -> bool:
+    """Retries the unfinished steps of these jobs from their records, in batches. Returns whether that covered all."""
+    offsets: dict[tuple[str, int], list[int]] = {}
+    for topic, partition, offset in (job.location for job in jobs):
+        offsets.setdefault((topic, partition), []).append(offset)
+    return not any(run_blocking(retry_steps(_gather, bus._connection.core, *at, offsets[at])) for at in offsets)
+
+
+def _may_have_fired(client: _core.Client, job: _core.JobHandle) -> bool:
+    ended = job.result().wait()
+    return isinstance(ended, str) or any(_core.may_have_fired(client, job.location[0], [ended]).wait())
+
+
+def _read_run(bus: BusClient, topic: str, partition: int, offset: int) -> _core.Event | None:
+    """`None` if it is no longer retained."""
+    with (
+        suppress(OffsetOutOfRange),
+        bus.consume(topic, start=offset, partitions=[partition], stop_at_end=True, payload_references=True) as runs,
+    ):
+        if (run := runs.next()) is not None and run.offset == offset:
+            return run
+    return None
 
 
 def _first_run(bus: BusClient, run: _core.Event) -> _core.Event:
     """Follows `arqon job retry`, `arqon dead retry` and the retries of sweeps back, as far as the runs are retained."""
     while _is_retry(run):
-        offset, earlier = bus.job_at(run.topic, run.partition, run.offset).status().retry_of, None
+        offset = bus.job_at(run.topic, run.partition, run.offset).status().retry_of
         if offset is None or run.headers.get(RERUN_HEADER) == str(offset):
             break
-        with (
-            suppress(OffsetOutOfRange),
-            bus.consume(
-                run.topic, start=offset, partitions=[run.partition], stop_at_end=True, payload_references=True
-            ) as runs,
-        ):
-            earlier = runs.next()
-        if earlier is None or earlier.offset != offset:
+        if (earlier := _read_run(bus, run.topic, run.partition, offset)) is None:
+            logger.warning(
+                "%s/%d/%d has expired, so its retry cannot reuse its steps", run.topic, run.partition, offset
+            )
             break
         run = earlier
     return run

@@ -14,7 +14,7 @@ from ..connection import logger
 from ..errors import AccessDenied, BusError, Invalid, NotFound
 from ..event import JobOptions, new_event
 from ..job import run_blocking
-from ..listing import JobFilter, Pager
+from ..listing import JobFilter, Pager, retry_all
 from ..pipelines import CancelledPipeline, cancelled_of
 from ..progress import Progress
 from ..sweep import Sweep, SweepPoint
@@ -111,12 +111,13 @@ class TaskMap(Generic[R_co]):
             reports += run_blocking(self._sweep._all([job._core.cancel_pipeline(reason) for job in jobs]))
         return cancelled_of(*reports)
 
-    def retry_pipelines(self) -> int:
+    def retry_pipelines(self, *, live: bool = False) -> int:
         """Resumes the failed jobs under this name at their failed steps, and returns the count of those steps.
 
-        This map keeps the outcomes that it has. `Task.attach` gives the new ones.
+        This map keeps the outcomes that it has. `Task.attach` gives the new ones. See `TaskHandle.retry_pipeline`.
         """
-        return self._task.app.bus.failed_jobs(self._task.topic, **_named(self.name) | {"pipeline": True}).retry()
+        steps = self._task.app.bus.failed_jobs(self._task.topic, **_named(self.name) | {"pipeline": True})
+        return retry_all(steps, live)
 
     def __repr__(self) -> str:
         return f"TaskMap({self.name!r}, {len(self)} jobs)"
@@ -142,12 +143,12 @@ def submit(
     sweep.name, sweep.calls = name or f"{task.name}-{uuid4().hex[:12]}", calls
     if may_exist:
         sweep._expected_version = version or task.version
-        sweep._awaits_listed, sweep._listing = True, Pager(queue.name, None, _named(sweep.name))
+        sweep._awaits_listed, sweep._listing = True, Pager(queue.name, None, _named(sweep.name) | {"pipeline": True})
         try:
             run_blocking(sweep._list_back_to(None))
         except AccessDenied:
             # A filter needs permission to read the jobs.
-            sweep._listing = Pager(queue.name, None, {})
+            sweep._listing = Pager(queue.name, None, {"pipeline": True})
             run_blocking(sweep._list_back_to(None))
     try:
         if refusal := run_blocking(sweep._submit_rest()):

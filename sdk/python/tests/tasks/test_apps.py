@@ -1,14 +1,16 @@
 """Named apps, `arqon app`, and what workers log about their version."""
 
 import json
-import socket
+import re
 import subprocess
+import threading
 import time
 from contextlib import ExitStack
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from arqonbus import App, BusError, Invalid
+from arqonbus import App, BusError, Call, Invalid, JobFailed, Retry
 
 TIMEOUT = 120
 
@@ -29,14 +31,14 @@ class Team:
         self.stack = stack
         self.bus = stack.enter_context(local.connect())
 
-    def deploy(self, version, functions, replays="also", **options):
+    def deploy(self, version, functions, replays="also", only=(), labels=(), **options):
         app = App(self.name, version=version)
         app.bus = self.bus
         for task, function in functions.items():
             app.task(name=f"{self.name}-{task}", **options)(function)
-        app.start(replays=replays)
+        app.start(*(f"{self.name}-{task}" for task in only), labels=labels, replays=replays)
         self.stack.callback(app.stop)
-        wait_until(lambda: self.worker_count(version) == len(functions))
+        wait_until(lambda: self.worker_count(version) == len(only or functions))
         return app
 
     def queue(self, task):
@@ -126,6 +128,80 @@ def test_a_release_checks_every_queue_and_an_undo_names_those_without_workers(te
     team.run("promote", "3", "--remove", kept, "--remove", removed)
 
 
+def test_a_first_release_needs_a_worker_on_every_queue_and_a_full_list_of_them(team):
+    late, handler = map(team.queue, ("late", "handler"))
+    app = team.deploy("1", {"early": same, "late": same}, only=["early"])
+    with pytest.raises(BusError, match=f"it has no worker on {late};"):
+        team.run("promote", "1")
+    assert "passes all checks" in team.run("promote", "1", "--remove", late, "--dry-run")
+    with pytest.raises(BusError, match=f"--skip {late}"):
+        team.run("replay", "1")
+    team.run("replay", "1", "--skip", late)
+
+    app.start(f"{team.name}-late")
+    team.bus.create_topic(handler)
+    team.bus.register_operator("handler", "handler", app=team.name, version="1")
+    team.bus.subscribe(handler, lambda _bus, _job: {})
+    team.bus.start()
+    wait_until(lambda: team.worker_count("1") == 3)
+    with pytest.raises(BusError, match=f"its workers on {handler} do not declare"):
+        team.run("promote", "1")
+    assert "is live" in team.run("promote", "1", "--queue", handler)
+
+
+def test_a_release_without_a_replay_needs_workers_with_the_jobs_labels(team):
+    queue = team.queue("embed")
+    team.deploy("1", {"embed": same}, labels=["big"])
+    team.run("promote", "1")
+    team.bus.submit(queue, {"x": 1}, needs=["big"]).result(TIMEOUT)
+    team.deploy("2", {"embed": same})
+    with pytest.raises(BusError, match=f"some jobs of {queue} need big"):
+        team.run("promote", "2", "--without-replay", queue)
+    team.deploy("3", {"embed": same}, labels=["big"])
+    assert "is live" in team.run("promote", "3", "--without-replay", queue)
+
+
+def test_a_step_that_an_undo_strands_fails_its_pipeline_and_can_be_retried_on_a_fix(team):
+    first, added = map(team.queue, ("first", "added"))
+    team.deploy("1", {"first": same})
+    team.run("promote", "1")
+
+    def undo_and_hand_over(x: int):
+        team.run("undo", "2")
+        return bad.tasks[f"{team.name}-added"].call(x)
+
+    bad = team.deploy("2", {"first": undo_and_hand_over, "added": same})
+    team.run("promote", "2", "--without-replay", first)
+    job = bad.tasks[f"{team.name}-first"].submit(1)
+    with pytest.raises(BusError, match=f"{team.name}@2 is retired.*arqon dead retry {added}"):
+        job.result(TIMEOUT)
+
+    team.deploy("3", {"first": same, "added": other})
+    team.run("promote", "3", "--without-replay", first)
+    team.local.run("dead", "retry", added, "--yes")
+    assert bad.tasks[f"{team.name}-first"].job(job.reference).result(TIMEOUT) == 2
+
+
+def test_a_replay_names_the_replays_of_retired_versions_that_it_deletes(team):
+    def replay(version):
+        team.deploy(version, {"task": same})
+        command = [team.local.program, "app", "replay", f"{team.name}@{version}", "--json"]
+        done = subprocess.run(command, env=team.local.environment, capture_output=True, text=True, check=True)
+        return json.loads(done.stdout)["replays"][0]["name"], re.findall("deleted the replay (.+),", done.stderr)
+
+    team.deploy("1", {"task": same})
+    team.run("promote", "1")
+    team.served_by("task")
+    names = {}
+    for version in "2", "3":
+        names[version], deleted = replay(version)
+        assert deleted == []
+        team.run("promote", version, "--drain", "0s")
+    assert replay("4")[1] == [names["2"]]
+    left = {it["name"] for it in json.loads(team.local.run("replay", "list", "--json"))["replays"]}
+    assert left & set(names.values()) == {names["3"]}
+
+
 def test_a_worker_without_an_app_warns_of_live_jobs_and_its_undo_needs_a_worker(team, jobs, caplog):
     def deploy(version, replays):
         app = App()
@@ -152,14 +228,26 @@ def test_handlers_commands_and_shims_join_an_app_and_pin_the_jobs_that_they_subm
         team.stack.enter_context(process)
         team.stack.callback(process.terminate)
 
-    for task in "handler", "command", "shim":
+    class Service(BaseHTTPRequestHandler):
+        def do_POST(self):
+            self.rfile.read(int(self.headers["Content-Length"]))
+            team.bus.submit(jobs, {}, headers={"arqonbus-app-version": self.headers["X-Arqon-App-Version"]})
+            self.send_response(204)
+            self.end_headers()
+
+    tasks = "handler", "command", "batch", "shim"
+    for task in tasks:
         team.bus.create_topic(team.queue(task))
     team.bus.register_operator("handler", "handler", app=team.name, version="1")
     team.bus.subscribe(team.queue("handler"), lambda bus, _: bus.submit(jobs, {}) and {})
     team.bus.start()
     command = ["--group", "g", "--pass-token", "--exec", f"echo 1 | '{team.local.program}' publish {jobs}"]
     start("work", team.queue("command"), "--operator", "command@1", "--app", team.name, *command)
-    service = team.stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+    command[-1] += " >&2 && echo {}"
+    start("work", team.queue("batch"), "--operator", "batch@1", "--app", team.name, "--batch", "2", *command)
+    service = team.stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Service))
+    threading.Thread(target=service.serve_forever).start()
+    team.stack.callback(service.shutdown)
     keys = {
         "servers": [team.local.url],
         "operator_id": "shim",
@@ -167,13 +255,123 @@ def test_handlers_commands_and_shims_join_an_app_and_pin_the_jobs_that_they_subm
         "app": team.name,
         "version": "1",
         "jobs_topic": team.queue("shim"),
-        "url": f"http://127.0.0.1:{service.getsockname()[1]}",
+        "url": f"http://127.0.0.1:{service.server_port}",
     }
     (tmp_path / "shim.toml").write_text("".join(f"{key} = {json.dumps(value)}\n" for key, value in keys.items()))
     start("operator", "http", "--config", tmp_path / "shim.toml")
-    wait_until(lambda: team.worker_count("1") == 3)
-    team.run("promote", "1")
+    wait_until(lambda: team.worker_count("1") == len(tasks))
+    team.run("promote", "1", *(f"--queue={team.queue(task)}" for task in tasks))
     with team.bus.consume(jobs, start="earliest") as children:
-        for task in "handler", "command":
+        for task in tasks:
             assert team.served_by(task) == "1"
             assert children.next(timeout=TIMEOUT).headers["arqonbus-app-version"] == f"{team.name}@1"
+
+
+def deploy_join(team, version, **functions):
+    """The result of `total` has the versions of its members, and then its own."""
+
+    def part(x: int) -> str:
+        return version
+
+    def total(parts: list[str]) -> str:
+        return "".join(parts) + version
+
+    app = team.deploy(version, {"part": part, "total": total, **functions}, retry_on=ConnectionError)
+    return [app.tasks[f"{team.name}-{task}"] for task in ("part", "total", *functions)]
+
+
+def without_replays(*tasks):
+    return [f"--without-replay={task.topic}" for task in tasks]
+
+
+def test_a_join_of_a_client_runs_on_one_version_in_a_canary_and_across_a_promotion(team):
+    def submit(name):
+        return total.options(job_id=name).join([part.call(x) for x in range(3)]).submit()
+
+    part, total = deploy_join(team, "1")
+    team.run("promote", "1")
+    flags = without_replays(*deploy_join(team, "2"))
+    team.run("promote", "2", "--canary=50%", "--canary-grace=10m", "--canary-min-jobs=1000", *flags)
+    joins = [submit(f"join-{index}") for index in range(8)]
+    assert {join.result(TIMEOUT) for join in joins} == {"1111", "2222"}
+    team.run("undo", "2")
+
+    deploy_join(team, "3")
+    team.local.run("queue", "pause", total.topic)
+    waiting = submit("before")
+    team.run("promote", "3", *flags)
+    team.local.run("queue", "resume", total.topic)
+    assert (waiting.result(TIMEOUT), submit("after").result(TIMEOUT)) == ("1111", "3333")
+
+
+@pytest.mark.parametrize("is_complete", [True, False])
+def test_an_attempt_on_the_next_version_continues_an_interrupted_handover(team, monkeypatch, is_complete):
+    submit_join = team.bus.submit_join
+    versions = []
+
+    def interrupted(topic, members, **options):
+        monkeypatch.undo()
+        if is_complete:
+            submit_join(topic, members, **options)
+        else:
+            team.bus.publish_many(topic, members[:2])
+        team.run("promote", "2", *without_replays(part, total, first))
+        wait_until(lambda: team.status("1")["queues"][0].get("pinned_jobs") is not None)
+        raise BusError("the connection was lost", "UNAVAILABLE", True)
+
+    def first_of(version):
+        def start() -> Call[str]:
+            versions.append(version)
+            return total.join([part.call(x) for x in range(3)])
+
+        return start
+
+    part, total, first = deploy_join(team, "1", first=first_of("1"))
+    team.run("promote", "1")
+    deploy_join(team, "2", first=first_of("2"))
+    team.local.run("queue", "pause", part.topic)
+    monkeypatch.setattr(team.bus, "submit_join", interrupted)
+    job = first.submit()
+    wait_until(lambda: len(job.pipeline().steps) == 2)
+    team.local.run("queue", "resume", part.topic)
+    assert (job.result(TIMEOUT), versions) == ("1111", ["1", "2"])
+    assert len(list(team.bus.list_jobs(part.topic))) == 3
+
+
+def test_a_retry_names_the_draining_version_and_can_move_to_the_live_one(team, caplog):
+    def broken(x: int) -> int:
+        raise ValueError if x else Retry(0)
+
+    def fixed(x: int) -> int:
+        return x
+
+    def retry(*flags):
+        command = [team.local.program, "job", "retry", queue, "--pipeline", "--yes", "--json", *flags]
+        environment = {"ARQON_SERVER": team.local.url, "ARQON_TOKEN": team.local.token}
+        done = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
+        assert json.loads(done.stdout)["count"] == 2
+        return done.stderr
+
+    def wait_for_failures():
+        for job in jobs:
+            with pytest.raises(JobFailed):
+                task.job(job.reference).result()
+        wait_until(lambda: team.bus.failed_jobs(queue, pipeline=True).count == 2)
+
+    queue = team.bus.create_topic(team.queue("step"), attempts_max=1).name
+    (task,) = team.deploy("1", {"step": broken}).tasks.values()
+    team.run("promote", "1")
+    pinned = task.options(headers={"arqonbus-app-version": f"{team.name}@1"})
+    # This job keeps the version draining.
+    pinned.options(delay=600).submit(9)
+    jobs = [pinned.submit(0), pinned.submit(1)]
+    wait_for_failures()
+    team.deploy("2", {"step": fixed})
+    team.run("promote", "2", "--without-replay", queue)
+    assert f"2 jobs will run on {team.name}@1, which was replaced and is draining; pass --live" in retry()
+    wait_for_failures()
+    assert jobs[1].retry_pipeline() == 1 and f"stay on {team.name}@1" in caplog.text
+    wait_for_failures()
+    assert "draining" not in retry("--live")
+    assert [task.job(job.reference).result() for job in jobs] == [0, 1]
+    assert not list(team.bus.dead_letters(queue))

@@ -100,7 +100,7 @@ def test_a_failed_step_fails_its_callers_until_it_is_retried(app, bus, steps):
     assert first.map([5], name="run").rows()[0]["error"]
     broken.clear()
     assert first.map([5], name="run").results() == first.map([5], name="run").results() == [6]
-    assert len(list(bus.list_jobs(first.topic))) == 3
+    assert len(list(bus.list_jobs(first.topic))) == 2
     for task in second, total:
         bus.failed_jobs(task.topic).retry()
     assert total.job(join.reference).result() == 12
