@@ -579,6 +579,7 @@ paths:
               required: [version]
               properties:
                 version: { type: string }
+                queue: { type: array, items: { type: string }, description: The queues that must have a worker. A first release needs all that are not Python tasks. }
                 without_replay: { type: array, items: { type: string }, description: The queues to release without evidence. }
                 remove: { type: array, items: { type: string }, description: The queues that the new version may leave without a worker. }
                 replaces: { type: string, description: "For the first release: the version that has served so far." }
@@ -1081,7 +1082,7 @@ components:
             dead_letters: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }] }
     VersionReport:
       type: object
-      required: [record, workers, jobs, errors, latency_p50_us, latency_p99_us, slo_state]
+      required: [record, workers, jobs, errors, latency_p50_us, latency_p99_us, slo_state, final_slo_state, outcomes]
       properties:
         record: { $ref: "#/components/schemas/OperatorVersion" }
         workers: { type: integer }
@@ -1089,7 +1090,17 @@ components:
         errors: { type: integer }
         latency_p50_us: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }] }
         latency_p99_us: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }] }
-        slo_state: { enum: [none, no_jobs, met, violated] }
+        slo_state: { enum: [none, no_jobs, met, violated], description: By the version's own step. }
+        final_slo_state: { enum: [none, no_jobs, met, unknown, violated], description: By the final outcomes. }
+        outcomes:
+          type: object
+          description: How the jobs ended, counting the steps that they handed over to.
+          required: [succeeded, failed, open, unknown]
+          properties:
+            succeeded: { type: integer }
+            failed: { type: integer }
+            open: { type: integer }
+            unknown: { type: integer }
     ReplayStatus:
       type: object
       required: [name, id, phase, operator, spec, created_ms, ended_ms, jobs, job_count, completion, waiting]

@@ -13,6 +13,11 @@ on:
       slo_latency:
         description: Time within which 99% of jobs must finish
         default: 2s
+      step_only:
+        description: Accept an app's jobs that hand over, although their later steps are not tested
+        type: choice
+        options: ["false", "true"]
+        default: "false"
 
 permissions:
   actions: write
@@ -31,6 +36,7 @@ jobs:
       OPERATOR: ${{ inputs.operator }}
       SLO_SUCCESS: ${{ inputs.slo_success }}
       SLO_LATENCY: ${{ inputs.slo_latency }}
+      STEP_ONLY: ${{ inputs.step_only }}
     steps:
       - uses: actions/checkout@v4
       - run: deploy/scripts/promote staging production "$OPERATOR" "$SLO_SUCCESS" "$SLO_LATENCY"

@@ -1,6 +1,6 @@
 //! Operators: their processes, their versions, and stops.
 
-use arqon_admin::lifecycle::{self, SloState, VersionReport};
+use arqon_admin::lifecycle::{self, VersionReport};
 use arqon_proto::{Need, Verb, wire};
 use serde_json::{Value, json};
 
@@ -22,6 +22,7 @@ pub(super) async fn versions(call: Call) -> Result<Value, Error> {
 }
 
 fn version(report: &VersionReport) -> Value {
+    let wire::OutcomeCounts { succeeded, failed, open, unknown, .. } = report.figures.outcomes();
     let latency = report.figures.latency();
     json!({
         "record": to_json(&report.record),
@@ -30,12 +31,9 @@ fn version(report: &VersionReport) -> Value {
         "errors": report.figures.failed_count,
         "latency_p50_us": latency.map(|latency| int64(latency.p50_us)),
         "latency_p99_us": latency.map(|latency| int64(latency.p99_us)),
-        "slo_state": match report.slo_state() {
-            SloState::NoSlo => "none",
-            SloState::NoJobs => "no_jobs",
-            SloState::Met => "met",
-            SloState::Violated { .. } => "violated",
-        },
+        "slo_state": report.slo_state().name(),
+        "final_slo_state": report.final_slo_state().name(),
+        "outcomes": { "succeeded": succeeded, "failed": failed, "open": open, "unknown": unknown },
     })
 }
 

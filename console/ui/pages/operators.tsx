@@ -120,10 +120,10 @@ function Versions({ type, rows }: { type: string; rows: Schemas["VersionReport"]
         {
           title: "SLO",
           kind: "fill",
-          cell: ({ record: { slo }, slo_state }) =>
+          cell: ({ record: { slo }, final_slo_state }) =>
             slo ? (
               <>
-                <Badge state={slo_state} /> <span class="muted">{objective(slo)}</span>
+                <Badge state={final_slo_state} /> <span class="muted">{objective(slo)}</span>
               </>
             ) : (
               <span class="muted">none set</span>
@@ -136,6 +136,11 @@ function Versions({ type, rows }: { type: string; rows: Schemas["VersionReport"]
           kind: "number",
           cell: ({ errors, jobs }) =>
             errors > 0 ? <span class="text-bad">{percent(errors / jobs)}</span> : <Count of={0} />,
+        },
+        rows.some((row) => row.outcomes.failed > row.errors) && {
+          title: "Failed later",
+          kind: "number",
+          cell: (row) => <Count of={row.outcomes.failed - row.errors} tone="bad" />,
         },
         { title: "p50", kind: "number", cell: (row) => latency(row.latency_p50_us) },
         { title: "p99", kind: "number", cell: (row) => latency(row.latency_p99_us) },

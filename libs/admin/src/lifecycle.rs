@@ -6,12 +6,14 @@
 //!   evidence.rs   what a load test of its size can show about an SLO
 //!   describe.rs   the workers, figures and SLO state of each version
 //!   results.rs    reads results with their broker metadata
+//!   handovers.rs  follows handovers to their final outcomes
 //!   figures.rs    jobs, errors and latency, defined once for load tests and live jobs
 //! ```
 
 mod describe;
 mod evidence;
 mod figures;
+mod handovers;
 mod load_test;
 mod records;
 mod results;

@@ -73,7 +73,13 @@ impl MetadataState {
     pub(super) fn change_operator_version(&mut self, command: wire::ChangeOperatorVersionCommand) -> Result<(), Error> {
         self.require_feature(Feature::OperatorLifecycle)?;
         let wire::ChangeOperatorVersionCommand { tenant, change, subject, time_ms } = command;
-        let change = change.ok_or_else(|| invalid("change", "the change is missing"))?;
+        let mut change = change.ok_or_else(|| invalid("change", "the change is missing"))?;
+        if let Some(test) = &mut change.load_test
+            && self.require_feature(Feature::Pipelines).is_err()
+        {
+            // An older node drops the field, and all nodes must store the same.
+            test.handover_count = 0;
+        }
         check_tenant("tenant", &tenant)?;
         check_change(&change)?;
         let wire::ChangeOperatorVersionRequest { operator_type, version, stage, slo, load_test, delete } = change;
@@ -195,6 +201,8 @@ fn check_load_test(test: &LoadTest) -> Result<(), Error> {
         format!("its cluster name has {} bytes, the limit is {}", test.cluster.len(), limits::NAME_SIZE_MAX)
     } else if test.job_count == 0 || test.failed_count > test.job_count {
         format!("it has {} jobs, of which {} failed", test.job_count, test.failed_count)
+    } else if test.handover_count > test.succeeded_count() {
+        format!("{} of its jobs did not fail, but {} handed over", test.succeeded_count(), test.handover_count)
     } else {
         return Ok(());
     };
@@ -272,6 +280,17 @@ mod tests {
         change(&mut state, "1", |change| change.load_test = Some(test)).unwrap_err();
         change(&mut state, "1", |change| change.stage = Some(9)).unwrap_err();
         assert_eq!(state, before);
+    }
+
+    #[test]
+    fn the_handovers_of_a_load_test_are_stored_from_format_18() {
+        for (format, expected) in [(17, 0), (18, 2)] {
+            let mut state = state(format);
+            let test = LoadTest { topic: "a.jobs".into(), job_count: 2, handover_count: 2, ..Default::default() };
+            change(&mut state, "1", |change| change.load_test = Some(test)).unwrap();
+            let stored = state.operator_version("acme", "genesis", "1").unwrap();
+            assert_eq!(stored.load_test.as_ref().unwrap().handover_count, expected);
+        }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use arqon_admin::lifecycle::{self, SloState, VersionName, VersionReport};
-use arqon_proto::check_tenant;
+use arqon_proto::{check_tenant, wire::OutcomeCounts};
 use serde_json::{Value, json};
 
 use super::records::{self, latency_text, load_test_text, slo_text};
@@ -73,10 +73,11 @@ pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
 
 fn row(report: &VersionReport) -> Vec<String> {
     let latency = report.figures.latency();
-    let slo = match report.slo_state() {
+    let slo = match report.final_slo_state() {
         SloState::NoSlo => "none",
         SloState::NoJobs => "no jobs",
         SloState::Met => "met",
+        SloState::Unknown => "unknown",
         SloState::Violated { success: true, latency: true } => "violated (success, latency)",
         SloState::Violated { success: true, .. } => "violated (success)",
         SloState::Violated { .. } => "violated (latency)",
@@ -94,15 +95,22 @@ fn row(report: &VersionReport) -> Vec<String> {
     ]
 }
 
-fn print_record(VersionReport { record, .. }: &VersionReport) -> Result<(), Failure> {
+fn print_record(VersionReport { record, figures, .. }: &VersionReport) -> Result<(), Failure> {
     let (stage, subject, time) = (record.stage().name(), &record.changed_by, format_time(record.changed_ms));
+    let OutcomeCounts { succeeded, failed, open, unknown, handovers, .. } = figures.outcomes();
+    let outcomes = format!("{succeeded} succeeded, {failed} failed, {open} open, {unknown} unknown");
     let lines = [
         (record.changed_ms > 0).then(|| format!("  stage      {stage}, set by {subject:?} at {time}")),
         record.slo.map(|slo| format!("  SLO        {}", slo_text(&slo))),
+        (handovers > 0).then(|| format!("  outcomes   {outcomes}, counting the steps after {handovers} handovers")),
         record.load_test.as_ref().map(|test| format!("  load test  {}", load_test_text(test))),
     ];
     let lines: Vec<_> = lines.into_iter().flatten().collect();
-    if lines.is_empty() { Ok(()) } else { output::line(format_args!("\n{}\n{}", record.name(), lines.join("\n"))) }
+    if lines.is_empty() {
+        Ok(())
+    } else {
+        output::line(format_args!("\n{}\n{}", record.name().escape_debug(), lines.join("\n")))
+    }
 }
 
 fn document(report: &VersionReport) -> Value {
@@ -115,14 +123,16 @@ fn document(report: &VersionReport) -> Value {
     document["latency_p50_us"] = latency.map(|latency| latency.p50_us).into();
     document["latency_p99_us"] = latency.map(|latency| latency.p99_us).into();
     document["latency_max_us"] = latency.map(|latency| latency.max_us).into();
-    let (state, violated) = match report.slo_state() {
-        SloState::NoSlo => ("none", vec![]),
-        SloState::NoJobs => ("no_jobs", vec![]),
-        SloState::Met => ("met", vec![]),
+    let OutcomeCounts { succeeded, failed, open, unknown, .. } = report.figures.outcomes();
+    document["outcomes"] = json!({ "succeeded": succeeded, "failed": failed, "open": open, "unknown": unknown });
+    let violated: Vec<&str> = match report.slo_state() {
         SloState::Violated { success, latency } => {
-            ("violated", success.then_some("success").into_iter().chain(latency.then_some("latency")).collect())
+            success.then_some("success").into_iter().chain(latency.then_some("latency")).collect()
         }
+        _ => Vec::new(),
     };
-    (document["slo_state"], document["slo_violated"]) = (state.into(), violated.into());
+    document["slo_state"] = report.slo_state().name().into();
+    document["slo_violated"] = violated.into();
+    document["final_slo_state"] = report.final_slo_state().name().into();
     document
 }

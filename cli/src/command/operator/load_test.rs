@@ -50,6 +50,9 @@ pub struct LoadTestArgs {
     /// Run the samples even if the queue has past jobs
     #[arg(long, requires = "jobs")]
     samples_only: bool,
+    /// Record the test of an app's task even if jobs hand over; later steps do not run, so the outcome is unknown
+    #[arg(long)]
+    step_only: bool,
     /// Fail if no worker of the version accepts replays for this long
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     worker_timeout: Duration,
@@ -66,7 +69,8 @@ pub struct LoadTestArgs {
 /// Runs a load test, and records it.
 ///
 /// # Errors
-/// No worker takes the jobs, none succeeds, the test is interrupted, or the cluster is unreachable or rejects a request.
+/// No worker takes the jobs, none succeeds, their outcome is unknown, the test is interrupted, or the cluster is
+/// unreachable or rejects a request.
 pub async fn load_test(args: LoadTestArgs) -> Result<(), Failure> {
     let schema = args.schema.clone().unwrap_or_default();
     check_schema(&schema).map_err(Failure::usage)?;
@@ -76,6 +80,8 @@ pub async fn load_test(args: LoadTestArgs) -> Result<(), Failure> {
     // An empty change shows whether the record could be stored.
     change_version(&mut control, args.operator.change()).await?;
     let topic = wait_for_queue(&args, &mut control).await?;
+    // Scripts for 0.4.0, which had no named apps, expect a test with handovers to be recorded.
+    let allows_handovers = args.step_only || !is_part_of_app(&args.operator, &mut control).await?;
     let (operator, job_count, rate) = (args.operator.clone(), args.count, args.rate.unwrap_or(0));
     let options = LoadTestOptions { operator, topic, job_count, rate, samples };
     let run = LoadTestRun::plan(&client, options, &progress::warn).await?;
@@ -101,7 +107,14 @@ pub async fn load_test(args: LoadTestArgs) -> Result<(), Failure> {
     if let Err(error) = removed {
         eprintln!("arqon: warning: {error}; remove the test with `arqon replay cancel {}`, then `delete`", run.name());
     }
-    record(&args, &mut control, measured?).await
+    record(&args, &mut control, measured?, allows_handovers).await
+}
+
+async fn is_part_of_app(name: &VersionName, control: &mut Control) -> Result<bool, Failure> {
+    let request = control.request(wire::ListOperatorsRequest {});
+    let known = control.client().list_operators(request).await?.into_inner().operators;
+    let mut workers = known.into_iter().filter_map(|status| status.registration);
+    Ok(workers.any(|it| it.operator_type == name.operator_type && it.version == name.version && !it.app.is_empty()))
 }
 
 /// The non-blank lines of a text file.
@@ -214,11 +227,22 @@ async fn follow(
     Ok((replay, worker_count))
 }
 
-async fn record(args: &LoadTestArgs, control: &mut Control, measured: Measured) -> Result<(), Failure> {
+async fn record(
+    args: &LoadTestArgs,
+    control: &mut Control,
+    measured: Measured,
+    allows_handovers: bool,
+) -> Result<(), Failure> {
     let Measured { record: test, first_error } = measured;
     let (summary, has_successes) = (load_test_text(&test), test.succeeded_count() > 0);
     if let Some(error) = first_error {
         eprintln!("arqon: a job failed with {:?}", error.chars().take(500).collect::<String>());
+    }
+    if test.handover_count > 0 && !allows_handovers {
+        return Err(Failure::failed(format!(
+            "the outcome is unknown, because a load test runs no step that a job hands over to; test each step's \
+             operator with --step-only. Not recorded: {summary}"
+        )));
     }
     let change = wire::ChangeOperatorVersionRequest { load_test: Some(test), ..args.operator.change() };
     let not_recorded = |error| Failure::from(error).followed_by(format_args!("; not recorded: {summary}"));

@@ -32,8 +32,13 @@ fn jobs_per_second(test: &wire::LoadTest) -> f64 {
 
 pub(super) fn load_test_text(test: &wire::LoadTest) -> String {
     let [p50, p99, max] = [test.latency_p50_us, test.latency_p99_us, test.latency_max_us].map(latency_text);
+    let handovers = match test.handover_count {
+        0 => String::new(),
+        count => format!(", {count} handed over (final outcome unknown)"),
+    };
     format!(
-        "{} of {} on {}, {} failed, {:.1} jobs/s, latency p50 {p50}, p99 {p99}, max {max} (cluster {:?}, {})",
+        "{} of {} on {}, {} failed{handovers}, {:.1} jobs/s, latency p50 {p50}, p99 {p99}, max {max} \
+         (cluster {:?}, {})",
         counted(test.job_count, if test.replayed { "past job" } else { "sample job" }),
         test.topic,
         counted(test.worker_count, "worker"),
@@ -72,7 +77,16 @@ pub(super) fn evidence_lines(record: &wire::OperatorVersion) -> Vec<String> {
         )
     };
     let in_time = format!("finish within {}", format_duration(Duration::from_millis(slo.latency_ms)));
-    let mut lines = vec![line(Evidence::of_success(slo, test), "succeed")];
+    let success = Evidence::of_final_success(slo, test);
+    let mut lines = vec![if test.handover_count == 0 || success.is_sufficient() {
+        line(success, "succeed")
+    } else {
+        format!(
+            "it is unknown whether {} succeed: {} handed over, and the load test ran no later step",
+            percent(slo.success_ppm),
+            counted(test.handover_count, "job")
+        )
+    }];
     lines.extend(Evidence::of_latency(slo, test).map(|evidence| line(evidence, &in_time)));
     lines
 }
@@ -89,6 +103,7 @@ fn evidence_document(record: &wire::OperatorVersion) -> Option<Value> {
     Some(json!({
         "confidence": f64::from(Evidence::CONFIDENCE_PPM) / 1e6,
         "success": objective(Evidence::of_success(slo, test)),
+        "final_success": objective(Evidence::of_final_success(slo, test)),
         "latency": Evidence::of_latency(slo, test).map(objective),
     }))
 }
@@ -108,7 +123,7 @@ pub(super) fn document(record: &wire::OperatorVersion) -> Value {
             "jobs": test.job_count, "errors": test.failed_count, "workers": test.worker_count,
             "duration_ms": test.duration_ms, "jobs_per_second": jobs_per_second(test),
             "latency_p50_us": test.latency_p50_us, "latency_p99_us": test.latency_p99_us,
-            "latency_max_us": test.latency_max_us,
+            "latency_max_us": test.latency_max_us, "handovers": test.handover_count,
         })
     };
     let is_changed = record.changed_ms > 0;

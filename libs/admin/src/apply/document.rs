@@ -76,6 +76,7 @@ fn keys(kind: Kind, section: &str) -> Vec<&'static str> {
             "replayed",
             "jobs",
             "failed",
+            "handovers",
             "duration",
             "workers",
             "latency_p50",

@@ -311,6 +311,7 @@ fn load_test(document: &Document) -> Result<wire::LoadTest, Error> {
         replayed: document.required("load_test.replayed", boolean)?,
         job_count: document.required("load_test.jobs", number)?,
         failed_count: document.required("load_test.failed", number)?,
+        handover_count: document.optional("load_test.handovers", number)?.unwrap_or(0),
         duration_ms: document.required("load_test.duration", duration_ms)?,
         worker_count: document.required("load_test.workers", number)?,
         latency_p50_us: document.required("load_test.latency_p50", micros)?,

@@ -111,6 +111,7 @@ pub fn operator(version: &wire::OperatorVersion) -> Fields {
             ("load_test.replayed", Some(test.replayed.to_string())),
             ("load_test.jobs", Some(test.job_count.to_string())),
             ("load_test.failed", Some(test.failed_count.to_string())),
+            ("load_test.handovers", (test.handover_count > 0).then(|| test.handover_count.to_string())),
             ("load_test.duration", Some(duration(test.duration_ms))),
             ("load_test.workers", Some(test.worker_count.to_string())),
             ("load_test.latency_p50", micros(test.latency_p50_us)),

@@ -7,7 +7,9 @@ use arqon_proto::wire;
 use arqon_sdk::{Client, From};
 
 use super::{
-    Figures, VersionName, list_versions,
+    Figures, VersionName,
+    handovers::Handovers,
+    list_versions,
     results::{JobResult, Span, keep_newest, spans},
 };
 use crate::{Control, Error, Progress, ProgressFn, STALE_WARNING, is_stale};
@@ -49,6 +51,8 @@ pub enum SloState {
     NoJobs,
     /// Both objectives are met.
     Met,
+    /// Whether enough jobs succeed depends on pipelines that are open or cannot be followed.
+    Unknown,
     /// At least one objective is missed.
     Violated {
         /// Too many jobs failed.
@@ -58,17 +62,43 @@ pub enum SloState {
     },
 }
 
+impl SloState {
+    /// Its name in JSON.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::NoSlo => "none",
+            Self::NoJobs => "no_jobs",
+            Self::Met => "met",
+            Self::Unknown => "unknown",
+            Self::Violated { .. } => "violated",
+        }
+    }
+}
+
 impl VersionReport {
-    /// Compares the figures with the SLO.
+    /// Compares the version's own step with the SLO, as the metrics do.
     #[must_use]
     pub fn slo_state(&self) -> SloState {
+        self.compare(self.figures.failed_count, 0)
+    }
+
+    /// Compares the final outcomes with the SLO. Latency is that of the version's own step.
+    #[must_use]
+    pub fn final_slo_state(&self) -> SloState {
+        let outcomes = self.figures.outcomes();
+        self.compare(outcomes.failed, outcomes.open + outcomes.unknown)
+    }
+
+    fn compare(&self, failed_count: u64, undecided_count: u64) -> SloState {
         let Some(slo) = &self.record.slo else { return SloState::NoSlo };
         let (slow_count, timed_count) = self.figures.slow_jobs(slo.latency_ms);
-        let success = !slo.allows_failures(self.figures.failed_count, self.figures.job_count);
+        let success = !slo.allows_failures(failed_count, self.figures.job_count);
         let latency = slo.latency_ms > 0 && !slo.allows_slow_jobs(slow_count, timed_count);
         match self.figures.job_count {
             0 => SloState::NoJobs,
             _ if success || latency => SloState::Violated { success, latency },
+            count if !slo.allows_failures(failed_count + undecided_count, count) => SloState::Unknown,
             _ => SloState::Met,
         }
     }
@@ -117,9 +147,11 @@ pub async fn describe(
             report(&mut reports, &known.operator_type, &known.version).worker_count += u32::from(live);
         }
     }
+    let mut handovers = Handovers::default();
     let mut count = |result: &JobResult<'_>| {
         if let Some((of_type, version)) = result.operator.split_once('@').filter(|(of_type, _)| is_wanted(of_type)) {
             report(&mut reports, of_type, version).figures.add(result);
+            handovers.add(result);
         }
     };
     let queues = results_topics(client, control, queue).await?;
@@ -137,11 +169,9 @@ pub async fn describe(
             "the figures lack the jobs of {queue}: it is missing, or the token may not read it"
         )));
     }
-    let handover_count: u64 = reports.values().map(|report| report.figures.handover_count).sum();
-    if handover_count > 0 {
-        progress(Progress::Warning(format!(
-            "{handover_count} jobs handed over; errors and SLOs cover each operator's own step, not the later ones"
-        )));
+    for handover in handovers.follow(client, progress).await {
+        let (of_type, version) = handover.operator.split_once('@').unwrap_or_default();
+        report(&mut reports, of_type, version).figures.add_followed(handover.state);
     }
     Ok(Description { versions: reports.into_values().collect(), require_approval: listed.require_approval, is_partial })
 }

@@ -17,10 +17,17 @@ impl Evidence {
     /// The confidence level of the bounds.
     pub const CONFIDENCE_PPM: u32 = 950_000;
 
-    /// For the share of jobs that succeed.
+    /// For the share of jobs that succeed in their own step.
     #[must_use]
     pub fn of_success(slo: &wire::Slo, test: &wire::LoadTest) -> Self {
         Self { objective_ppm: slo.success_ppm, lower_bound_ppm: lower_bound_ppm(test.failed_count, test.job_count) }
+    }
+
+    /// For the share of jobs that succeed to their last step. A handover is no evidence, since that step did not run.
+    #[must_use]
+    pub fn of_final_success(slo: &wire::Slo, test: &wire::LoadTest) -> Self {
+        let bad_count = test.failed_count.saturating_add(test.handover_count);
+        Self { objective_ppm: slo.success_ppm, lower_bound_ppm: lower_bound_ppm(bad_count, test.job_count) }
     }
 
     /// For the share of jobs within the SLO's latency, if it has one. A record has only percentiles, so this assumes as

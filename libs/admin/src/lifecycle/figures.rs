@@ -3,7 +3,10 @@
 //! A job is an error if its result is failed or dead-lettered. Cancelled and expired jobs do not count. Its latency is the
 //! duration of the attempt that produced its result, without time in the queue or in the worker's prefetch buffer.
 
-use arqon_proto::Outcome;
+use arqon_proto::{
+    Outcome,
+    wire::{OutcomeCounts, PipelineState},
+};
 
 use super::results::JobResult;
 
@@ -14,8 +17,10 @@ pub struct Figures {
     pub job_count: u64,
     /// Those that failed or were dead-lettered.
     pub failed_count: u64,
-    /// Those that handed over. A later step counts for the operator that runs it.
+    /// Those that handed over.
     pub handover_count: u64,
+    /// Of the handovers that were followed.
+    followed: Vec<PipelineState>,
     /// Of the jobs with a worker's result, in any order.
     latencies_us: Vec<u64>,
 }
@@ -40,6 +45,25 @@ impl Figures {
         self.failed_count += u64::from(!result.outcome.is_success());
         self.handover_count += u64::from(result.is_handover && result.outcome.is_success());
         self.latencies_us.extend(result.run_us);
+    }
+
+    pub(super) fn add_followed(&mut self, state: PipelineState) {
+        self.followed.push(state);
+    }
+
+    /// How the jobs ended, counting the steps that they handed over to. A cancelled step is unknown, as in a canary.
+    #[must_use]
+    pub fn outcomes(&self) -> OutcomeCounts {
+        let [succeeded, failed, open] = [PipelineState::Succeeded, PipelineState::Failed, PipelineState::Open]
+            .map(|state| self.followed.iter().filter(|it| **it == state).count() as u64);
+        OutcomeCounts {
+            succeeded: self.job_count.saturating_sub(self.failed_count + self.handover_count) + succeeded,
+            failed: self.failed_count + failed,
+            open,
+            unknown: self.handover_count.saturating_sub(succeeded + failed + open),
+            handovers: self.handover_count,
+            ..Default::default()
+        }
     }
 
     /// `None` if no job has a worker's result.
@@ -74,6 +98,8 @@ mod tests {
             figures.add(&JobResult {
                 operator: "a@1",
                 replay_id: "",
+                offset: 0,
+                job: ("a.jobs", 0, 0),
                 outcome,
                 is_handover: false,
                 run_us,

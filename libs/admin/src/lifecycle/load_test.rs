@@ -215,10 +215,6 @@ impl LoadTestRun {
                 "{count} jobs were acknowledged without a result, and have no latency"
             )));
         }
-        if figures.handover_count > 0 {
-            let count = figures.handover_count;
-            progress(Progress::Warning(format!("{count} jobs handed over, and a load test runs no later steps")));
-        }
         // Results of only some jobs, or only of dead letters, do not show when the work began and ended.
         let latency = figures.latency();
         let period_ms = period_ms.filter(|_| latency.is_some() && figures.job_count == job_count);
@@ -231,6 +227,7 @@ impl LoadTestRun {
             replayed: self.has_past_jobs(),
             job_count,
             failed_count: figures.failed_count,
+            handover_count: figures.handover_count,
             duration_ms: to_ms.saturating_sub(from_ms).max(1),
             worker_count,
             latency_p50_us: latency.p50_us,

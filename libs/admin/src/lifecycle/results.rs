@@ -18,6 +18,9 @@ pub(super) struct JobResult<'a> {
     pub operator: &'a str,
     /// Empty for a live job.
     pub replay_id: &'a str,
+    pub offset: u64,
+    /// The queue, partition and original offset of its job.
+    pub job: (&'a str, u32, u64),
     pub outcome: Outcome,
     pub is_handover: bool,
     /// `None` if the broker wrote the result.
@@ -69,13 +72,16 @@ impl Span {
 fn visit_batch(batch: &Batch, offsets: &Range<u64>, visit: &mut impl FnMut(&JobResult<'_>)) -> Result<(), DecodeError> {
     let Some(stamps) = decode_stamps(&batch.stamps, batch.header.record_count)? else { return Ok(()) };
     records(batch, |index, record| {
-        if offsets.contains(&(batch.header.base_offset.0 + u64::from(index))) {
+        let offset = batch.header.base_offset.0 + u64::from(index);
+        if offsets.contains(&offset) {
             // `decode_stamps` has checked both indexes.
             let stamp = &stamps.stamps[index as usize];
             let source = &stamps.sources[stamp.source as usize];
             visit(&JobResult {
                 operator: &source.operator,
                 replay_id: &source.replay_id,
+                offset,
+                job: (source.topic.as_str(), source.partition, stamp.first.unwrap_or(stamp.offset)),
                 outcome: Outcome::of(stamp.outcome(), record.schema, record.payload),
                 is_handover: record.schema == HANDOVER_SCHEMA,
                 run_us: stamp.run_us,

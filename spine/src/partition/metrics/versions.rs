@@ -48,6 +48,7 @@ pub(crate) struct VersionCounters {
     /// Jobs that were acked or dead-lettered, or whose effect is unknown.
     pub finished_count: AtomicU64,
     pub failed_count: AtomicU64,
+    pub handover_count: AtomicU64,
     pub dead_lettered_count: AtomicU64,
     pub nacked_count: AtomicU64,
     pub lease_expired_count: AtomicU64,
