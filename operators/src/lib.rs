@@ -22,6 +22,8 @@ mod json;
 mod shim;
 #[cfg(target_os = "linux")]
 mod signals;
+#[cfg(target_os = "linux")]
+mod subprocess;
 
 pub use admin::{Admin, AdminKeys};
 pub use config::{Access, Secret, TOKEN_VARIABLES, admin_address, parse_toml};
@@ -43,6 +45,11 @@ pub use shim::{
 };
 #[cfg(target_os = "linux")]
 pub use signals::ExitSignals;
+#[cfg(target_os = "linux")]
+pub use subprocess::Subprocess;
+#[cfg(target_os = "linux")]
+#[doc(hidden)]
+pub use subprocess::{process_group, reaper};
 
 /// The former name of [`AttemptError`].
 #[deprecated(note = "renamed to `AttemptError`")]

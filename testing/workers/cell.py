@@ -46,7 +46,7 @@ class Cell(ExitStack):
         )
 
     def start(self, name, *, lease=NEVER, drain=NEVER, timeout=NEVER):
-        """Starts a worker that leads a process group, as a terminal does."""
+        """Starts a worker that leads a session without a terminal, as a service manager does."""
         port = self._service.port
         token_file = str(self._directory / "token")
         # The caller of the service is a great-grandchild, and `timeout` gives it a process group of its own.
@@ -62,7 +62,7 @@ class Cell(ExitStack):
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                process_group=0,
+                start_new_session=True,
             )
         self.enter_context(worker)
         self.callback(worker.kill)

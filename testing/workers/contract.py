@@ -53,7 +53,7 @@ def timeout(cell):
 
 
 def drain(cell):
-    """Ctrl-C signals the whole process group."""
+    """The signal goes to the whole process group."""
     cell.begin()
     os.killpg(cell.workers["A"].pid, SIGINT)
     cell.finish(1)
@@ -124,13 +124,12 @@ def lost_lease(cell):
 CASES = {
     bus_outage: {},
     renewed_token: {},
-    timeout: {"rust": "the kit has no timeout; an operator uses tokio::time::timeout"},
+    timeout: {},
     drain: {},
     drain_runs_out: {},
     crash: {},
     supervisor_crash: {kind: "it is a single process" for kind in KINDS if not kind.endswith("task")},
     child_processes: {
-        "rust": "the kit cannot see an operator's processes; it drops the future that owns them",
         "http": "a shim starts no processes",
         "grpc": "a shim starts no processes",
     },

@@ -25,7 +25,7 @@ def work(settings):
 
 def rust(settings):
     program = Path(find_program()).with_name("arqon-test-worker")
-    return [program, settings.kind, settings.port, settings.name, settings.lease, settings.drain]
+    return [program, settings.kind, settings.command, settings.lease, settings.drain, settings.timeout]
 
 
 def shim(settings):

@@ -1,42 +1,47 @@
-//! The Rust operator of the worker tests. It calls the service in `service.py` for each job.
+//! The Rust operator of the worker tests. It runs a command for each job.
 
-use std::{env, error::Error, io, time::Duration};
-
-use arqon_operators::{ExitSignals, JobError, Operator, RunOptions, run};
-use arqon_sdk::{Client, Credentials, Event, NewEvent, Options, wire::OperatorRegistration};
-use clap::Parser;
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
+use std::{
+    env,
+    error::Error,
+    io,
+    process::{ExitStatus, Stdio},
+    time::Duration,
 };
 
-/// Call the service of the worker tests
+use arqon_operators::{ExitSignals, JobError, Operator, RunOptions, Subprocess, run};
+use arqon_sdk::{Client, Credentials, Event, NewEvent, Options, wire::OperatorRegistration};
+use clap::Parser;
+use tokio::io::AsyncWriteExt;
+
+/// Run a command for each job of the worker tests
 #[derive(Parser)]
 struct Worker {
     operator_type: String,
-    /// The service's port on the loopback address
-    port: u16,
-    /// The name by which the service knows this worker
-    name: String,
+    script: String,
     lease_seconds: u64,
     drain_seconds: u64,
+    timeout_seconds: u64,
 }
 
 impl Worker {
-    async fn call(&self, body: &[u8]) -> io::Result<String> {
-        let head = format!("POST / HTTP/1.0\r\nworker: {}\r\ncontent-length: {}\r\n\r\n", self.name, body.len());
-        let mut service = TcpStream::connect(("127.0.0.1", self.port)).await?;
-        service.write_all(&[head.as_bytes(), body].concat()).await?;
-        let mut response = String::new();
-        service.read_to_string(&mut response).await?;
-        Ok(response)
+    async fn call(&self, input: &[u8]) -> io::Result<ExitStatus> {
+        let mut process = Subprocess::spawn("sh", |sh| sh.arg("-c").arg(&self.script).stdin(Stdio::piped()))?;
+        process.stdin.as_mut().expect("the input is piped").write_all(input).await?;
+        process.wait().await
     }
 }
 
 impl Operator for Worker {
     async fn run(&self, job: &Event, _attempt: u32) -> Result<NewEvent, JobError> {
-        self.call(&job.payload).await.map_err(|error| JobError::failed(error.to_string()))?;
+        let status = self.call(&job.payload).await.map_err(|error| JobError::failed(error.to_string()))?;
+        if status.code() == Some(3) {
+            return Err(JobError::retry(Duration::ZERO, "the service has failed"));
+        }
         Ok(NewEvent::new("{}"))
+    }
+
+    fn job_timeout(&self) -> Option<Duration> {
+        Some(Duration::from_secs(self.timeout_seconds))
     }
 }
 

@@ -6,8 +6,6 @@ mod idle;
 mod job;
 mod lines;
 mod operator;
-mod process_group;
-mod reaper;
 mod result_artifacts;
 mod rig;
 mod stderr;
@@ -18,7 +16,7 @@ use std::time::Duration;
 
 use arqon_admin::lifecycle::VersionName;
 use arqon_operators::tasks::{Stop, Task, TaskSource, run_tasks};
-use arqon_operators::{Backoff, ExitSignals, Presence};
+use arqon_operators::{Backoff, ExitSignals, Presence, reaper};
 use arqon_proto::wire::ErrorCode;
 use arqon_proto::{check_label, check_schema, limits};
 use arqon_sdk::{Client, HookGuard, Worker, WorkerOptions};

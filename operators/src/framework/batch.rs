@@ -4,7 +4,11 @@ use std::{slice, time::Duration};
 
 use arqon_sdk::{Event, Job, NewEvent, Replay, Replays};
 
-use super::{AttemptError, JobError, JobReporter, handler::Handler, job::catch_panic};
+use super::{
+    AttemptError, JobError, JobReporter,
+    handler::{Handler, within},
+    job::catch_panic,
+};
 use crate::ConfigError;
 
 /// Maximum number of jobs in all concurrent batches, which is the SDK's limit for one worker.
@@ -34,6 +38,12 @@ pub trait BatchOperator: Send + Sync + 'static {
     /// If it fails, panics or returns the wrong number of results, it is called again with each job alone, within the
     /// same attempt. The failure of a call with one job is that job's.
     fn run(&self, jobs: &[BatchJob<'_>]) -> impl Future<Output = BatchResults> + Send;
+
+    /// How long one call of [`BatchOperator::run`] may take. After that it is dropped, and counts as failed. By default
+    /// there is no limit.
+    fn job_timeout(&self) -> Option<Duration> {
+        None
+    }
 
     /// Whether this version also takes replay jobs. By default it takes none. A batch has either live jobs or those of
     /// one replay.
@@ -102,7 +112,8 @@ impl<'a> BatchJob<'a> {
 /// Calls the operator. On success there is exactly one result for each job.
 async fn call(operator: &impl BatchOperator, jobs: &[Job]) -> BatchResults {
     let (batch, count): (Vec<_>, _) = (jobs.iter().map(BatchJob).collect(), jobs.len());
-    let results = catch_panic(&jobs[0].event, async { operator.run(&batch).await }).await?;
+    let results =
+        catch_panic(&jobs[0].event, async { within(operator.job_timeout(), operator.run(&batch)).await }).await?;
     if results.len() != count {
         return Err(JobError::failed(format!("the operator returned {} results for {count} jobs", results.len())));
     }

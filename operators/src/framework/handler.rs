@@ -1,6 +1,9 @@
 //! What the run loop calls for each job: an [`Operator`], a batch operator or a rig.
 
+use std::time::Duration;
+
 use arqon_sdk::{Event, NewEvent};
+use tokio::time::timeout;
 
 use super::{AttemptError, JobError, Operator, bus::Lease, failed_result};
 
@@ -22,7 +25,7 @@ pub(crate) trait Handler<L>: Send + Sync + 'static {
 
 impl<O: Operator, L: Lease> Handler<L> for O {
     fn handle(&self, lease: &L) -> impl Future<Output = Result<NewEvent, AttemptError>> + Send {
-        self.dispatch(lease.job(), lease.attempt(), lease.replay())
+        within(self.job_timeout(), self.dispatch(lease.job(), lease.attempt(), lease.replay()))
     }
 
     fn when_ready(&self) -> impl Future<Output = ()> + Send {
@@ -32,4 +35,15 @@ impl<O: Operator, L: Lease> Handler<L> for O {
     fn failure(&self, job: &Event, message: &str) -> NewEvent {
         self.failed(job, message)
     }
+}
+
+/// Drops `work` and fails if it takes longer than `limit`.
+pub(super) async fn within<T, E: From<JobError>>(
+    limit: Option<Duration>,
+    work: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
+    let Some(limit) = limit else { return work.await };
+    timeout(limit, work).await.unwrap_or_else(|_| {
+        Err(JobError::failed(format!("the operator did not end within {} s", limit.as_secs_f64())).into())
+    })
 }

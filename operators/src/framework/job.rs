@@ -33,7 +33,6 @@ const RETURN_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) async fn run_jobs<O: Handler<L>, L: Lease>(
     operator: Arc<O>,
     options: Arc<RunOptions>,
-    app_version: Option<Arc<str>>,
     leases: Vec<L>,
     mut stop: watch::Receiver<Stop>,
 ) -> Result<(), Error> {
@@ -44,7 +43,7 @@ pub(crate) async fn run_jobs<O: Handler<L>, L: Lease>(
     let together = scope.run(operator.handle_together(&leases)).map(Arc::new).boxed().shared();
     let jobs = join_all(leases.iter().enumerate().map(|(index, lease)| {
         let together = together.clone();
-        let parent = Parent::new(lease.job()).pinned_to(app_version.clone());
+        let parent = Parent::new(lease.job());
         let outcome = async move {
             if let Some(results) = &*together.await {
                 return Ok(results[index].clone()?);
@@ -55,6 +54,8 @@ pub(crate) async fn run_jobs<O: Handler<L>, L: Lease>(
         };
         run_job(operator, &options, lease, outcome.boxed(), stop.clone())
     }));
+    // The last job to give up drops the call, and with it any subprocesses, before that job is requeued.
+    drop(together);
     tokio::select! {
         ends = jobs => ends.into_iter().collect(),
         () = stopped(&mut stop, Stop::End).then(|()| sleep(RETURN_TIMEOUT)) => {

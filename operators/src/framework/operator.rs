@@ -39,6 +39,12 @@ pub trait Operator: Send + Sync + 'static {
     /// [`JobError`] says whether the job failed permanently or should be retried.
     fn run(&self, job: &Event, attempt: u32) -> impl Future<Output = Result<NewEvent, JobError>> + Send;
 
+    /// How long one attempt may take. After that its future is dropped, which ends its `Subprocess`es, and the job fails.
+    /// By default there is no limit.
+    fn job_timeout(&self) -> Option<Duration> {
+        None
+    }
+
     /// Whether this version also takes replay jobs, which are past jobs run again. By default it takes none.
     fn replays(&self) -> Replays {
         Replays::No

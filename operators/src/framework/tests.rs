@@ -532,3 +532,10 @@ async fn a_handler_runs_in_the_scope_of_its_job() {
         assert_eq!(harness.end().await, (offset, End::Completed(scope.into())));
     }
 }
+
+#[tokio::test]
+async fn work_that_exceeds_its_timeout_fails() {
+    let endless = std::future::pending::<Result<(), JobError>>();
+    let ended = super::handler::within(Some(Duration::from_millis(1)), endless).await;
+    assert_eq!(ended, Err(JobError::failed("the operator did not end within 0.001 s")));
+}

@@ -1,18 +1,18 @@
 //! Runs the command for one job of `arqon work`, and captures its output and any failure.
 //!
-//! The command runs in its own session, for two reasons. Ctrl-C and service managers signal the whole group of
+//! The command runs in its own process group, for two reasons. Ctrl-C and service managers signal the whole group of
 //! `arqon work`, and running commands must be allowed to finish. And terminating a command must also terminate all its
 //! child processes. A command that drives hardware is *supervised*: it also has a watchdog.
 
 use std::convert::Infallible;
-use std::env;
 use std::io::{self, Write as _};
 use std::ops::RangeInclusive;
 use std::os::fd::AsFd;
 use std::process::{ExitStatus, Stdio};
-use std::sync::LazyLock;
 use std::time::Duration;
 
+use arqon_operators::process_group::ProcessGroup;
+use arqon_operators::reaper::Watched;
 use arqon_operators::tasks::{Stop, stopped};
 use futures_util::future::{OptionFuture, join};
 use rustix::io::Errno;
@@ -21,8 +21,6 @@ use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::process_group::ProcessGroup;
-use super::reaper::Watched;
 use super::stderr::Stderr;
 use super::watchdog::{Supervision, Watchdog};
 
@@ -31,11 +29,6 @@ const READ_SIZE: usize = 16 << 10;
 /// The exit codes with which a shell reports that its child died of a signal.
 const SIGNAL_CODES: RangeInclusive<i32> = 129..=192;
 const LEFT_BEHIND: &str = "the command left processes behind";
-
-/// Without this program a command gets only a process group, which children such as `timeout` leave.
-static HAS_SETSID: LazyLock<bool> = LazyLock::new(|| {
-    env::var_os("PATH").is_some_and(|path| env::split_paths(&path).any(|folder| folder.join("setsid").is_file()))
-});
 
 /// Why a command has no result.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,14 +71,12 @@ enum End {
 
 /// The command that runs `script`, without the worker's credentials.
 pub(super) fn shell(script: &str, is_supervised: bool) -> Command {
-    let mut command = Command::new(if is_supervised || *HAS_SETSID { "setsid" } else { "sh" });
+    let mut command = if is_supervised { Command::new("setsid") } else { ProcessGroup::leader("sh") };
     if is_supervised {
         // It waits for an empty line, which is sent once its watchdog runs.
         command.args(["sh", "-c", &format!("read -r _ || exit; {script}")]);
-    } else if *HAS_SETSID {
-        command.args(["sh", "-c", script]);
     } else {
-        command.args(["-c", script]).process_group(0);
+        command.args(["-c", script]);
     }
     command.env_remove("ARQON_TOKEN").env_remove("ARQONBUS_TOKEN").env_remove("ARQON_TOKEN_FILE");
     command

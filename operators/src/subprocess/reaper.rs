@@ -1,7 +1,7 @@
 //! A process that ends the running commands if their worker dies, so that none runs beside its job's next attempt.
 //!
 //! ```text
-//!   arqon work ── "add 4711\n" ... "remove 4711\n" ... end of file ──► reaper ── SIGTERM, SIGKILL ──► the other sessions
+//!   worker ── "add 4711\n" ... "remove 4711\n" ... end of file ──► reaper ── SIGTERM, SIGKILL ──► the other sessions
 //! ```
 //!
 //! A worker has one reaper. A command that drives hardware has a watchdog instead, which also acts if the worker freezes.
@@ -11,6 +11,8 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::sync::{LazyLock, Once};
 
+use super::process_group::GROUP_VARIABLE;
+
 /// The set of sessions is kept in variable names. The grace period ends before the shortest lease can expire.
 const SCRIPT: &str = r#"
 trap '' HUP INT TERM
@@ -19,6 +21,12 @@ while read -r action id; do
 done
 for id in $(set | sed -nE 's/^arqon_session_([0-9]+)=.*/\1/p'); do ids=${ids:+$ids|}$id; done
 [ "$ids" ] || exit 0
+read -r _ _ _ _ _ session _ </proc/$$/stat
+marked() {
+    files=$(cat /proc/[0-9]*/stat | sed -nE "s,^([0-9]+) .*\) . [0-9]+ [0-9]+ $session [-0-9 ]+\$,/proc/\1/environ,p")
+    cat $(grep -lzxE "$1=($ids)" /dev/null $files | sed s/environ/stat/) | sed -nE 's/^.*\) . [0-9]+ ([0-9]+) [-0-9 ]{30,}$/|\1/p'
+}
+for group in $(marked "$1"); do ids=$ids$group; done
 groups() {
     cat /proc/[0-9]*/stat | sed -nE "s/^.*\) . [0-9]+ (($ids) [0-9]+|([0-9]+) ($ids)) [-0-9 ]{30,}\$/-\2\3/p" | sort -u
 }
@@ -30,7 +38,7 @@ kill -KILL $(groups)
 /// Its input closes when this process exits, however that happens.
 static REAPER: LazyLock<Option<Child>> = LazyLock::new(|| {
     Command::new("sh")
-        .args(["-c", SCRIPT, "arqon-reaper"])
+        .args(["-c", SCRIPT, "arqon-reaper", GROUP_VARIABLE])
         .env_clear()
         .envs(std::env::var_os("PATH").map(|path| ("PATH", path)))
         .stdin(Stdio::piped())
@@ -42,16 +50,16 @@ static REAPER: LazyLock<Option<Child>> = LazyLock::new(|| {
 });
 
 /// Starts the reaper ahead of the first command.
-pub(super) fn start() {
+pub fn start() {
     LazyLock::force(&REAPER);
 }
 
 /// A command that the reaper knows of until this is dropped.
-pub(super) struct Watched(u32);
+pub struct Watched(u32);
 
 impl Watched {
     /// Watches the session or process group that the process `leader` leads.
-    pub(super) fn new(leader: u32) -> Self {
+    pub fn new(leader: u32) -> Self {
         send("add", leader);
         Self(leader)
     }
