@@ -11,7 +11,8 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterable
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -22,6 +23,8 @@ KILL_SECONDS = 1.0
 """A process that is blocked in a driver, or belongs to another user, may outlast SIGKILL."""
 ORPHAN_GRACE = 0.25
 """Seconds between SIGTERM and SIGKILL once the worker has died. They end before the shortest lease can expire."""
+MESSAGE_SIZE = 64
+MARK_VARIABLE = "ARQONBUS_PROCESS_MARK"
 
 
 class Status(NamedTuple):
@@ -44,7 +47,30 @@ def _processes() -> dict[int, Status]:
     return {pid: status for pid in map(int, filter(str.isdigit, names)) if (status := _status(pid))}
 
 
-def _wait(condition: Callable[[], object], seconds: float) -> None:
+def terminal_mark() -> str:
+    """A new value for `MARK_VARIABLE` if this process has a controlling terminal, and otherwise an empty one.
+
+    A session is the surest way to find a command's orphans. But a command can ask for a password only from the terminal's
+    session and foreground group. It then stays in those, and its orphans are found by the mark that they inherit.
+    """
+    try:
+        os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK))
+    except OSError:
+        return ""
+    return f"{os.getsid(0)}-{os.urandom(8).hex()}"
+
+
+def _marked(every: dict[int, Status], marks: set[str]) -> Iterator[int]:
+    """The processes that have one of `marks`, and are still in its session."""
+    sessions = {int(mark.partition("-")[0]) for mark in marks}
+    entries = {f"{MARK_VARIABLE}={mark}".encode() for mark in marks}
+    for pid in (pid for pid, it in every.items() if it.session in sessions):
+        with suppress(OSError), open(f"/proc/{pid}/environ", "rb") as file:
+            if entries.intersection(file.read().split(b"\0")):
+                yield pid
+
+
+def wait_until(condition: Callable[[], object], seconds: float) -> None:
     deadline = time.monotonic() + seconds
     while not condition() and time.monotonic() < deadline:
         time.sleep(POLL_SECONDS)
@@ -59,15 +85,22 @@ def _send(number: int, pids: Iterable[int]) -> None:
 class ProcessTree:
     """Some processes, the groups and sessions that they lead, and their descendants except in other sessions."""
 
-    def __init__(self, *roots: int) -> None:
-        self.roots = set(roots)
-        """Other threads may add to it."""
+    def __init__(self) -> None:
+        self.roots: set[int] = set()
+        self.marks: set[str] = set()
         self._pruned_at = time.monotonic()
+
+    def add(self, pid: int, mark: str = "") -> None:
+        """Any thread may call this."""
+        self.roots.add(pid)
+        if mark:
+            self.marks.add(mark)
 
     def members(self) -> list[int]:
         """The running processes. They become roots, so that they are still found once their parents have ended."""
         roots = self.roots.copy()
-        every = _processes() if roots else {}
+        every = _processes() if roots or self.marks else {}
+        roots.update(_marked(every, self.marks.copy()))
         found: dict[int, Status] = {}
         new = {pid: it for pid, it in every.items() if roots & {pid, it.group, it.session}}
         while new:
@@ -93,8 +126,8 @@ class ProcessTree:
             return not members
 
         _send(signal.SIGTERM, self.members())
-        _wait(lambda: not self.members(), grace)
-        _wait(kill, KILL_SECONDS)
+        wait_until(lambda: not self.members(), grace)
+        wait_until(kill, KILL_SECONDS)
 
 
 class Reaper:
@@ -120,8 +153,14 @@ class Reaper:
         # It outlives this process on purpose, so `Popen` must not warn of that.
         self._process.returncode = 0
 
-    def watch(self, pid: int) -> None:
-        os.write(self._writer, pid.to_bytes(4))
+    def watch(self, owner: object, pid: int, mark: str) -> None:
+        # A short write to a pipe is atomic.
+        os.write(self._writer, f"{id(owner)} {pid} {mark}".encode().ljust(MESSAGE_SIZE))
+
+    def release(self, owner: object) -> None:
+        """Lets the processes of `owner` outlive this one."""
+        with suppress(BrokenPipeError):
+            self.watch(owner, 0, "")
 
     def close(self) -> None:
         os.close(self._writer)
@@ -130,21 +169,30 @@ class Reaper:
 def _reap(delay: float) -> None:
     for number in signal.SIGHUP, signal.SIGINT, signal.SIGTERM:
         signal.signal(number, signal.SIG_IGN)
-    tree = ProcessTree()
+    trees: defaultdict[str, ProcessTree] = defaultdict(ProcessTree)
     watched: set[int] = set()
     while True:
-        if select.select([0], [], [], PRUNE_SECONDS if tree.roots else None)[0]:
-            if not (message := os.read(0, 4)):
+        if select.select([0], [], [], PRUNE_SECONDS if trees else None)[0]:
+            if not (message := os.read(0, MESSAGE_SIZE)):
                 break
-            tree.roots.add(pid := int.from_bytes(message))
-            watched.add(pid)
-        tree.prune()
-        watched &= tree.roots
+            owner, digits, *mark = message.decode().split()
+            if pid := int(digits):
+                trees[owner].add(pid, *mark)
+                watched.add(pid)
+            else:
+                trees.pop(owner, None)
+        for tree in trees.values():
+            tree.prune()
+        watched &= {pid for tree in trees.values() for pid in tree.roots}
     if delay:
         # A worker that saw its subprocesses die would store that as its jobs' results.
-        _wait(lambda: not any(map(_status, watched)), delay)
+        wait_until(lambda: not any(map(_status, watched)), delay)
         _send(signal.SIGKILL, filter(_status, watched))
-    tree.end(ORPHAN_GRACE)
+    orphans = ProcessTree()
+    for tree in trees.values():
+        orphans.roots |= tree.roots
+        orphans.marks |= tree.marks
+    orphans.end(ORPHAN_GRACE)
 
 
 if __name__ == "__main__":

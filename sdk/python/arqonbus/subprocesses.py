@@ -14,17 +14,19 @@ import subprocess
 import sys
 import threading
 import time
+from collections import deque
 from collections.abc import Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import cache, wraps
+from itertools import count, takewhile
 from typing import Any
 
 from ._core import NewEvent
 from .connection import logger
 from .handles import HANDOVER_SCHEMA
 from .job import CANCEL_DELAY, LAST_REQUEST_SECONDS, Execution, Retry, Stopped, blocking, current
-from .process_tree import POLL_SECONDS, ProcessTree, Reaper
+from .process_tree import MARK_VARIABLE, POLL_SECONDS, ProcessTree, Reaper, terminal_mark, wait_until
 
 GRACE, BATCH_GRACE = 2.0, 0.5
 """Seconds between SIGTERM and SIGKILL. A batch is requeued 1 s after its timeout."""
@@ -32,6 +34,10 @@ CLEANUP_SECONDS = 5.0
 """For the commands that a handler starts after its interruption, such as `docker rm`. It counts from the first."""
 POOL_PACKAGES = ("multiprocessing", "concurrent", "joblib", "loky")
 """A pool starts processes during one job, and may use them for others."""
+CTRL_C_SECONDS = {-2: 2.0, 130: 2.0, 255: 0.1}
+"""By the exit code with which a command reports Ctrl-C, how long the worker may take to notice it too. ffmpeg and ssh use
+255, but also for other failures."""
+RECENT_COMMAND_COUNT = 8
 
 _lock = threading.Lock()
 _reaper: Reaper | None = None
@@ -41,8 +47,9 @@ class Subprocesses:
     """The processes of one call of a handler, and the thread that watches its jobs."""
 
     def __init__(self, executions: Sequence[Execution]) -> None:
-        self.interruption: BaseException | None = None
-        """Set before a process is signalled. It replaces the handler's outcome, which may rest on partial output."""
+        self.on_terminal: deque[subprocess.Popen[Any]] = deque(maxlen=RECENT_COMMAND_COUNT)
+        """The latest commands that Ctrl-C reaches."""
+        self._interruption: BaseException | None = None
         self._executions = executions
         first = executions[0]
         self._worker = next(worker for routes, worker in first.run.workers if routes.topic == first.subscription.topic)
@@ -56,13 +63,25 @@ class Subprocesses:
         self._worker.add_requeue_holds(1)
         threading.Thread(target=self._watch, name="arqonbus-subprocesses", daemon=True).start()
 
-    def add(self, pid: int) -> None:
+    @property
+    def interruption(self) -> BaseException | None:
+        """Why a process was signalled, if one was. It replaces the handler's outcome, which may rest on partial output."""
+        seconds = max((CTRL_C_SECONDS.get(it.returncode, 0) for it in self.on_terminal.copy()), default=0)
+        if seconds and self._interruption is None:
+            shutdown = self._executions[0].run.shutdown
+            wait_until(lambda: shutdown.has_begun, seconds)
+            if shutdown.has_begun:
+                self._interruption = Stopped(LAST_REQUEST_SECONDS, "its operator stopped")
+            self.on_terminal.clear()
+        return self._interruption
+
+    def add(self, pid: int, mark: str) -> None:
         """The caller holds `_lock`."""
         if self._reason() is None:
-            self._work.roots.add(pid)
+            self._work.add(pid, mark)
         else:
             self._cleanup_deadline = min(self._cleanup_deadline, time.monotonic() + CLEANUP_SECONDS)
-            self._cleanup.roots.add(pid)
+            self._cleanup.add(pid, mark)
 
     async def finish(self, returned: list[object] | BaseException) -> list[object] | BaseException:
         """Takes what the handler returned or raised, and gives the call's outcome once its jobs may run again."""
@@ -72,14 +91,19 @@ class Subprocesses:
             isinstance(end, Retry) or (isinstance(end, BaseException) and execution.retries_on(end))
             for execution, end in zip(self._executions, ends)
         )
+        self._is_retried |= self.interruption is not None
         self._returned.set()
         if self._is_retried or self.interruption or self._reason():
             if self._executions[0].run.wait is blocking:
                 self._ended.result()
             else:
                 await asyncio.wrap_future(self._ended)
-        for execution in self._executions:
-            execution.subprocesses = None
+        with _lock:
+            for execution in self._executions:
+                execution.subprocesses = None
+            if _reaper is not None:
+                # What is left, such as `nohup server &`, has no retry to run beside.
+                _reaper.release(self)
         # A task hands over only while it is uninterrupted. Its next step is cancelled only if the bus refuses that result.
         return returned if self.interruption is None or any(map(_is_handover, ends)) else self.interruption
 
@@ -116,7 +140,7 @@ class Subprocesses:
         if members := tree.members():
             reason = self._reason()
             if not self._returned.is_set():
-                self.interruption = reason
+                self._interruption = reason
             logger.warning("%s: terminating processes %s: %s", self._executions[0], members, reason or "it is retried")
             tree.end(grace)
 
@@ -133,20 +157,34 @@ def _owners() -> Sequence[Execution]:
     return executions if executions[0].run.process == os.getpid() else ()
 
 
-def _adopt(pid: int, executions: Sequence[Execution]) -> None:
-    """Makes a process end with this one, and with these jobs if there are any."""
+def _adopt(pid: int, executions: Sequence[Execution], mark: str = "") -> Subprocesses | None:
+    """Makes a process end with the attempt of these jobs or, if there are none, with this process."""
     global _reaper
+    subprocesses = None
     with _lock:
-        try:
-            _reaper = _reaper or Reaper()
-            _reaper.watch(pid)
-        except OSError as problem:
-            _warn_unwatched(str(problem))
-        if executions and not executions[0].has_returned:
+        if executions and executions[0].has_returned:
+            return None
+        if executions:
             subprocesses = executions[0].subprocesses or Subprocesses(executions)
             for execution in executions:
                 execution.subprocesses = subprocesses
-            subprocesses.add(pid)
+            subprocesses.add(pid, mark)
+        try:
+            _reaper = _reaper or Reaper()
+            _reaper.watch(subprocesses, pid, mark)
+        except OSError as problem:
+            _warn_unwatched(str(problem))
+    return subprocesses
+
+
+def _with_mark(environment: Any, mark: str) -> dict[bytes, Any]:
+    if environment is None:
+        import ctypes
+
+        # `os.environ` lacks what `os.putenv` and C code have set.
+        entries = ctypes.POINTER(ctypes.c_char_p).in_dll(ctypes.CDLL(None), "environ")
+        environment = dict(entry.partition(b"=")[::2] for entry in takewhile(bool, (entries[i] for i in count())))
+    return {os.fsencode(name): value for name, value in [*environment.items(), (MARK_VARIABLE, mark)]}
 
 
 @cache
@@ -178,13 +216,18 @@ def install() -> None:
         executions = () if options.get("start_new_session") else _owners()
         # `preexec_fn` is the seventh parameter. The leader of a session could not change its group.
         has_own_setup = len(arguments) > 6 or options.get("preexec_fn") or options.get("process_group") is not None
-        if executions and not has_own_setup:
-            # A session keeps orphans together, and Ctrl-C from them. In a mere group, reading the terminal would stop them.
+        mark = terminal_mark() if executions and len(arguments) <= 6 else ""
+        if mark:
+            options["env"] = _with_mark(options.get("env"), mark)
+        elif executions and not has_own_setup:
+            # A session keeps orphans together, and keeps signals for the worker's group from them.
             options["start_new_session"] = True
         plain_popen(process, *arguments, **options)
         with suppress(ProcessLookupError):
             if executions and not (has_own_setup and os.getsid(process.pid) == process.pid):
-                _adopt(process.pid, executions)
+                subprocesses = _adopt(process.pid, executions, mark)
+                if mark and subprocesses:
+                    subprocesses.on_terminal.append(process)
 
     @wraps(plain_system)
     def system(command: Any) -> int:

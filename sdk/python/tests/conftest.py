@@ -98,7 +98,7 @@ def script(local_bus: LocalBus, tmp_path: Path) -> Iterator[Start]:
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
-            process_group=0,
+            start_new_session=True,
         )
         started.append(process)
         return process

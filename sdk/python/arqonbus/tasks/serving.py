@@ -27,6 +27,8 @@ from .release import apply_when_live
 
 # A process sends these to its supervisor, which sends `STOP` to begin the drain.
 READY, RETIRING, STOP = b"R", b"X", b"S"
+DRAINED = b"D"
+"""All of the process's jobs have ended in time."""
 POLL_SECONDS = 0.1
 
 
@@ -84,7 +86,8 @@ def _time_left(supervisor: socket.socket, drain: float) -> float:
         return drain if stop_handlers.total else math.inf
     with suppress(OSError):
         if supervisor.recv(1) == STOP:
-            logger.info("stopping; waiting for running jobs to finish")
+            if not stop_handlers.total:
+                logger.info("stopping; waiting for running jobs to finish")
             return drain
     return 0.0
 
@@ -109,3 +112,5 @@ def _watch(runs: Sequence[Run], threads: Sequence[threading.Thread], supervisor:
         if time.monotonic() > deadline:
             for run in runs:
                 run.shutdown.end_drain()
+    if time.monotonic() <= deadline < math.inf and not any(run.is_stuck for run in runs):
+        _notify(supervisor, DRAINED)

@@ -10,8 +10,8 @@ import sys
 import time
 from contextlib import suppress
 
-from ..process_tree import ORPHAN_GRACE, ProcessTree, Reaper
-from .serving import POLL_SECONDS, READY, RETIRING, STOP
+from ..process_tree import MARK_VARIABLE, ORPHAN_GRACE, ProcessTree, Reaper, terminal_mark
+from .serving import DRAINED, POLL_SECONDS, READY, RETIRING, STOP
 
 SOCKET_VARIABLE = "ARQONBUS_SUPERVISOR_FD"
 RESTART_DELAY = 1.0
@@ -22,31 +22,36 @@ EXIT_GRACE = 15.0
 class Child:
     """A new interpreter rather than a fork, which CUDA and threads do not survive.
 
-    It leads a session, which is ended with it. Ctrl-C reaches only the supervisor, so subprocesses can finish their jobs.
+    If it ends before its jobs do, so do the processes whose job is unknown, such as those that C code has started.
     """
 
     def __init__(self, index: int, reaper: Reaper) -> None:
         self.socket, theirs = socket.socketpair()
         self.socket.setblocking(False)
         self.messages, self.started = b"", time.monotonic()
+        mark = terminal_mark()
         with theirs:
             environment = os.environ | {SOCKET_VARIABLE: str(theirs.fileno()), "ARQONBUS_PROCESS_INDEX": str(index)}
             self.process = subprocess.Popen(
                 [sys.executable, *sys.orig_argv[1:]],
-                env=environment,
+                env=environment | {MARK_VARIABLE: mark},
                 pass_fds=[theirs.fileno()],
-                start_new_session=True,
+                start_new_session=not mark,
             )
-        self._session = ProcessTree(self.process.pid)
+        self._reaper = reaper
+        self._tree = ProcessTree()
+        self._tree.add(self.process.pid, mark)
         with suppress(BrokenPipeError):
-            reaper.watch(self.process.pid)
+            reaper.watch(self, self.process.pid, mark)
 
     def poll(self) -> int | None:
         code = self.process.poll()
         with suppress(OSError):
             self.messages += self.socket.recv(16)
         if code is not None:
-            self._session.end(ORPHAN_GRACE)
+            if DRAINED not in self.messages:
+                self._tree.end(ORPHAN_GRACE)
+            self._reaper.release(self)
         return code
 
     def stop(self) -> None:

@@ -42,7 +42,9 @@ def worker(local_bus, jobs, tmp_path):
         pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
         command = [sys.executable, "-m", "arqonbus", "worker", *arguments]
         started.append(
-            subprocess.Popen(command, cwd=tmp_path, env=local_bus.environment, bufsize=0, process_group=0, **pipes)
+            subprocess.Popen(
+                command, cwd=tmp_path, env=local_bus.environment, bufsize=0, start_new_session=True, **pipes
+            )
         )
         return started[-1]
 
