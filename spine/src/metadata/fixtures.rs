@@ -458,6 +458,7 @@ fn format_9_matches_its_fixture() {
         latency_p50_us: 15_000,
         latency_p99_us: 40_000,
         latency_max_us: 90_000,
+        handover_count: 0,
     });
     let change = Some(wire::ChangeOperatorVersionRequest {
         operator_type: "nvm".into(),
@@ -800,42 +801,107 @@ fn the_queue_placement_of_format_18_matches_its_fixture() {
     assert_eq!(state_fixture("metadata-state-v18-queues.bin", &state.encode()), state.encode());
 }
 
-#[test]
-fn the_apps_of_format_18_match_their_fixture() {
-    let promote = |version: &str, replaces: &str| {
-        let queues = vec![wire::Promotion {
-            topic: "a.jobs".into(),
-            operator_type: "a".into(),
+fn app_change(change: wire::AppChange, version: &str, replaces: &str) -> wire::ChangeAppCommand {
+    let queues = vec![wire::Promotion {
+        topic: "a.jobs".into(),
+        operator_type: "a".into(),
+        version: version.into(),
+        app: "search".into(),
+        groups: vec!["g".into()],
+        ..Default::default()
+    }];
+    wire::ChangeAppCommand {
+        tenant: "acme".into(),
+        app: "search".into(),
+        change: change.into(),
+        version: Some(wire::AppVersion {
             version: version.into(),
-            app: "search".into(),
-            groups: vec!["g".into()],
+            replaces: replaces.into(),
+            queues,
             ..Default::default()
-        }];
-        Command::ChangeApp(wire::ChangeAppCommand {
-            tenant: "acme".into(),
-            app: "search".into(),
-            change: wire::AppChange::Promote.into(),
-            version: Some(wire::AppVersion {
-                version: version.into(),
-                replaces: replaces.into(),
-                queues,
-                ..Default::default()
-            }),
-            drain_ms: 9,
-            drain_grace_ms: 3,
-            time_ms: 5,
-            ..Default::default()
-        })
-    };
+        }),
+        drain_ms: 9,
+        drain_grace_ms: 3,
+        time_ms: 5,
+        ..Default::default()
+    }
+}
+
+/// Version 1 is draining, and version 2 is live.
+fn state_with_app() -> MetadataState {
     let mut state = MetadataState::default();
     for command in [
         Command::FormCluster(wire::FormClusterCommand { nodes: vec![info(1)] }),
         Command::RaiseFormat(wire::RaiseFormatCommand { format: 18 }),
         topic(wire::TopicConfig { name: "a.jobs".into(), retention_ms: 1, ..Default::default() }, b""),
-        promote("1", ""),
-        promote("2", "1"),
+        Command::ChangeApp(app_change(wire::AppChange::Promote, "1", "")),
+        Command::ChangeApp(app_change(wire::AppChange::Promote, "2", "1")),
     ] {
         state.apply(wire::MetadataCommand { command: Some(command) }).unwrap();
     }
-    assert_eq!(state_fixture("metadata-state-v18-apps.bin", &state.encode()), state.encode());
+    state
+}
+
+#[test]
+fn the_apps_of_format_18_match_their_fixture() {
+    let state = state_with_app();
+    let bytes = state_fixture("metadata-state-v18-apps.bin", &state.encode());
+    assert_eq!(bytes, state.encode());
+    assert_eq!(MetadataState::decode(&bytes).unwrap(), state);
+}
+
+fn scored_canary(version: &str) -> Command {
+    let start = app_change(wire::AppChange::Canary, version, "2");
+    let canary = wire::Canary {
+        tenant: "acme".into(),
+        promotion: start.version.as_ref().map(|version| version.queues[0].clone()),
+        share: 50_000,
+        limits: Some(wire::CanaryLimits { score_loss: Some(10_000), ..Default::default() }),
+        score: Some(wire::CanaryScore {
+            expression: "result.loss".into(),
+            lower_is_better: true,
+            topic: "a.jobs".into(),
+            readable: vec!["a.results".into()],
+        }),
+        baseline: "2".into(),
+        ..Default::default()
+    };
+    Command::ChangeApp(wire::ChangeAppCommand { canaries: vec![canary], ..start })
+}
+
+/// Version 1 has drained, the canary of version 3 was rolled back by its score, and that of version 4 is running.
+#[test]
+fn the_canaries_of_format_18_match_their_fixture() {
+    let mut state = state_with_app();
+    state.apply(wire::MetadataCommand { command: Some(scored_canary("3")) }).unwrap();
+    let side = |score_sum: u64| {
+        Some(wire::OutcomeCounts { succeeded: 9, failed: 2, open: 1, unknown: 3, handovers: 7, scored: 8, score_sum })
+    };
+    let cursors = vec![wire::CanaryCursor { next_offset: Some(34), old_open: vec![30], canary_open: vec![31] }];
+    let outcomes = Some(wire::CanaryOutcomes { old: side(1_000_000), canary: side(6_000_000), cursors, skipped: 4 });
+    let rollback = wire::UpdateCanaryCommand {
+        tenant: "acme".into(),
+        id: state.canaries()[0].id,
+        counts: Some(wire::CanaryCounts { outcomes, ..Default::default() }),
+        phase: wire::CanaryPhase::RolledBack.into(),
+        reason: "its score is worse".into(),
+        time_ms: 6,
+        ..Default::default()
+    };
+    let drained = wire::EndDrainCommand {
+        tenant: "acme".into(),
+        app: "search".into(),
+        version: "1".into(),
+        since_ms: 5,
+        reason: "its pipelines have ended".into(),
+        time_ms: 7,
+    };
+    for command in [Command::UpdateCanary(rollback), Command::EndDrain(drained), scored_canary("4")] {
+        state.apply(wire::MetadataCommand { command: Some(command) }).unwrap();
+    }
+    let bytes = state_fixture("metadata-state-v18-canaries.bin", &state.encode());
+    assert_eq!(bytes, state.encode());
+    assert_eq!(MetadataState::decode(&bytes).unwrap(), state);
+    let phases = Vec::from_iter(state.apps()[0].versions.iter().map(|version| version.phase().name()));
+    assert_eq!(phases, ["retired", "live", "retired", "canary"]);
 }

@@ -712,3 +712,23 @@ fn format_18_handovers_match_their_fixture() {
     assert_eq!((state.handover_end("a.jobs"), state.handover_targets().end()), (8, Some(2)));
     assert_eq!(state.handover_targets().topics(), ["b.jobs"]);
 }
+
+/// The stamps also fix the hash of a version, which must be the same in every release.
+#[test]
+fn format_18_pins_match_their_fixture() {
+    use arqon_proto::{encode_job_stamps, pin_of, wire};
+    let step = |version: &str, due_ms: u64| {
+        Some(wire::JobStamp { pin: pin_of("search", version), due_ms, ..Default::default() })
+    };
+    let mut jobs = data(0, 0, 0, 4, 0);
+    jobs.set_stamps(encode_job_stamps([step("1", 0), None, step("2", 0), step("1", 5_000)]));
+    assert_eq!(state_fixture("pin-stamps-v18.bin", &jobs.stamps), jobs.stamps);
+    let upgrade = commands("", vec![Command::RaiseFormat(wire::RaiseFormatCommand { format: 18 })]);
+    let written = after([upgrade, jobs]).checkpoint();
+    let bytes = state_fixture("partition-state-v18-pins.bin", &written);
+    assert_eq!(bytes, written);
+    let state = PartitionState::restore(&bytes).unwrap();
+    assert_eq!(state.checkpoint(), bytes);
+    let pinned = |version: &str| Vec::from_iter(state.jobs().pinned_to(pin_of("search", version)).unwrap().iter());
+    assert_eq!(["1", "2"].map(pinned), [vec![0, 3], vec![2]]);
+}
