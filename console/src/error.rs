@@ -6,8 +6,9 @@ use axum::response::{IntoResponse, Response};
 use serde_json::json;
 
 /// The operations of `arqon_admin` name their options as CLI flags. These are the API's names for them.
-const OPTION_NAMES: [(&str, &str); 27] = [
+const OPTION_NAMES: [(&str, &str); 28] = [
     ("--without-replay", "without_replay"),
+    ("--queue", "queue"),
     ("--remove", "remove"),
     ("--replaces", "replaces"),
     ("--drain-grace", "drain_grace"),

@@ -319,7 +319,9 @@ test("an app is released and undone on all its queues, and its old version drain
   while (trial.message.includes("jobs from")) trial = await sleep(100).then(start);
   assert.equal(trial.canary, "2", trial.message);
   assert.equal(trial.canaries.length, 3);
-  const completed = await change("promote", { version: "2", canary_percent: "100", drain_grace: "1h" });
+  const completion = { version: "2", canary_percent: "100", drain_grace: "1h" };
+  assert.match((await change("promote", completion)).message, /unknown whether books@2 works.*needs 10/);
+  const completed = await change("promote", { ...completion, canary_min_jobs: "0" });
   assert.equal(completed.live, "2", completed.message);
   await untilVersion("books@1", (it) => it.phase === "draining" && !it.can_stop);
   await call("POST", "/queues/count.jobs", { action: "resume" });
@@ -328,6 +330,33 @@ test("an app is released and undone on all its queues, and its old version drain
   for (const expected of [true, false]) {
     const { live, changed } = await change("undo", { version: "2" });
     assert.deepEqual([live, changed], ["1", expected]);
+  }
+});
+
+test("the list of apps says when it may be stale", async () => {
+  const three = new Cluster();
+  const signalOthers = (signal: string) => three.up.pids.slice(1, 3).forEach((pid) => process.kill(pid, signal));
+  try {
+    await three.start(3);
+    const first = three.up.server.replace(/,.*/, "");
+    const [address] = await three.console(["--listen", "127.0.0.1:0", "--server", first]);
+    const headers = { authorization: `Bearer ${three.up.token}` };
+    const untilWarnings = async (expected: RegExp): Promise<void> => {
+      const deadline = Date.now() + 120_000;
+      for (;;) {
+        const response = await fetch(`http://${address}/api/v1/apps`, { headers });
+        const document = (await response.json()) as Output<"/apps">;
+        if (response.ok && expected.test(document.warnings.join())) return;
+        assert.ok(Date.now() < deadline, JSON.stringify(document));
+        await sleep(100);
+      }
+    };
+    await untilWarnings(/^$/);
+    signalOthers("SIGSTOP");
+    await untilWarnings(/may be stale/);
+  } finally {
+    signalOthers("SIGCONT");
+    await three.stop();
   }
 });
 

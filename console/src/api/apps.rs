@@ -1,6 +1,6 @@
 //! Apps: operators that are released together, under one version.
 
-use arqon_admin::app::{self, Check, ReleaseOptions};
+use arqon_admin::app::{self, Change, Check, ReleaseOptions};
 use arqon_admin::replay::PromoteOptions;
 use arqon_proto::{Need, Verb, quantity::parse_span};
 use serde_json::{Value, json};
@@ -10,7 +10,7 @@ use crate::call::Call;
 use crate::error::Error;
 
 pub(super) async fn list(call: Call) -> Result<Value, Error> {
-    let apps = app::list(&mut call.control.clone(), true).await?;
+    let apps = app::list(&mut call.control.clone(), true, &call.progress()).await?;
     Ok(json!({ "apps": Vec::from_iter(apps.iter().map(app::document)) }))
 }
 
@@ -18,7 +18,7 @@ pub(super) async fn list(call: Call) -> Result<Value, Error> {
 async fn authorized(call: &Call) -> Result<(&str, &str), Error> {
     let name = call.required("name")?;
     let version = call.required("version")?;
-    let known = app::status(&mut call.control.clone(), name).await?.versions;
+    let known = app::status(&mut call.control.clone(), name, &call.progress()).await?.versions;
     let found = known.into_iter().find(|it| it.record.as_ref().is_some_and(|record| record.version == version));
     for queue in found.unwrap_or_default().queues {
         call.require(Need::Topic(Verb::Admin, &queue.topic)).await?;
@@ -31,6 +31,7 @@ pub(super) async fn promote(call: Call) -> Result<Value, Error> {
     let options = ReleaseOptions {
         canary,
         check: Check { diff, condition, min_jobs },
+        queues: call.all("queue").map(str::to_owned).collect(),
         without_replay: call.all("without_replay").map(str::to_owned).collect(),
         remove: call.all("remove").map(str::to_owned).collect(),
         replaces: call.get("replaces").map(str::to_owned),
@@ -41,10 +42,17 @@ pub(super) async fn promote(call: Call) -> Result<Value, Error> {
     let (name, version) = authorized(&call).await?;
     let _permit = call.nodes.comparisons.acquire().await;
     let mut control = call.control.clone();
-    Ok(app::promote(call.client(), &mut control, name, version, options, &call.progress()).await?.document())
+    let change = app::promote(call.client(), &mut control, name, version, options, &call.progress()).await?;
+    Ok(report(&call, &change))
 }
 
 pub(super) async fn undo(call: Call) -> Result<Value, Error> {
     let (name, version) = authorized(&call).await?;
-    Ok(app::undo(&mut call.control.clone(), name, Some(version)).await?.document())
+    let change = app::undo(&mut call.control.clone(), name, Some(version)).await?;
+    Ok(report(&call, &change))
+}
+
+fn report(call: &Call, change: &Change) -> Value {
+    change.unconfirmed.iter().for_each(|warning| call.warnings.add(warning));
+    change.document()
 }

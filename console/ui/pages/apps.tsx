@@ -30,6 +30,7 @@ function EvidenceFields({ app }: { app: App }): JSX.Element {
   return (
     <>
       <p>All its queues change together. The newest replay of each is compared again and recorded.</p>
+      {!app.live && <Field name="queue" label="All its queues, except Python tasks" />}
       <details>
         <summary>Evidence and removed queues</summary>
         <div class="stack">
@@ -52,13 +53,14 @@ function askToRelease({ app, of: { version, phase, rolled_back } }: Props, verb:
   const isRunning = phase === "canary";
   const share = app.canaries.find((canary) => canary.phase === "running")?.share ?? 0;
   const list = (text = ""): string[] | undefined => text.match(/[^\s,]+/g) ?? undefined;
-  const run = async ({ without_replay, remove, retry, ...rest }: Values): Promise<void> =>
+  const run = async ({ queue, without_replay, remove, retry, ...rest }: Values): Promise<void> =>
     report(
       await post("/apps/{name}/promote", {
         canary_percent: isRunning ? "100" : undefined,
         ...rest,
         name: app.name,
         version,
+        queue: list(queue),
         without_replay: list(without_replay),
         remove: list(remove),
         retry: retry ? true : undefined,
@@ -68,6 +70,7 @@ function askToRelease({ app, of: { version, phase, rolled_back } }: Props, verb:
     <>
       {!isRunning && <EvidenceFields app={app} />}
       {isCanary && (isRunning ? <ShareField share={share} /> : <CanaryFields />)}
+      {!isCanary && isRunning && <Field name="canary_min_jobs" label="Jobs that the canary must have run" />}
       {!isCanary && <Field name="drain" label="Time for the old version to finish its pipelines" placeholder="24h" />}
       {isCanary && rolled_back && (
         <Checkbox name="retry" required>

@@ -30,8 +30,8 @@ mod undo;
 mod wait;
 
 pub use arqon_compare::ScoreSettings;
+pub(crate) use canary::evidence_warnings;
 pub use canary::{CanaryOptions, canary_document, canary_of, canary_text};
-pub(crate) use canary::{evidence_warnings, missing_labels};
 pub use description::Replay;
 pub use diff::{Diff, DiffOptions, diff};
 pub use gate::{Blocked, preview_promotion, promotion_blocker};
@@ -41,7 +41,6 @@ pub use operator::{list_operators, live_versions, resolve_operator, split_operat
 pub use promote::{PromoteOptions, Promoted, promote, undo_promotion};
 pub(crate) use promote::{check_replay, evidence_caveats, list_promotions, replaced_versions};
 pub use results::publish_times;
-pub(crate) use retire::unmet_needs;
 pub use score::{Scorer, ScorerError, Scoring};
 pub use skipped::{Skipped, skipped_jobs};
 pub use start::{Rate, StartOptions, parse_filter, parse_rate, start};

@@ -303,6 +303,10 @@ class Operator:
         if not self.app_version:
             await self._announce(wait)
 
+    def declare_app_topics(self, topics: Sequence[str]) -> None:
+        """Lists all queues of the app in the registration, so that a release can tell which workers are missing."""
+        self._registration["app_topics"] = ",".join(topics)
+
     def instance_of(self, operator_id: str | None) -> str | None:
         """The name under which this client is registered as `operator_id`, if it is."""
         is_registered = self._registration.get("operator_id") == operator_id

@@ -333,7 +333,7 @@ impl Client {
     #[pyo3(signature = (
         operator_id, operator_type, *, version, stage, hardware_profile, supported_schemas = Vec::new(),
         capabilities = Vec::new(), max_parallel_jobs = 4, max_energy_joules = 0.0, max_runs = 0, instance = String::new(),
-        host = String::new(), app = String::new(), app_queues = Vec::new()
+        host = String::new(), app = String::new(), app_queues = Vec::new(), app_topics = String::new()
     ))]
     #[expect(clippy::too_many_arguments, reason = "Python passes them as keyword arguments")]
     fn register_operator(
@@ -352,6 +352,7 @@ impl Client {
         host: String,
         app: String,
         app_queues: Vec<(String, String)>,
+        app_topics: String,
     ) -> PyResult<Pending> {
         let client = self.0.get()?.clone();
         let registration = OperatorRegistration {
@@ -367,6 +368,7 @@ impl Client {
             host,
             pid: std::process::id(),
             app,
+            app_topics,
             app_queues: app_queues
                 .into_iter()
                 .map(|(topic, group)| arqon_sdk::wire::AppQueue { topic, group })

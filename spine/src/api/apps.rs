@@ -1,5 +1,6 @@
 //! Promotes, canaries and undoes a version on all queues of an app (ADR 59).
 
+mod labels;
 mod release;
 mod status;
 

@@ -46,6 +46,13 @@ impl AppWorkers {
         AppVersion { version: version.to_owned(), queues: queues.collect(), ..Default::default() }
     }
 
+    /// The queues that the code of a version knows, including those whose workers have not registered.
+    pub(crate) fn declared_topics(&self, version: &str) -> Vec<String> {
+        let workers = self.0.iter().filter(|worker| worker.version == version);
+        let topics = BTreeSet::from_iter(workers.flat_map(|worker| worker.app_topics.split_terminator(',')));
+        topics.into_iter().map(str::to_owned).collect()
+    }
+
     /// The processes of a version that serve one of its queues.
     pub(crate) fn count(&self, queue: &Promotion) -> u32 {
         let of_version =

@@ -157,6 +157,9 @@ fn check_app(registration: &wire::OperatorRegistration) -> Result<(), Error> {
     if registration.app_queues.is_empty() {
         return Err(invalid("app_queues", "an operator of an app must list the queues from which it takes jobs"));
     }
+    for topic in registration.app_topics.split_terminator(',') {
+        arqon_proto::check_topic(topic)?;
+    }
     for queue in &registration.app_queues {
         arqon_proto::check_topic(&queue.topic)?;
         check_tenant("group", &queue.group)?;

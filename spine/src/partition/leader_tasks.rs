@@ -14,7 +14,9 @@ use super::{
     consumers::ConsumerGroups,
     log::{Compactor, Holds, PolicyGate, Retention, SizeLimits, Uploader, Writer},
     metadata_sync::MetadataSync,
-    queue::{Joins, QueueHandle, ScheduleRunner, Scheduler, expire_jobs, release_joins, replay_progress},
+    queue::{
+        Joins, QueueHandle, ScheduleRunner, Scheduler, end_stranded_jobs, expire_jobs, release_joins, replay_progress,
+    },
     term::Leading,
 };
 
@@ -83,6 +85,7 @@ impl LeaderTasks {
                 ("releasing joins", release_joins(replica.clone(), self.joins.clone(), scheduler()).boxed()),
                 ("firing schedules", schedules.run().boxed()),
                 ("expiring jobs", expire_jobs(replica.clone(), self.queue.clone()).boxed()),
+                ("ending stranded jobs", end_stranded_jobs(replica.clone(), self.queue.clone()).boxed()),
                 ("reporting the progress of replays", replay_progress::report(replica.clone()).boxed()),
             ]);
         }

@@ -81,6 +81,9 @@ impl WorkerVersion<'_> {
             "" if is_retired => "run `arqon replay promote REPLAY --undo`, or promote it again".to_owned(),
             "" => "run `arqon replay promote REPLAY`".to_owned(),
             _ if app != self.app => format!("the app {app} serves this queue, see `arqon app status {app}`"),
+            _ if record.and_then(|app| app.version(self.version)).is_some_and(|it| it.rolled_back) => {
+                format!("it was rolled back, so release a fixed version with `arqon app promote {app}@VERSION`")
+            }
             _ if live.is_some_and(|live| live.replaces == self.version) => {
                 format!("run `arqon app undo {app}` to return to it")
             }

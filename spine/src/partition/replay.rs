@@ -31,6 +31,8 @@ pub struct Replays {
     pub apps: Arc<Vec<wire::App>>,
     /// The live, canary and draining app versions that have this queue.
     pub app_queues: Vec<(wire::AppPhase, wire::Promotion)>,
+    /// The retired app versions that had this queue, if no live version or canary has it.
+    pub removed_queues: Vec<wire::Promotion>,
     /// Operator types that get no jobs.
     pub stopped: Vec<String>,
     /// The name of a stop that holds this exclusive queue for all workers.

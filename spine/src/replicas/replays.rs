@@ -46,6 +46,7 @@ pub(super) fn replays_by_topic(state: &MetadataState) -> HashMap<u64, Arc<Replay
         }
     }
     add_apps(state, &mut by_topic);
+    add_removed_queues(state, &mut by_topic);
     for stop in state.operator_stops() {
         for topic in state.topics_of(&stop.tenant).filter(|topic| topic.config.class == TopicClass::Jobs.name()) {
             let of_topic = by_topic.entry(topic.id).or_default();
@@ -73,6 +74,23 @@ fn add_apps(state: &MetadataState, by_topic: &mut HashMap<u64, Replays>) {
         for (tenant, queue) in state.app_queues(phase) {
             if let Some(topic) = state.topic(tenant, &queue.topic) {
                 by_topic.entry(topic.id).or_default().app_queues.push((phase, queue.clone()));
+            }
+        }
+    }
+}
+
+/// Must follow [`add_apps`].
+fn add_removed_queues(state: &MetadataState, by_topic: &mut HashMap<u64, Replays>) {
+    for app in state.apps() {
+        for version in app.versions.iter().filter(|it| it.phase() == wire::AppPhase::Retired) {
+            for queue in &version.queues {
+                let Some(topic) = state.topic(&app.tenant, &queue.topic) else { continue };
+                let of_topic = by_topic.entry(topic.id).or_default();
+                // A rollback returns the queue to the workers without an app that the version had replaced.
+                let is_returned = version.rolled_back && queue.retires.iter().any(|old| app.version(old).is_none());
+                if !is_returned && of_topic.app_queues.iter().all(|(phase, _)| *phase == wire::AppPhase::Draining) {
+                    of_topic.removed_queues.push(queue.clone());
+                }
             }
         }
     }

@@ -154,6 +154,19 @@ impl App {
         status
     }
 
+    /// Waits until a job of `b.jobs` is dead-lettered because `version` is retired.
+    async fn is_stranded(&mut self, offset: u64, version: &str) {
+        let job = self.sdk().await.job_at("b.jobs", 0, offset).unwrap();
+        until("the step ends", async || {
+            self.register().await;
+            job.describe().await.unwrap().state() == wire::JobState::Done
+        })
+        .await;
+        let outcome = job.result().await.unwrap();
+        let error = String::from_utf8_lossy(&outcome.result().unwrap().payload);
+        assert!(error.contains(&format!("DEAD_LETTERED: search@{version} is retired")), "{error}");
+    }
+
     /// Waits until version 1 can stop, and returns why it was retired.
     async fn retirement(&mut self) -> String {
         let status = self.status_when("version 1 can stop", |app| app.versions[0].can_stop == Some(true)).await;
@@ -243,6 +256,7 @@ async fn a_canary_keeps_its_steps_whatever_its_share_and_serves_an_added_task() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_task_must_be_confirmed_and_its_jobs_are_reported_after_the_deadline() {
     let mut app = App::start(&[A1, B1, A2]).await;
+    app.submit("b.jobs", NewEvent::new("unpinned")).await;
     app.submit("b.jobs", step("left", "1")).await;
     let promote = request(AppChange::Promote, &["a.jobs"]);
     assert!(app.change(promote.clone()).await.unwrap_err().contains("would leave b.jobs without a worker"));
@@ -263,6 +277,8 @@ async fn a_removed_task_must_be_confirmed_and_its_jobs_are_reported_after_the_de
         job.describe().await.unwrap().wait.is_some_and(|wait| wait.message.contains("search@1 is retired"))
     })
     .await;
+    app.is_stranded(1, "1").await;
+    assert_eq!(job.describe().await.unwrap().state(), wire::JobState::Waiting);
     app.cluster.shutdown().await;
 }
 
@@ -279,5 +295,45 @@ async fn steps_move_to_the_live_version_after_a_grace_period_without_workers() {
     app.client.produce(OPERATOR_TOPIC, 0, batch).await.unwrap();
     app.runs(A2, "stranded").await;
     assert!(app.retirement().await.contains("no worker on a.jobs"));
+    app.cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_undo_dead_letters_the_steps_of_an_added_task_unless_they_run_or_are_not_due() {
+    let mut app = App::start(&[A1, A2, B2]).await;
+    app.change(request(AppChange::Promote, &["a.jobs", "b.jobs"])).await.unwrap();
+    app.submit("b.jobs", step("running", "2")).await;
+    app.takes(work(B2), "running").await;
+    app.submit("b.jobs", step("retrying", "2")).await;
+    app.fails(B2, "retrying").await;
+    app.submit("b.jobs", step("tomorrow", "2").delay(Duration::from_secs(86_400))).await;
+    app.change(request(AppChange::Undo, &[])).await.unwrap();
+    app.submit("b.jobs", step("late", "2").delay(Duration::from_millis(50))).await;
+    app.is_stranded(1, "2").await;
+    app.is_stranded(3, "2").await;
+    for (offset, state) in [(0, wire::JobState::Running), (2, wire::JobState::Scheduled)] {
+        let job = app.sdk().await.job_at("b.jobs", 0, offset).unwrap();
+        assert_eq!(job.describe().await.unwrap().state(), state);
+    }
+    assert!(app.gets_nothing(B2, LiveJobs::Retired).await.contains("release a fixed version"));
+    app.cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removed_tasks_step_is_left_to_a_worker_outside_the_app() {
+    let mut app = App::start(&[A1, B1, A2]).await;
+    app.submit("b.jobs", step("seen", "1")).await;
+    app.submit("b.jobs", step("held", "1")).await;
+    app.submit("b.jobs", step("waiting", "1")).await;
+    // This creates the app's group, so that a job has not ended once the other group has settled it.
+    app.fails(B1, "seen").await;
+    let outsider = wire::Work { group: "other".into(), operator_id: String::new(), ..work(B1) };
+    let seen = app.takes(outsider.clone(), "seen").await;
+    app.client.request(Body::Ack(seen), &[]).await.unwrap();
+    app.takes(outsider.clone(), "held").await;
+    let promote = request(AppChange::Promote, &["a.jobs"]);
+    app.change(ChangeAppRequest { removes: vec!["b.jobs".into()], drain_ms: Some(0), ..promote }).await.unwrap();
+    app.is_stranded(0, "1").await;
+    app.takes(outsider, "waiting").await;
     app.cluster.shutdown().await;
 }

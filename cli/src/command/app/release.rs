@@ -20,6 +20,9 @@ pub struct PromoteArgs {
     target: (String, String),
     #[command(flatten)]
     checks: CheckArgs,
+    /// Require a worker on this queue; repeatable. A first release needs it for each queue that is not a Python task
+    #[arg(long = "queue", value_name = "QUEUE")]
+    queues: Vec<String>,
     /// Release this queue without a replay, such as one whose task has side effects; repeatable
     #[arg(long, value_name = "QUEUE")]
     without_replay: Vec<String>,
@@ -89,6 +92,7 @@ pub(super) async fn promote(args: PromoteArgs) -> Result<(), Failure> {
         canary: args.trial.options(),
         check,
         queue_checks,
+        queues: args.queues,
         without_replay: args.without_replay,
         remove: args.remove,
         replaces: args.replaces,

@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::parse_name;
 use crate::connect::ConnectControl;
+use crate::progress::warn;
 use crate::{Failure, output};
 
 /// Arguments of `arqon app list`.
@@ -34,7 +35,7 @@ pub struct StatusArgs {
 
 pub(super) async fn list(args: ListArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
-    let apps = app::list(&mut control, true).await?;
+    let apps = app::list(&mut control, true, &warn).await?;
     if args.json {
         return output::json(&json!({ "apps": apps.iter().map(document).collect::<Vec<_>>() }));
     }
@@ -60,7 +61,7 @@ fn row(app: &AppStatus) -> Vec<String> {
 
 pub(super) async fn status(args: StatusArgs) -> Result<(), Failure> {
     let mut control = args.connect.control().await?;
-    let app = app::status(&mut control, &args.app).await?;
+    let app = app::status(&mut control, &args.app, &warn).await?;
     if args.json {
         return output::json(&document(&app));
     }

@@ -88,7 +88,7 @@ fn the_metrics_reference_is_current() {
     succeed(&mut command("topic create b.jobs --partitions 1"), b"");
     let _app = Role::spawn(&mut command("work b.jobs --group g --exec cat --operator b@1 --app shop"));
     eventually("an app is released", Duration::from_secs(60), || {
-        run(&mut command("app promote shop@1 --without-replay b.jobs"), b"").status.success()
+        run(&mut command("app promote shop@1 --queue b.jobs --without-replay b.jobs"), b"").status.success()
     });
     for server in [cluster.text("server"), format!("ws://{}", shield.listen)] {
         assert!(!run(&mut cluster.arqon(&["consume", "missing", "--server", &server]), b"").status.success());

@@ -8,7 +8,7 @@ use arqon_sdk::{Client, ConsumerOptions, Start};
 use super::status::{record, version_in};
 use crate::replay::{
     DiffOptions, Manifest, PromoteOptions, Replay, check_replay, evidence_caveats, list_operators, list_promotions,
-    replaced_versions, unmet_needs,
+    replaced_versions,
 };
 use crate::{Control, Error, Progress, ProgressFn};
 
@@ -69,7 +69,6 @@ impl<'a> Candidate<'a> {
         control: &mut Control,
         queue: &AppQueueStatus,
         check: &Check,
-        is_canary: bool,
         progress: ProgressFn<'_>,
     ) -> Result<Result<Evidence, String>, Error> {
         let topic = &queue.topic;
@@ -102,15 +101,12 @@ impl<'a> Candidate<'a> {
                 }
             };
         evidence.promotion.replay = replay.id();
-        let earlier = list_promotions(control, topic).await?.promotions;
         if is_added {
+            let earlier = list_promotions(control, topic).await?.promotions;
             let retires = &mut evidence.promotion.retires;
             retires.extend(replaced_versions(&compared, &earlier));
             retires.sort();
             retires.dedup();
-        }
-        if !is_canary && let Some(reason) = uncovered_needs(control, self.app, &evidence.promotion, &earlier).await? {
-            return Ok(Err(reason));
         }
         evidence_caveats(&compared).into_iter().for_each(|warning| progress(Progress::Warning(warning)));
         let manifest = Manifest { condition: options.condition, ..Manifest::of(self.client, &compared).await? };
@@ -131,21 +127,6 @@ impl<'a> Candidate<'a> {
             .filter(|it| it.spec.baseline.is_empty() && is_own(&it.spec))
             .max_by_key(|it| it.state.number)
     }
-}
-
-/// Why some jobs of the queue would have no worker with their labels, if only the version of `promotion` served it.
-pub(super) async fn uncovered_needs(
-    control: &mut Control,
-    app: &AppStatus,
-    promotion: &Promotion,
-    earlier: &[Promotion],
-) -> Result<Option<String>, Error> {
-    let mut alone = promotion.clone();
-    alone
-        .retires
-        .extend(app.versions.iter().map(|it| record(it).version.clone()).filter(|it| *it != promotion.version));
-    let name = promotion.replay.rsplit_once('@').map_or("", |(name, _)| name);
-    unmet_needs(control, name, &alone, earlier).await
 }
 
 pub(super) fn is_live_on(app: &AppStatus, topic: &str) -> bool {

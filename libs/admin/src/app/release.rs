@@ -1,6 +1,6 @@
 //! Promotes or undoes a version on all queues of an app.
 //!
-//! As for a single queue, the replays are checked here. The server checks workers, approvals and a canary's limits.
+//! As for a single queue, the replays are checked here. The server checks workers, labels, approvals and a canary's limits.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,10 +9,11 @@ use arqon_proto::wire::{self, AppChange, AppPhase, AppStatus, Canary, ChangeAppR
 use arqon_sdk::Client;
 use serde_json::{Value, json};
 
-use super::evidence::{Candidate, Check, is_live_on, uncovered_needs};
-use super::status::{describe, document, record, require_known, served_queues, summary, version_in};
-use crate::replay::{CanaryOptions, evidence_warnings, list_promotions, missing_labels};
-use crate::{Control, Error, Progress, ProgressFn, millis};
+use super::evidence::{Candidate, Check, is_live_on};
+use super::queues::ExpectedQueues;
+use super::status::{document, record, require_known, served_queues, summary, version_in};
+use crate::replay::{CanaryOptions, evidence_warnings};
+use crate::{Control, Error, Progress, ProgressFn, millis, unconfirmed_warning};
 
 /// What a release must show, and what becomes of the version that it replaces.
 #[derive(Clone, Debug, Default)]
@@ -22,9 +23,11 @@ pub struct ReleaseOptions {
     /// For the queues that are not in `queue_checks`.
     pub check: Check,
     pub queue_checks: BTreeMap<String, Check>,
+    /// The version's queues that its workers do not declare. A first release needs them all.
+    pub queues: Vec<String>,
     /// The queues to release without evidence.
     pub without_replay: Vec<String>,
-    /// The queues of the replaced version that the new one may leave without a worker.
+    /// The queues that the version may leave without a worker.
     pub remove: Vec<String>,
     /// For the first release: the version that has served so far. Defaults to the only other running one.
     pub replaces: Option<String>,
@@ -34,6 +37,12 @@ pub struct ReleaseOptions {
     pub drain_grace: Option<Duration>,
     /// Checks everything, and changes nothing.
     pub dry_run: bool,
+}
+
+impl ReleaseOptions {
+    fn expected<'a>(&'a self, version: &'a str) -> ExpectedQueues<'a> {
+        ExpectedQueues { version, named: &self.queues, removed: &self.remove }
+    }
 }
 
 /// The outcome of a command that changes an app.
@@ -49,11 +58,17 @@ pub struct Change {
     pub unserved: Vec<String>,
     /// The outcome as a sentence.
     pub message: String,
+    /// A warning if some nodes have not confirmed the change. It is also logged.
+    pub unconfirmed: Option<String>,
 }
 
 impl Change {
-    fn new(response: wire::ChangeAppResponse, message: impl FnOnce(&AppStatus, &str) -> String) -> Self {
-        let wire::ChangeAppResponse { app, changed, version, unserved } = response;
+    fn new(
+        response: tonic::Response<wire::ChangeAppResponse>,
+        message: impl FnOnce(&AppStatus, &str) -> String,
+    ) -> Self {
+        let unconfirmed = unconfirmed_warning(&response);
+        let wire::ChangeAppResponse { app, changed, version, unserved } = response.into_inner();
         let status = app.unwrap_or_default();
         let mut message = message(&status, &version);
         let (live, former): (Vec<_>, Vec<_>) = unserved.iter().cloned().partition(|topic| is_live_on(&status, topic));
@@ -66,7 +81,7 @@ impl Change {
         if !former.is_empty() {
             message += &format!("; new jobs of {} have no worker", former.join(", "));
         }
-        Self { status, version, changed, unserved, message }
+        Self { status, version, changed, unserved, message, unconfirmed }
     }
 
     /// As JSON, with the fields of the app.
@@ -93,18 +108,21 @@ pub async fn promote(
     options: ReleaseOptions,
     progress: ProgressFn<'_>,
 ) -> Result<Change, Error> {
-    let app = describe(control, app, false).await?;
+    let app = options.expected(version).wait(control, app, progress).await?;
     let name = format!("{}@{version}", app.name);
     let mut request = request_for(&app.name, version, &options)?;
     let is_trial = request.change() == AppChange::Canary;
     let phase = app.versions.iter().map(record).find(|it| it.version == version).map(wire::AppVersion::phase);
     let prepared = match phase {
-        Some(AppPhase::Canary) => advance(control, &app, &request, &options, progress).await,
+        Some(AppPhase::Canary) => {
+            warn_of_unused_checks(&options, progress);
+            Ok(())
+        }
         Some(AppPhase::Live) if options.canary.is_some() => {
             let unserved = app.unserved.clone();
             let version = version.to_owned();
             return Ok(Change::new(
-                wire::ChangeAppResponse { app: Some(app), changed: false, version, unserved },
+                tonic::Response::new(wire::ChangeAppResponse { app: Some(app), changed: false, version, unserved }),
                 released_text,
             ));
         }
@@ -116,7 +134,7 @@ pub async fn promote(
     prepared.map_err(|error| error.at(format!("cannot promote {name}")))?;
     let response = submit(control, request).await?;
     if options.dry_run {
-        let response = wire::ChangeAppResponse { app: Some(app), changed: false, ..response };
+        let response = response.map(|it| wire::ChangeAppResponse { app: Some(app), changed: false, ..it });
         let passed = Change::new(response, released_text);
         return Ok(Change { message: format!("{name} passes all checks"), ..passed });
     }
@@ -170,11 +188,11 @@ async fn add_evidence(
 ) -> Result<(), Error> {
     let version = request.version.clone();
     let queues = served_queues(app, &version)?;
+    options.expected(&version).check(app)?;
     require_known(&queues, &options.without_replay)?;
     require_known(&queues, &Vec::from_iter(options.queue_checks.keys().cloned()))?;
     let candidate = Candidate::new(client, control, app, &version, progress).await?;
     let is_live = version_in(app, AppPhase::Live).is_some_and(|live| live.version == version);
-    let is_trial = request.change() == AppChange::Canary;
     let mut manifests = Vec::new();
     let mut problems = Vec::new();
     for queue in &queues {
@@ -185,7 +203,7 @@ async fn add_evidence(
             report(Progress::Warning("its results are not checked".to_owned()));
         } else if !(is_live && is_live_on(app, topic)) {
             let check = options.queue_checks.get(topic).unwrap_or(&options.check);
-            match candidate.check(control, queue, check, is_trial, &report).await.map_err(|error| error.at(topic))? {
+            match candidate.check(control, queue, check, &report).await.map_err(|error| error.at(topic))? {
                 Ok(checked) => evidence = checked,
                 Err(reason) => problems.push(format!("{topic}: {reason}")),
             }
@@ -209,35 +227,10 @@ async fn add_evidence(
     Ok(())
 }
 
-/// Checks a change of the running canary, whose replays were compared at its start.
-async fn advance(
-    control: &mut Control,
-    app: &AppStatus,
-    request: &ChangeAppRequest,
-    options: &ReleaseOptions,
-    progress: ProgressFn<'_>,
-) -> Result<(), Error> {
+fn warn_of_unused_checks(options: &ReleaseOptions, progress: ProgressFn<'_>) {
     if options.check.condition.is_some() || options.check.min_jobs.is_some() || !options.queue_checks.is_empty() {
         progress(Progress::Warning("the canary is already running, so its replays are not compared again".to_owned()));
     }
-    if request.change() == AppChange::Canary {
-        return Ok(());
-    }
-    let running: Vec<_> = app.canaries.iter().filter(|it| it.is_running()).collect();
-    for canary in &running {
-        let promotion = canary.promotion();
-        let earlier = list_promotions(control, &promotion.topic).await?.promotions;
-        let blocker = match uncovered_needs(control, app, promotion, &earlier).await {
-            Err(error) if promotion.replay.is_empty() || error.code() == "TARGET_NOT_FOUND" => {
-                missing_labels(&canary.pools)
-            }
-            checked => checked?,
-        };
-        if let Some(reason) = blocker {
-            return Err(Error::failed(reason).at(&promotion.topic));
-        }
-    }
-    Ok(())
 }
 
 /// Aborts the app's canary, or else returns from its live version to the one before. With a `version`, only that is undone.
@@ -265,9 +258,12 @@ pub async fn forget(control: &mut Control, app: &str) -> Result<Change, Error> {
     Ok(Change::new(submit(control, request).await?, |_, _| format!("{app} has no releases")))
 }
 
-async fn submit(control: &mut Control, request: ChangeAppRequest) -> Result<wire::ChangeAppResponse, Error> {
+async fn submit(
+    control: &mut Control,
+    request: ChangeAppRequest,
+) -> Result<tonic::Response<wire::ChangeAppResponse>, Error> {
     let request = control.request(request);
-    Ok(control.client().change_app(request).await?.into_inner())
+    Ok(control.client().change_app(request).await?)
 }
 
 fn released_text(app: &AppStatus, version: &str) -> String {

@@ -1,6 +1,6 @@
 //! Replays all queues of an app on one version.
 
-use arqon_proto::wire::{AppPhase, AppStatus, ReplayChange};
+use arqon_proto::wire::{AppPhase, AppQueueStatus, AppStatus, ReplayChange};
 
 use super::evidence::has_earlier_results;
 use super::status::{describe, record, require_known, served_queues, version_in};
@@ -32,9 +32,9 @@ pub async fn replay(
 ) -> Result<Vec<Replay>, Error> {
     let client = connect.client().await?;
     let mut control = connect.control().await?;
-    let app = describe(&mut control, app, false).await?;
+    let app = describe(&mut control, app, false, progress).await?;
     let mut queues = served_queues(&app, version)?;
-    require_known(&queues, &options.skip)?;
+    check_skipped(&app, version, &queues, &options.skip)?;
     queues.retain(|queue| !options.skip.contains(&queue.topic));
     delete_superseded(&mut control, &app, progress).await?;
     let live = version_in(&app, AppPhase::Live).map(|live| live.version.clone());
@@ -62,6 +62,21 @@ pub async fn replay(
         replays.extend(start(connect, request, baseline, |_| Ok::<(), Error>(()), progress).await?);
     }
     until_done(connect, &replays, progress).await
+}
+
+/// Checks that `skip` names only queues of the version, and all of those that are not `served`. The tasks of a worker that
+/// has just started register one by one.
+fn check_skipped(app: &AppStatus, version: &str, served: &[AppQueueStatus], skip: &[String]) -> Result<(), Error> {
+    let declared = app.versions.iter().filter(|it| record(it).version == version).flat_map(|it| &it.declared);
+    let unserved: Vec<&String> = declared.filter(|topic| served.iter().all(|queue| queue.topic != **topic)).collect();
+    if let Some(topic) = unserved.iter().copied().find(|topic| !skip.contains(topic)) {
+        let name = &app.name;
+        return Err(Error::failed(format!(
+            "{name}@{version} has no worker on {topic} yet; start one, or pass --skip {topic}"
+        )));
+    }
+    let others: Vec<String> = skip.iter().filter(|topic| !unserved.contains(topic)).cloned().collect();
+    require_known(served, &others)
 }
 
 /// Deletes the replays on which versions were promoted that a later one has replaced. Their manifests remain. With a

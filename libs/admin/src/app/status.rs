@@ -6,22 +6,27 @@ use arqon_proto::wire::{self, AppPhase, AppQueueStatus, AppStatus, AppVersion, A
 use serde_json::{Value, json};
 
 use crate::replay::canary_document;
-use crate::{Control, Error, STALE_WARNING, counted, format_time, is_stale};
+use crate::{Control, Error, Progress, ProgressFn, STALE_WARNING, counted, format_time, is_stale};
 
 /// The apps on whose queues the token has a permission. `with_jobs` asks the partition leaders for job counts.
 ///
 /// # Errors
 /// The control plane is unreachable or rejects the request.
-pub async fn list(control: &mut Control, with_jobs: bool) -> Result<Vec<AppStatus>, Error> {
-    fetch(control, "", with_jobs).await
+pub async fn list(control: &mut Control, with_jobs: bool, progress: ProgressFn<'_>) -> Result<Vec<AppStatus>, Error> {
+    fetch(control, "", with_jobs, progress).await
 }
 
 /// An empty name stands for all apps.
-async fn fetch(control: &mut Control, app: &str, with_jobs: bool) -> Result<Vec<AppStatus>, Error> {
+async fn fetch(
+    control: &mut Control,
+    app: &str,
+    with_jobs: bool,
+    progress: ProgressFn<'_>,
+) -> Result<Vec<AppStatus>, Error> {
     let request = control.request(wire::ListAppsRequest { app: app.to_owned(), with_jobs });
     let response = control.client().list_apps(request).await?;
     if is_stale(&response) {
-        tracing::warn!("{STALE_WARNING}");
+        progress(Progress::Warning(STALE_WARNING.to_owned()));
     }
     Ok(response.into_inner().apps)
 }
@@ -30,12 +35,17 @@ async fn fetch(control: &mut Control, app: &str, with_jobs: bool) -> Result<Vec<
 ///
 /// # Errors
 /// As [`list`], or the app has neither a release nor a worker.
-pub async fn status(control: &mut Control, app: &str) -> Result<AppStatus, Error> {
-    describe(control, app, true).await
+pub async fn status(control: &mut Control, app: &str, progress: ProgressFn<'_>) -> Result<AppStatus, Error> {
+    describe(control, app, true, progress).await
 }
 
-pub(super) async fn describe(control: &mut Control, app: &str, with_jobs: bool) -> Result<AppStatus, Error> {
-    let apps = fetch(control, app, with_jobs).await?;
+pub(super) async fn describe(
+    control: &mut Control,
+    app: &str,
+    with_jobs: bool,
+    progress: ProgressFn<'_>,
+) -> Result<AppStatus, Error> {
+    let apps = fetch(control, app, with_jobs, progress).await?;
     apps.into_iter().find(|it| it.name == app).ok_or_else(|| {
         Error::failed(format!("app {app:?} has no release and no running worker; see `arqon app list`"))
             .with_code("TARGET_NOT_FOUND")
@@ -174,7 +184,8 @@ mod tests {
         ] {
             let record = Some(AppVersion { phase: phase.into(), ..Default::default() });
             let queues = vec![AppQueueStatus { worker_count: 1, running_jobs: Some(2), ..Default::default() }];
-            let text = summary(&AppStatus::default(), &AppVersionStatus { record, queues, can_stop });
+            let text =
+                summary(&AppStatus::default(), &AppVersionStatus { record, queues, can_stop, ..Default::default() });
             assert!(text.contains(expected), "{text}");
         }
     }

@@ -150,7 +150,7 @@ pub(crate) fn evidence_warnings(canary: &Canary) -> Vec<String> {
 }
 
 /// Without its replay the jobs' needs are unknown, so the canary must have all the labels of the old version.
-pub(crate) fn missing_labels(pools: &[WorkerPool]) -> Option<String> {
+fn missing_labels(pools: &[WorkerPool]) -> Option<String> {
     let offered = |pool: &WorkerPool| {
         Vec::from_iter(pool.labels.iter().filter(|it| !it.starts_with(arqon_proto::SCHEMA_LABEL_PREFIX)).cloned())
     };

@@ -11,7 +11,7 @@ use crate::{Control, Error};
 ///
 /// # Errors
 /// The replay does not exist, or a partition of its source has no leader.
-pub(crate) async fn unmet_needs(
+pub(super) async fn unmet_needs(
     control: &mut Control,
     replay_name: &str,
     promotion: &Promotion,

@@ -210,6 +210,8 @@ class App:
         if self.name:
             registration["app"] = self.name
         operator.register_operator(task.name, task.name, **registration)
+        if self.name:
+            operator._operator.declare_app_topics([known.topic for known in self.tasks.values()])
         operator._operator.subscribe(queue.name, handler.call, options)
         return operator
 

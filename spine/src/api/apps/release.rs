@@ -4,6 +4,7 @@ use arqon_proto::{
     lifecycle::check_version,
     wire::{AppChange, AppPhase, AppVersion, Canary, ChangeAppCommand, Promotion, WorkerPool},
 };
+use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
 use super::{Change, FAILOVER_TIMEOUT, RETRY_DELAY, authorize_queues, listed};
@@ -48,6 +49,10 @@ impl Change<'_> {
                 version
             }
         };
+        if self.request.change() == AppChange::Promote && version.replaces != version.version {
+            let checks = Vec::from_iter(version.queues.iter().map(|queue| self.check_labels(queue)));
+            try_join_all(checks).await?;
+        }
         version.queues.iter_mut().for_each(|queue| queue.time_ms = command.time_ms);
         command.version = Some(version);
         Ok(())
@@ -174,7 +179,7 @@ impl Change<'_> {
             let promotion = Promotion { time_ms, ..queue.clone() };
             let baseline = match old {
                 Some(old) => old.version.clone(),
-                None => self.api.find_baseline(&self.app.tenant, queue)?,
+                None => self.api.find_baseline(&self.app.tenant, &promotion, &pools).await?,
             };
             let canary = Canary { pools, baseline, score: score.clone(), ..self.canary_of(promotion) };
             check_score_applies(&canary)?;
@@ -230,6 +235,9 @@ impl Change<'_> {
                 let limits = Some(complete_limits(self.request.limits, canary.limits)?);
                 self.api.canaries.require_within_limits(&Canary { limits, ..canary.clone() }).await?;
             }
+        }
+        if self.request.change() == AppChange::Promote {
+            self.api.require_canary_jobs(&running, self.request.limits).await?;
         }
         Ok(running.iter().map(|canary| self.canary_of(canary.promotion().clone())).collect())
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use arqon_proto::{
-    Need, Session,
+    Feature, Need, Session,
     wire::{self, App, AppPhase, AppQueueStatus, AppStatus, AppVersion, AppVersionStatus, Promotion},
 };
 use futures_util::future::join_all;
@@ -56,7 +56,8 @@ fn describe_version(record: AppVersion, workers: &AppWorkers) -> AppVersionStatu
     }));
     queues.sort_by(|one, other| one.topic.cmp(&other.topic));
     let is_needed = matches!(record.phase(), AppPhase::Live | AppPhase::Canary | AppPhase::Draining);
-    AppVersionStatus { record: Some(record), queues, can_stop: is_needed.then_some(false) }
+    let declared = workers.declared_topics(&record.version);
+    AppVersionStatus { record: Some(record), queues, declared, can_stop: is_needed.then_some(false) }
 }
 
 /// Removes the queues on which the token has no permission.
@@ -65,6 +66,7 @@ pub(super) fn retain_visible(status: &mut AppStatus, session: &Session) {
     status.versions.retain_mut(|version| {
         version.queues.retain(|queue| is_visible(&queue.topic));
         version.record.iter_mut().for_each(|record| record.queues.retain(|queue| is_visible(&queue.topic)));
+        version.declared.retain(|topic| is_visible(topic));
         !version.queues.is_empty()
     });
     status.canaries.retain(|canary| is_visible(&canary.promotion().topic));
@@ -79,9 +81,12 @@ impl OperatorApi {
     ) -> Result<Listing<wire::ListAppsResponse>, Error> {
         authorize(session, &request)?;
         self.router.require_started()?;
-        let is_current = has_current_metadata(&self.router).await;
-        let with_jobs = request.with_jobs && is_current && self.receives_heartbeats().await;
+        let is_current = has_current_metadata(&self.router).await && self.receives_heartbeats().await;
+        let with_jobs = request.with_jobs && is_current;
         let published = self.router.metadata.published();
+        if !request.app.is_empty() {
+            published.state.require_feature(Feature::Apps)?;
+        }
         let mut by_app = AppWorkers::of_tenant(&self.operators, &session.tenant);
         for app in published.state.apps().iter().filter(|app| app.tenant == session.tenant) {
             by_app.entry(app.name.clone()).or_default();

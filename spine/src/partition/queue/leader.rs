@@ -216,6 +216,7 @@ impl<'a> QueueLeader<'a> {
                 let _ = reply.send(wire::CanaryObservation { pools, running, finished: None });
             }
             Request::ObserveApp(queue, reply) => _ = reply.send(self.observe_app(&queue)),
+            Request::FindStranded(reply) => drop(reply.send(self.stranded_jobs())),
             Request::Rig(request, reply) => {
                 if let Some(rig) = &mut self.rig {
                     rig.push(*request, reply);

@@ -164,6 +164,11 @@ impl<'a> Granter<'a> {
         self.known_workers.pools(self.replica, &self.workers, promotion)
     }
 
+    /// See [`KnownWorkers::groups_served_without`].
+    pub(crate) fn groups_served_without(&self, operators: &[String]) -> Vec<String> {
+        self.known_workers.groups_served_without(self.replica, operators)
+    }
+
     /// See [`KnownWorkers::admits`].
     pub(crate) fn admits(&self, operator: &str) -> Option<bool> {
         self.known_workers.admits(operator)
@@ -180,6 +185,7 @@ impl<'a> Granter<'a> {
         let mut groups: BTreeSet<&str> =
             live.iter().map(String::as_str).chain(self.known_workers.groups(Instant::now())).collect();
         groups.extend(groups.is_empty().then_some(""));
+        let replays = self.replica.replays.borrow().clone();
         let explain_for = |name: &str| {
             let routing = SchemaRouting::new(self.replica, name, &self.known_workers);
             routing.load();
@@ -187,6 +193,7 @@ impl<'a> Granter<'a> {
             let state = &self.replica.machine.lock().state;
             let facts = GroupFacts {
                 routing: &routing,
+                removed: &replays.removed_queues,
                 split: &split,
                 name,
                 workers: &self.known_workers,

@@ -196,6 +196,28 @@ impl KnownWorkers {
         workers.filter(|known| &*known.owner.operator == operator).map(|known| known.is_admitted).max()
     }
 
+    /// The groups with a worker that gets live jobs and is none of these `TYPE@VERSION`. Locks the partition's state.
+    pub(crate) fn groups_served_without(&self, replica: &Replica, operators: &[String]) -> Vec<String> {
+        let now = Instant::now();
+        let busy = replica.services.busy_operators(&replica.topic);
+        let is_other = |owner: &LeaseOwner| operators.iter().all(|it| it.as_str() != &*owner.operator);
+        let serves = |known: &KnownWorker| {
+            let owner = &known.owner;
+            let is_busy =
+                busy.iter().any(|it| it.operator_id == owner.operator_id && it.version == owner.operator_version);
+            known.is_admitted && is_other(owner) && (is_busy || known.presence.until() + DECLARATION_LIFETIME > now)
+        };
+        let asking = self.by_group.iter().filter(|(_, workers)| workers.values().any(serves));
+        let mut groups = Vec::from_iter(asking.map(|(group, _)| group.clone()));
+        let shared = replica.machine.lock();
+        for (group, queue) in shared.state.live_queues() {
+            if queue.leases().iter().any(|(.., lease)| is_other(&lease.owner)) {
+                groups.push(group.to_owned());
+            }
+        }
+        groups
+    }
+
     /// The groups with a worker that is asking for jobs.
     pub(crate) fn groups(&self, now: Instant) -> impl Iterator<Item = &str> {
         let is_asking =

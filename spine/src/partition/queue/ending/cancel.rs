@@ -85,8 +85,9 @@ impl<'a> Cancellations<'a> {
                     .is_some_and(|queue| queue.leases().get(offset).is_some());
                 is_leased || timers.by_group.get(group).is_some_and(|timers| timers.dead.contains_key(&offset))
             };
+            let only_if_waiting = matches!(end.kind(), wire::JobEndKind::Expired | wire::JobEndKind::Stranded);
             let group = match plan {
-                Plan::End(groups) if end.kind() == wire::JobEndKind::Expired && groups.iter().any(is_active) => {
+                Plan::End(groups) if only_if_waiting && groups.iter().any(is_active) => {
                     let _ = cancel.reply.send(Err(overloaded("the job is running, or is being dead-lettered")));
                     continue;
                 }

@@ -114,6 +114,13 @@ impl DeadLetterWriter<'_> {
         let end = self.end_of(job);
         let (outcome, reason) = match end {
             Some(end) => match end.kind() {
+                JobEndKind::Stranded => {
+                    if ends::has_result(self.replica, job.offset).await? {
+                        return Ok(Finalized::Ended);
+                    }
+                    self.write_dead_letter(job, &record, &end.reason).await?;
+                    (Outcome::DeadLettered, format!("DEAD_LETTERED: {}", end.reason))
+                }
                 JobEndKind::Expired => (Outcome::Expired, format!("EXPIRED: {}", end.reason)),
                 JobEndKind::EffectUnknown if end.reason.is_empty() => (Outcome::Failed, self.effect_unknown(job)),
                 JobEndKind::EffectUnknown => (
@@ -128,9 +135,7 @@ impl DeadLetterWriter<'_> {
             None => {
                 let reason = self.reason(job);
                 if replay.is_none() {
-                    let dead_topic = format!("{}.dead", self.replica.topic.name);
-                    let dead_letter = self.dead_record(job, &record, &reason);
-                    self.write(job, (&dead_topic, ""), &dead_letter, Outcome::Unspecified).await?;
+                    self.write_dead_letter(job, &record, &reason).await?;
                 }
                 (Outcome::DeadLettered, format!("DEAD_LETTERED: {reason}"))
             }
@@ -149,6 +154,13 @@ impl DeadLetterWriter<'_> {
             add(&self.replica.metrics.dead_count, 1);
         }
         Ok(if is_cancelled { Finalized::Cancelled } else { Finalized::Ended })
+    }
+
+    async fn write_dead_letter(&self, job: &EndedJob, record: &Record, reason: &str) -> Result<(), Error> {
+        let dead_topic = format!("{}.dead", self.replica.topic.name);
+        let dead_letter = self.dead_record(job, record, reason);
+        self.write(job, (&dead_topic, ""), &dead_letter, Outcome::Unspecified).await?;
+        Ok(())
     }
 
     async fn has_workers_result(&self, job: &EndedJob) -> Result<bool, Error> {

@@ -76,6 +76,19 @@ pub(crate) async fn result_of_group(replica: &Replica, group: &str, job: u64) ->
     }
 }
 
+/// Whether any group has stored a result for the job at this current offset.
+pub(crate) async fn has_result(replica: &Replica, job: u64) -> Result<bool, Error> {
+    let mut next = (!replica.topic.results_topic.is_empty()).then_some(0);
+    while let Some(from) = next {
+        let found = search(replica, vec![job], None, from).await?;
+        if !found.results.is_empty() {
+            return Ok(true);
+        }
+        next = found.next;
+    }
+    Ok(false)
+}
+
 /// Searches for the results of steps. A queue without a results topic has none.
 pub(super) async fn results_of_steps(replica: &Replica, request: FindResultsRequest) -> Result<FoundResults, Error> {
     match ask(replica, FindResultsRequest { for_steps: true, timeout_ms: SEARCH_MS_MAX, ..request }).await {

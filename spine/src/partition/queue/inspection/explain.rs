@@ -2,7 +2,7 @@
 
 use arqon_proto::{
     LARGE_PAYLOAD_LABEL, labels_in,
-    wire::{JobWait, WaitReason},
+    wire::{JobWait, Promotion, WaitReason},
 };
 use tokio::time::Instant;
 
@@ -40,6 +40,8 @@ pub(crate) struct GroupFacts<'a> {
     pub workers: &'a KnownWorkers,
     pub routing: &'a SchemaRouting<'a>,
     pub split: &'a Split,
+    /// The retired app versions that had this queue, if no live version has it.
+    pub removed: &'a [Promotion],
     pub timers: Option<&'a GroupTimers>,
     pub dispatcher: Option<&'a Dispatcher>,
     /// Whether the tenant's quota kept a job from a worker in the last entry.
@@ -74,6 +76,12 @@ pub(crate) fn explain(replica: &Replica, state: &PartitionState, group: &GroupFa
         (WaitReason::KeyOrder, "an earlier job with the same key has not ended".to_owned())
     } else if let Some(target) = pinned.filter(|target| matches!(target.side, Side::Draining(_))) {
         (WaitReason::WorkersBusy, format!("its pipeline stays on {} while that version drains", target.operator))
+    } else if let Some(removed) = group.removed.last().filter(|_| workers.is_empty()) {
+        let message = format!(
+            "{0}@{1} is retired, and no live version has this task; release one that does, see `arqon app status {0}`",
+            removed.app, removed.version
+        );
+        (WaitReason::NoWorkers, message)
     } else if let Some(obstacle) = group.workers.obstacle(group.name, &job.needs, now).filter(|_| !has_match) {
         (WaitReason::NoWorkers, obstacle)
     } else if workers.is_empty() {

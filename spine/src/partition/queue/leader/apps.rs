@@ -9,6 +9,9 @@ use roaring::RoaringTreemap;
 use super::QueueLeader;
 use crate::state::{PartitionState, Queue, REPLAY_GROUP};
 
+/// Stranded jobs of one version that are reported at a time.
+const STRANDED_COUNT_MAX: usize = 16_384;
+
 impl QueueLeader<'_> {
     /// Every grant is either counted here, or chosen later and so by metadata that is no older than the reported phase.
     pub(super) fn observe_app(&self, queue: &Promotion) -> AppObservation {
@@ -37,6 +40,28 @@ impl QueueLeader<'_> {
         }
     }
 
+    /// A job is not stranded before it is due, while its group is paused, or while other workers have yet to take it.
+    pub(super) fn stranded_jobs(&self) -> Vec<(String, RoaringTreemap)> {
+        let replays = self.replica.replays.borrow().clone();
+        let versions = replays.removed_queues.iter().chain(replays.app_queues.iter().map(|(_, queue)| queue));
+        let served = self.granter.groups_served_without(&Vec::from_iter(versions.map(Promotion::operator)));
+        let start = self.replica.queue_start().0;
+        let shared = self.replica.machine.lock();
+        let state = &shared.state;
+        let mut stranded = Vec::new();
+        for queue in &replays.removed_queues {
+            let Some(pinned) = state.jobs().pinned_to(pin_of(&queue.app, &queue.version)) else { continue };
+            if queue.groups.iter().any(|group| state.jobs().is_paused(group)) {
+                continue;
+            }
+            let jobs = unsettled_in(state, pinned, &queue.groups, start) - unsettled_in(state, pinned, &served, start);
+            let originals = jobs.into_iter().map(|job| state.jobs().original_offset(job).unwrap_or(job));
+            let open = originals.filter(|job| !state.is_settled(*job)).take(STRANDED_COUNT_MAX);
+            stranded.push((format!("{}@{}", queue.app, queue.version), open.collect()));
+        }
+        stranded
+    }
+
     /// The live jobs that are leased to `TYPE@VERSION`, or about to be.
     fn jobs_held_by(&self, state: &PartitionState, operator: &str) -> RoaringTreemap {
         let mut jobs = RoaringTreemap::new();
@@ -59,7 +84,11 @@ impl QueueLeader<'_> {
 
 /// How many of `jobs` are scheduled, or unsettled in one of `groups`. A new group begins at `start`.
 fn open_count(state: &PartitionState, jobs: &RoaringTreemap, groups: &[String], start: u64) -> u64 {
-    let mut open = jobs & state.jobs().scheduled();
+    ((jobs & state.jobs().scheduled()) | unsettled_in(state, jobs, groups, start)).len()
+}
+
+fn unsettled_in(state: &PartitionState, jobs: &RoaringTreemap, groups: &[String], start: u64) -> RoaringTreemap {
+    let mut open = RoaringTreemap::new();
     for queue in groups.iter().map(|group| state.queue(group)) {
         let mut unsettled = jobs - state.jobs().parked();
         unsettled.remove_range(..queue.map_or(start, Queue::floor));
@@ -68,5 +97,5 @@ fn open_count(state: &PartitionState, jobs: &RoaringTreemap, groups: &[String], 
         }
         open |= unsettled;
     }
-    open.len()
+    open
 }
