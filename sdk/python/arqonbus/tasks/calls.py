@@ -129,12 +129,12 @@ class Call(Generic[R_co]):
             return TaskHandle(self.task, self._submit(job_id, self._members(job_id)))
         job_id = origin.next_id(self._digest())
         members = self._members(job_id)
-        if members:
-            # The same members in another order give another result.
-            job_id = "child-" + _digest(f"{job_id} {self._members_digest()}".encode())
         if origin.is_repeated:
             self._retry_members(members)
         job = self._submit(job_id, members)
+        if members and self._has_other_order(job):
+            job_id = "child-" + _digest(f"{job_id} {self._members_digest()}".encode())
+            job = self._submit(job_id, members)
         if origin.is_repeated and self._resume([job]):
             job = self._submit(job_id, members, retry_of=job)
         return TaskHandle(self.task, job)
@@ -145,6 +145,18 @@ class Call(Generic[R_co]):
     def _digest(self) -> str:
         members = "".join(sorted(member._digest() for member in self.members or ()))
         return _digest(f"{self.task.topic} {members} ".encode() + self.payload)
+
+    def _has_other_order(self, follow_up: JobHandle) -> bool:
+        """Whether an earlier attempt has stored this join with its members in another order, which changes the result."""
+        if not follow_up.receipt or not follow_up.receipt.duplicate:
+            return False
+        try:
+            stored = _read_run(self.task.app.bus, *follow_up.location)
+        except AccessDenied as problem:
+            logger.warning("cannot check the order of the members of the earlier join %s: %s", follow_up, problem)
+            return False
+        # A worker of 0.4.0 sets no digest.
+        return stored is not None and stored.headers.get(MEMBERS_HEADER) not in (None, self._members_digest())
 
     def _members_digest(self) -> str:
         return _digest("".join(member._digest() for member in self.members or ()).encode())
