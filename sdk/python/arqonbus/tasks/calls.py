@@ -132,7 +132,7 @@ class Call(Generic[R_co]):
         if origin.is_repeated:
             self._retry_members(members)
         job = self._submit(job_id, members)
-        if members and self._has_other_order(job):
+        if members and origin.is_repeated and self._has_other_order(job):
             job_id = "child-" + _digest(f"{job_id} {self._members_digest()}".encode())
             job = self._submit(job_id, members)
         if origin.is_repeated and self._resume([job]):
@@ -148,8 +148,6 @@ class Call(Generic[R_co]):
 
     def _has_other_order(self, follow_up: JobHandle) -> bool:
         """Whether an earlier attempt has stored this join with its members in another order, which changes the result."""
-        if not follow_up.receipt or not follow_up.receipt.duplicate:
-            return False
         try:
             stored = _read_run(self.task.app.bus, *follow_up.location)
         except AccessDenied as problem:
