@@ -287,6 +287,35 @@ async fn each_job_of_a_batch_has_its_own_result_and_uses_one_attempt() {
     bus.node.shutdown().await;
 }
 
+/// Submits one job for each batch.
+struct Submitting(arqon_sdk::Producer);
+
+impl BatchOperator for Submitting {
+    async fn run(&self, jobs: &[BatchJob<'_>]) -> BatchResults {
+        self.0.publish(NewEvent::new(jobs.len().to_string())).await.unwrap();
+        Ok(jobs.iter().map(|_| Ok(NewEvent::new("done"))).collect())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_batch_pins_the_jobs_that_it_submits() {
+    let bus = Bus::start().await;
+    bus.create("echo.jobs").await;
+    bus.create("next.jobs").await;
+    bus.publish("echo.jobs", 2, |index| index.to_string()).await;
+    let client = bus.client(bus.token("admin", &[])).await;
+    let operator = Submitting(client.producer("next.jobs", ProducerOptions::default()).await.unwrap());
+    let registration = wire::OperatorRegistration { app: "s".into(), version: "7".into(), ..registration("echo-1") };
+    let options = RunOptions::new("echo.jobs", "echo");
+    let mut steps = Vec::new();
+    let shutdown = async { steps = bus.results("next.jobs", 1).await };
+    run_batches(&client, registration, options, Batching::new(2, TIMEOUT / 2), operator, shutdown).await.unwrap();
+
+    assert_eq!(payload(&steps[0]), "2");
+    assert_eq!(steps[0].headers[arqon_proto::APP_VERSION_HEADER], "s@7");
+    bus.node.shutdown().await;
+}
+
 /// A worker that responds to every job and signals when the first one arrives. While `open` is false, it accepts jobs
 /// but does not respond.
 struct HttpWorker {

@@ -13,4 +13,5 @@ mod outcome;
 pub(crate) mod parent;
 pub(crate) mod pipeline;
 pub(crate) mod results;
+pub(crate) mod version_pin;
 mod waiters;

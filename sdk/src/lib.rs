@@ -99,6 +99,7 @@ pub use jobs::{
     log::JobLog,
     parent::Parent,
     pipeline::Skipped,
+    version_pin::VersionPin,
 };
 #[cfg(feature = "artifacts")]
 pub use limits::LARGE_PAYLOAD_SIZE_MAX;

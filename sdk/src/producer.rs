@@ -49,7 +49,10 @@ use crate::{
     error::Error,
     event::NewEvent,
     job_scope::JobScope,
-    jobs::{format::check_format, handle::JobHandle, options::partition_key, parent::Parent, results::Results},
+    jobs::{
+        format::check_format, handle::JobHandle, options::partition_key, parent::Parent, results::Results,
+        version_pin::VersionPin,
+    },
     limits,
     transport::router::Router,
 };
@@ -272,6 +275,7 @@ impl Producer {
         if let Err(error) = JobScope::require_effects("publish events or submit jobs") {
             return Err(SendError { error, event: Box::new(event) });
         }
+        let event = if self.takes_jobs() { VersionPin::current().apply(event) } else { event };
         let event = match self.takes_jobs().then(Parent::current).flatten() {
             Some(parent) => event.parent(&parent),
             None => event,

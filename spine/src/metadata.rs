@@ -30,6 +30,7 @@ mod identity;
 pub(crate) mod lifecycle;
 mod members;
 mod policies;
+mod queue_versions;
 pub(crate) mod quotas;
 mod replays;
 mod state;

@@ -87,6 +87,7 @@ impl From<wire::TopicDescription> for TopicSettings {
             strict_retention,
             artifacts_topic: _,
             identified: _,
+            app_versions: _,
             schemas,
         } = topic;
         let config = wire::TopicConfig {

@@ -3,7 +3,7 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use arqon_proto::wire::{self, ErrorCode};
-use arqon_sdk::heartbeat::Registered;
+use arqon_sdk::{VersionPin, heartbeat::Registered};
 use futures_util::{
     FutureExt, StreamExt,
     stream::{self, BoxStream},
@@ -41,11 +41,11 @@ pub(crate) async fn run_on<B: Bus, Q: Queue, O: Handler<Q::Lease>>(
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Error> {
     check_registration(&registration)?;
-    let mut app_version: Option<Arc<str>> = None;
+    let mut version_pin = VersionPin::default();
     if !registration.app.is_empty() {
         registration.app_queues =
             vec![wire::AppQueue { topic: options.jobs_topic.clone(), group: options.group.clone() }];
-        app_version = Some(format!("{}@{}", registration.app, registration.version).into());
+        version_pin = VersionPin::new(&format!("{}@{}", registration.app, registration.version));
     }
     let job_count_max = options.parallelism * queue.batch_size();
     registration.resource_limits.get_or_insert_default().max_parallel_jobs = job_count_max;
@@ -76,7 +76,7 @@ pub(crate) async fn run_on<B: Bus, Q: Queue, O: Handler<Q::Lease>>(
     let batches = stream::unfold(leasing, |mut leasing| async move { Some((leasing.next().await, leasing)) }).boxed();
     let (parallelism, drain) = (options.parallelism as usize, options.drain);
     let signals = shutdown.into_stream().map(|()| Stop::End);
-    let result = run_tasks(&mut Batches { batches, operator, options, app_version }, parallelism, drain, signals).await;
+    let result = run_tasks(&mut Batches { batches, operator, options, version_pin }, parallelism, drain, signals).await;
     // Deregistering counts open leases as failed attempts, so unstarted jobs must be returned first.
     let _is_released = timeout(DEREGISTER_TIMEOUT, released).await;
     bus.wait_for_pulses().await;
@@ -94,8 +94,7 @@ struct Batches<L, O> {
     batches: BoxStream<'static, Result<Vec<L>, arqon_sdk::Error>>,
     operator: Arc<O>,
     options: Arc<RunOptions>,
-    /// `APP@VERSION`, if the operator belongs to an app.
-    app_version: Option<Arc<str>>,
+    version_pin: VersionPin,
 }
 
 type Ended = Result<(), arqon_sdk::Error>;
@@ -104,7 +103,8 @@ impl<L: Lease, O: Handler<L>> TaskSource<Ended, arqon_sdk::Error> for Batches<L,
     async fn next(&mut self, stop: watch::Receiver<Stop>) -> Result<Option<Task<Ended>>, arqon_sdk::Error> {
         let batch = self.batches.next().await.transpose()?;
         Ok(batch.map(|leases| {
-            run_jobs(self.operator.clone(), self.options.clone(), self.app_version.clone(), leases, stop).boxed()
+            let jobs = run_jobs(self.operator.clone(), self.options.clone(), leases, stop);
+            self.version_pin.clone().run(jobs).boxed()
         }))
     }
 

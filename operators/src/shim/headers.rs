@@ -2,7 +2,7 @@
 
 use std::{fs, path::PathBuf, time::Duration};
 
-use arqon_sdk::{Event, Replay};
+use arqon_sdk::{Event, Replay, VersionPin};
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 
 use super::config::ShimConfig;
@@ -17,6 +17,8 @@ const RESERVED: [&str; 8] =
 const JOB_PREFIX: &str = "x-arqon-";
 /// Marks a replay job and identifies the replay.
 const REPLAY: HeaderName = HeaderName::from_static("x-arqon-replay");
+/// `APP@VERSION` of the shim, to which the worker pins the jobs that it submits.
+const APP_VERSION: HeaderName = HeaderName::from_static("x-arqon-app-version");
 /// Maximum size of a forwarded event header, in bytes.
 const PASSED_SIZE_MAX: usize = 8 << 10;
 /// Jobs are postponed by this long when a header file cannot be read.
@@ -116,6 +118,8 @@ impl Headers {
         out.insert("x-arqon-job-attempt", attempt.into());
         let replay = replay.and_then(|replay| HeaderValue::from_str(&replay.id).ok());
         out.extend(replay.map(|id| (REPLAY, id)));
+        let app_version = VersionPin::current().app_version().and_then(|name| HeaderValue::from_str(name).ok());
+        out.extend(app_version.map(|name| (APP_VERSION, name)));
         Ok(out)
     }
 }

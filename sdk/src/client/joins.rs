@@ -1,16 +1,21 @@
 //! Fan-out and join: a set of jobs, and a follow-up job that runs when all of them have ended.
 
+mod versions;
+
 use std::{collections::VecDeque, fmt, time::Duration};
 
-use arqon_proto::{AFTER_TIMEOUT_HEADER, Feature, JOB_ID_HEADER, JoinedJobs, limits};
+use arqon_proto::{
+    AFTER_TIMEOUT_HEADER, APP_VERSION_HEADER, Feature, JOB_ID_HEADER, JoinedJobs, RETRY_OF_HEADER, limits,
+};
 
+use self::versions::Versions;
 use super::Client;
 use crate::{
     consumer::{ConsumerOptions, offsets::From as Start},
     error::Error,
     event::{Event, NewEvent},
     job_scope::JobScope,
-    jobs::{format::require_feature, handle::JobHandle, joined::JoinedOutcomes},
+    jobs::{format::require_feature, handle::JobHandle, joined::JoinedOutcomes, version_pin::VersionPin},
     producer::{Producer, ProducerOptions, delivery::Delivery},
 };
 
@@ -53,6 +58,12 @@ pub struct JoinWriter {
     in_flight: VecDeque<Delivery>,
     /// Why a job was not stored. The set is incomplete then, and gets no follow-up.
     failed: Option<Error>,
+    member_versions: Versions,
+    follow_up_versions: Versions,
+    /// The app version of the whole join, chosen with its first job.
+    pin: VersionPin,
+    /// Whether an interrupted submit may have stored some of the jobs for another version.
+    may_resume: bool,
 }
 
 impl fmt::Debug for JoinWriter {
@@ -63,7 +74,8 @@ impl fmt::Debug for JoinWriter {
 
 impl Client {
     /// Submits up to 200,000 `jobs` to `topic` and then, once all are acknowledged, the follow-up job. Its worker gets
-    /// their outcomes from [`Client::joined_outcomes`]. With no jobs, the follow-up runs at once.
+    /// their outcomes from [`Client::joined_outcomes`]. With no jobs, the follow-up runs at once. On the queues of a
+    /// released app, all of them run on one version.
     ///
     /// ```no_run
     /// # async fn example(client: arqon_sdk::Client) -> Result<(), arqon_sdk::Error> {
@@ -106,7 +118,14 @@ impl Client {
             job = job.header(AFTER_TIMEOUT_HEADER, timeout.as_millis().to_string());
         }
         // A join that named an earlier topic of this name would fire at once.
-        let topic_id = self.describe_topic(topic).await?.topic_id;
+        let queue = self.describe_topic(topic).await?;
+        let topic_id = queue.topic_id.clone();
+        let member_versions = Versions::of(queue);
+        let follow_up_versions = match member_versions.is_empty() {
+            true => Versions::default(),
+            false => Versions::of(self.describe_topic(&follow_up_topic).await?),
+        };
+        let may_resume = !member_versions.is_empty() && id.is_some() && header_of(&job, RETRY_OF_HEADER).is_none();
         for topic in [topic, &follow_up_topic] {
             require_feature(self.router(), topic, Feature::Joins, "a join").await?;
         }
@@ -120,12 +139,16 @@ impl Client {
         Ok(JoinWriter {
             client: self.clone(),
             producer: self.producer(topic, ProducerOptions::default()).await?,
-            follow_up: (follow_up_producer, job),
+            follow_up: (follow_up_producer, VersionPin::current().apply(job)),
             id,
             joined,
             jobs: Vec::new(),
             in_flight: VecDeque::new(),
             failed: None,
+            member_versions,
+            follow_up_versions,
+            pin: VersionPin::default(),
+            may_resume,
         })
     }
 
@@ -168,10 +191,17 @@ impl JoinWriter {
         if let Some(id) = self.id.as_ref().filter(|_| id_of(&job).is_none()) {
             job = job.job_id(format!("{id}/{index}"));
         }
-        if self.in_flight.len() == IN_FLIGHT_COUNT_MAX {
+        if self.in_flight.len() == IN_FLIGHT_COUNT_MAX || (index == 1 && self.may_resume) {
             self.await_oldest().await?;
         }
-        self.in_flight.push_back(self.producer.send(job).await?);
+        job = VersionPin::current().apply(job);
+        if index == 0 {
+            self.pin = self.member_versions.choose(&job, &self.follow_up.1, &self.follow_up_versions);
+        }
+        job = self.member_versions.pin(&self.pin, job);
+        // Otherwise the producer would replace the join's pin with the caller's.
+        let delivery = VersionPin::default().run(self.producer.send(job)).await?;
+        self.in_flight.push_back(delivery);
         Ok(())
     }
 
@@ -184,8 +214,26 @@ impl JoinWriter {
         }
         self.in_flight.pop_front();
         self.joined.jobs.push((receipt.partition, receipt.offset));
-        self.jobs.push(self.client.job(&receipt));
+        let job = self.client.job(&receipt);
+        self.jobs.push(job.clone());
+        if self.may_resume && receipt.is_duplicate() {
+            self.may_resume = false;
+            Box::pin(self.resume_on_version_of(job)).await;
+        }
         Ok(())
+    }
+
+    /// Pins the rest of the join like a job that was stored before, unless another submitter may have stored that.
+    async fn resume_on_version_of(&mut self, job: JobHandle) {
+        let Some(stored) = stored_event(&self.client, &job).await else {
+            tracing::warn!(?job, "cannot read this job of a repeated join, so the rest may run on another app version");
+            return;
+        };
+        let id = stored.job_id().unwrap_or_default();
+        let is_own = id.starts_with("child-") || id.rsplit_once('/').map(|(join, _)| join) == self.id.as_deref();
+        if is_own && let Some(version) = stored.headers.get(APP_VERSION_HEADER) {
+            self.pin = VersionPin::new(version);
+        }
     }
 
     /// Waits until all jobs are acknowledged, and submits the follow-up.
@@ -199,10 +247,12 @@ impl JoinWriter {
         }
         let (producer, mut job) = self.follow_up;
         job.headers.extend(self.joined.to_headers());
-        let receipt = producer.publish(job).await?;
+        let job = self.follow_up_versions.pin(&self.pin, job);
+        let receipt = VersionPin::default().run(producer.publish(job)).await?;
         let follow_up = self.client.job(&receipt);
         if receipt.is_duplicate()
-            && let Some(earlier) = stored_jobs(&self.client, &follow_up).await
+            && let Some(stored) = stored_event(&self.client, &follow_up).await
+            && let Ok(Some(earlier)) = stored.joined_jobs()
             && earlier.jobs.len() != self.jobs.len()
         {
             let (id, earlier, count) = (self.id.unwrap_or_default(), earlier.jobs.len(), self.jobs.len());
@@ -215,17 +265,21 @@ impl JoinWriter {
     }
 }
 
-/// The jobs that a stored follow-up waits for, if it is still retained and the client may read it.
-async fn stored_jobs(client: &Client, follow_up: &JobHandle) -> Option<JoinedJobs> {
-    let (topic, partition, offset) = follow_up.location();
+/// A job as it was stored, if it is still retained and the client may read it.
+async fn stored_event(client: &Client, job: &JobHandle) -> Option<Event> {
+    let (topic, partition, offset) = job.location();
     let (from, partitions) = (Start::Offset(offset), Some(vec![partition]));
     let options = ConsumerOptions { from, partitions, stop_at_end: true, ..Default::default() };
     let event = client.consumer(topic, options).await.ok()?.with_payload_references().next().await.ok()?;
-    event.filter(|event| event.offset == offset)?.joined_jobs().ok()?
+    event.filter(|event| event.offset == offset)
 }
 
 fn id_of(job: &NewEvent) -> Option<&str> {
-    job.headers.iter().find(|(name, _)| name == JOB_ID_HEADER).map(|(_, id)| id.as_str())
+    header_of(job, JOB_ID_HEADER)
+}
+
+fn header_of<'a>(job: &'a NewEvent, header: &str) -> Option<&'a str> {
+    job.headers.iter().find(|(name, _)| name == header).map(|(_, value)| value.as_str())
 }
 
 #[cfg(test)]

@@ -349,7 +349,15 @@ impl TopicApi {
             compaction: config.compaction.map(Box::new),
             queue: topic.queue_settings().map(Box::new),
             schemas: topic.schema_list().to_vec(),
+            app_versions: None,
         }
+    }
+
+    /// Like [`Self::description`], with the app versions, which a listing would have to search for each topic.
+    pub(crate) fn full_description(&self, topic: &Topic) -> wire::TopicDescription {
+        let versions = self.router.metadata.published().state.queue_versions(&topic.config.tenant, &topic.config.name);
+        let app_versions = (!versions.is_empty()).then(|| Box::new(wire::QueueVersions { versions }));
+        wire::TopicDescription { app_versions, ..self.description(topic) }
     }
 
     /// Creates a topic and waits until its partitions are writable.

@@ -7,7 +7,7 @@ use std::{
 };
 
 use arqon_proto::{
-    key_hash, labels_in,
+    is_in_canary_share, key_hash, labels_in,
     wire::{AttemptCounts, Canary, CanaryCounts, CanaryLimits, Promotion, StampSource},
 };
 
@@ -58,8 +58,7 @@ pub(super) fn splits(canary: &Canary, group: &str) -> bool {
 pub(super) fn is_in_share(canary: &Canary, key: Option<u64>, partition: u32, offset: u64) -> bool {
     let position = (u128::from(partition) << 64) | u128::from(offset);
     let hash = key.or_else(|| key_hash(&position.to_le_bytes())).unwrap_or(0);
-    // The high bits, because the remainder of the same hash selects the partition.
-    ((hash >> 32) * u64::from(Canary::SHARE_ALL)) >> 32 < u64::from(canary.share)
+    is_in_canary_share(canary.share, hash)
 }
 
 fn meets_needs(canary: &Canary, group: &str, needs: &str, schema: &str, is_canary: bool) -> bool {

@@ -363,7 +363,7 @@ impl Shared {
         let topic = topics.find(&self.credentials.session(), &request)?;
         // Descriptions can be large, so do not build one while an earlier response waits for memory.
         drop(self.share.lock_responses().await);
-        Ok(Reply::plain(Body::TopicDescription(topics.description(&topic))))
+        Ok(Reply::plain(Body::TopicDescription(topics.full_description(&topic))))
     }
 
     async fn fetch(&self, request: wire::Fetch) -> Response {
