@@ -7,6 +7,7 @@ import json
 from collections import Counter
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import suppress
+from contextvars import Context
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
@@ -194,7 +195,7 @@ class Call(Generic[R_co]):
         if not self.members:
             return
         bus = self.task.app.bus
-        runs = [bus.job(receipt) for receipt in bus.publish_many(self.members[0].task._queue().name, members)]
+        runs = _complete_members(bus, self.members[0].task._queue().name, members)
         if _retry_stored(bus, [run for run in runs if run.receipt and run.receipt.duplicate]):
             return
         failed = self.members[0]._resume(runs)
@@ -351,6 +352,21 @@ def _retry_stored(bus: BusClient, jobs: list[JobHandle]) -> bool:
 def _may_have_fired(client: _core.Client, job: _core.JobHandle) -> bool:
     ended = job.result().wait()
     return isinstance(ended, str) or any(_core.may_have_fired(client, job.location[0], [ended]).wait())
+
+
+def _complete_members(bus: BusClient, topic: str, members: list[_core.NewEvent]) -> list[JobHandle]:
+    """Submits a join's members. The missing ones get the app version of those that an earlier attempt has stored."""
+    [first] = bus.publish_many(topic, members[:1])
+    rest = [child(None, topic, member) for member in members[1:]]
+    # Without access, `submit_join` warns.
+    with suppress(AccessDenied):
+        stored = _read_run(bus, *bus.job(first).location) if first.duplicate else None
+        is_own = stored and stored.headers.get("arqonbus-job-id", "").startswith("child-")
+        if stored and is_own and (version := stored.headers.get("arqonbus-app-version")):
+            rest = [member.pinned_to(version) for member in rest]
+    # In the handler's context, the client would pin them to the handler's version.
+    receipts = Context().run(bus.publish_many, topic, rest)
+    return [bus.job(receipt) for receipt in (first, *receipts)]
 
 
 def _read_run(bus: BusClient, topic: str, partition: int, offset: int) -> _core.Event | None:

@@ -304,8 +304,8 @@ def test_a_join_of_a_client_runs_on_one_version_in_a_canary_and_across_a_promoti
     assert (waiting.result(TIMEOUT), submit("after").result(TIMEOUT)) == ("1111", "3333")
 
 
-@pytest.mark.parametrize("is_complete", [True, False])
-def test_an_attempt_on_the_next_version_continues_an_interrupted_handover(team, monkeypatch, is_complete):
+@pytest.mark.parametrize(("is_complete", "is_retried"), [(True, False), (False, False), (False, True)])
+def test_an_attempt_on_the_next_version_continues_an_interrupted_handover(team, monkeypatch, is_complete, is_retried):
     submit_join = team.bus.submit_join
     versions = []
 
@@ -317,7 +317,7 @@ def test_an_attempt_on_the_next_version_continues_an_interrupted_handover(team, 
             team.bus.publish_many(topic, members[:2])
         team.run("promote", "2", *without_replays(part, total, first))
         wait_until(lambda: team.status("1")["queues"][0].get("pinned_jobs") is not None)
-        raise BusError("the connection was lost", "UNAVAILABLE", True)
+        raise ValueError if is_retried else BusError("the connection was lost", "UNAVAILABLE", True)
 
     def first_of(version):
         def start() -> Call[str]:
@@ -332,6 +332,9 @@ def test_an_attempt_on_the_next_version_continues_an_interrupted_handover(team, 
     team.local.run("queue", "pause", part.topic)
     monkeypatch.setattr(team.bus, "submit_join", interrupted)
     job = first.submit()
+    if is_retried:
+        wait_until(lambda: job.status().state == "done")
+        assert job.retry_pipeline() == 1
     wait_until(lambda: len(job.pipeline().steps) == 2)
     team.local.run("queue", "resume", part.topic)
     assert (job.result(TIMEOUT), versions) == ("1111", ["1", "2"])
