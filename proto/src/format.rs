@@ -85,6 +85,7 @@ features! {
     18  Rosters            "One heartbeat record for all operators of a process."
     18  CanaryOutcomes     "Final outcomes and scores of canaries."
     18  QueuePlacement     "A queue's jobs, results and dead letters are placed and balanced together."
+    18  PipelineReplays    "Pipeline replays, their drivers and their child replays."
 }
 
 /// The constants that releases up to 0.4.0 exported.

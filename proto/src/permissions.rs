@@ -131,8 +131,10 @@ needs! {
     ListReplaysRequest(_request) => Need::Token,
     // The handler requires `AnyOfTopic` on the replay's source topic.
     DescribeReplayRequest(_request) => Need::Token,
-    // The handler requires `admin` on the replay's source topic.
+    // The handlers of these three require `admin` on the replay's source topic.
     ChangeReplayRequest(_request) => Need::Token,
+    DriveReplayRequest(_request) => Need::Token,
+    FeedReplayRequest(_request) => Need::Token,
     // The handler requires `admin` on the promotion's topic.
     PromoteOperatorRequest(_request) => Need::Token,
     ChangeCanaryRequest(_request) => Need::Token,
@@ -432,7 +434,7 @@ mod tests {
     fn every_call_of_the_control_plane_is_in_the_table() {
         let calls = CONTROL.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split(['(', ')']).nth(1));
         let calls: BTreeSet<_> = calls.map(|call| call.trim_start_matches(".arqonbus.v1.")).collect();
-        assert_eq!(calls.len(), 56);
+        assert_eq!(calls.len(), 58);
         for call in calls {
             assert!(MESSAGES.contains(&call), "{call}");
         }

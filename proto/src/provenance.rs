@@ -15,6 +15,12 @@ pub const STEP_OF_HEADER: &str = "arqonbus-step-of";
 pub const HANDOVER_SCHEMA: &str = "arqonbus.handover.v1";
 /// That job, as `TOPIC/PARTITION/OFFSET/JOB_ID`.
 pub const HANDOVER_HEADER: &str = "arqonbus-handover";
+/// On a step of a pipeline replay. A task that hands over returns its next calls instead of submitting them.
+pub const REPLAY_STEP_HEADER: &str = "arqonbus-replay-step";
+/// On a replayed follow-up of a join: the results of its members, or the name of an artifact that has them.
+pub const REPLAY_MEMBERS_HEADER: &str = "arqonbus-replay-members";
+/// The capability of an operator that refuses replayed jobs without effects. Pipeline replays use its recorded results.
+pub const REPLAY_UNSAFE_CAPABILITY: &str = "replay-unsafe";
 
 /// The value of [`PARENT_HEADER`] or [`HANDOVER_HEADER`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -168,7 +168,24 @@ impl crate::wire::WorkerLabels {
     }
 }
 
+impl crate::wire::ReplayDriver {
+    /// How long after a driver's last renewal another one may take over.
+    pub const LEASE_MS: u64 = 10_000;
+}
+
 impl ReplaySpec {
+    /// Whether it is a pipeline replay, which a client drives and which delivers no jobs itself.
+    #[must_use]
+    pub fn is_pipeline(&self) -> bool {
+        !self.pipeline.is_empty()
+    }
+
+    /// Whether it delivers the jobs that the driver of a pipeline replay feeds to it.
+    #[must_use]
+    pub fn is_child(&self) -> bool {
+        !self.parent.is_empty()
+    }
+
     /// Whether the job is in the replay's sample. Deterministic.
     #[must_use]
     pub fn is_sampled(&self, partition: u32, offset: u64) -> bool {

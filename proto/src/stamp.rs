@@ -36,6 +36,8 @@ pub struct StampView<'a> {
     pub job: Option<&'a JobStamp>,
     /// For a result: the stated outcome. [`crate::Outcome::of`] also covers results without one.
     pub outcome: wire::Outcome,
+    /// For a worker's result: the duration of the attempt that produced it.
+    pub run_us: Option<u64>,
 }
 
 impl StampView<'_> {
@@ -64,6 +66,7 @@ impl StampView<'_> {
             hops: self.source.hops,
             first_offset: self.first,
             outcome: self.outcome.into(),
+            run_us: self.run_us,
         }
     }
 }
@@ -308,6 +311,7 @@ impl Stamps {
             first: stamp.first,
             job: stamp.job.as_ref(),
             outcome: stamp.outcome(),
+            run_us: stamp.run_us,
         }
     }
 }

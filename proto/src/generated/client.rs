@@ -67,6 +67,8 @@ pub struct Cause {
     pub first_offset: ::core::option::Option<u64>,
     #[prost(enumeration = "Outcome", tag = "15")]
     pub outcome: i32,
+    #[prost(uint64, optional, tag = "16")]
+    pub run_us: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecordExtension {

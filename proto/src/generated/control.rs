@@ -1599,7 +1599,7 @@ pub struct PendingState {
 pub struct MetadataCommand {
     #[prost(
         oneof = "metadata_command::Command",
-        tags = "1, 2, 3, 4, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 40, 41, 42, 43, 50, 51, 52, 53, 54, 55, 56, 57, 60, 61, 62, 63, 70, 71, 72, 80, 90, 91, 100, 110, 115, 120"
+        tags = "1, 2, 3, 4, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 40, 41, 42, 43, 50, 51, 52, 53, 54, 55, 56, 57, 58, 60, 61, 62, 63, 70, 71, 72, 80, 90, 91, 100, 110, 115, 120"
     )]
     pub command: ::core::option::Option<metadata_command::Command>,
 }
@@ -1667,6 +1667,8 @@ pub mod metadata_command {
         ChangeApp(super::ChangeAppCommand),
         #[prost(message, tag = "57")]
         EndDrain(super::EndDrainCommand),
+        #[prost(message, tag = "58")]
+        DriveReplay(super::DriveReplayCommand),
         #[prost(message, tag = "60")]
         AddPolicy(super::AddPolicyCommand),
         #[prost(message, tag = "61")]
@@ -2060,6 +2062,12 @@ pub struct ReplaySpec {
     pub sample_schema: ::prost::alloc::string::String,
     #[prost(bool, tag = "18")]
     pub may_skip: bool,
+    #[prost(string, tag = "19")]
+    pub pipeline: ::prost::alloc::string::String,
+    #[prost(string, tag = "20")]
+    pub parent: ::prost::alloc::string::String,
+    #[prost(fixed64, tag = "21")]
+    pub driver: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplayRange {
@@ -2110,6 +2118,32 @@ pub struct ReplayState {
     pub ended_ms: u64,
     #[prost(bytes = "bytes", tag = "7")]
     pub request_id: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "8")]
+    pub driver: ::core::option::Option<ReplayDriver>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplayDriver {
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    #[prost(uint64, tag = "2")]
+    pub time_ms: u64,
+    #[prost(uint64, tag = "3")]
+    pub jobs: u64,
+    #[prost(string, tag = "4")]
+    pub waits_for: ::prost::alloc::string::String,
+    #[prost(bool, tag = "5")]
+    pub done: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DriveReplayCommand {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub number: u64,
+    #[prost(message, optional, tag = "4")]
+    pub driver: ::core::option::Option<ReplayDriver>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ApplyCircuitCommand {
@@ -3079,6 +3113,35 @@ pub struct ChangeReplayRequest {
     pub name: ::prost::alloc::string::String,
     #[prost(enumeration = "ReplayChange", tag = "2")]
     pub change: i32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DriveReplayRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    #[prost(message, optional, tag = "3")]
+    pub driver: ::core::option::Option<ReplayDriver>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FeedReplayRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    #[prost(uint32, tag = "3")]
+    pub partition: u32,
+    #[prost(uint64, tag = "4")]
+    pub first: u64,
+    #[prost(message, repeated, tag = "5")]
+    pub jobs: ::prost::alloc::vec::Vec<Event>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FeedReplayResponse {
+    #[prost(uint64, tag = "1")]
+    pub floor: u64,
+    #[prost(uint64, tag = "2")]
+    pub end: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PromoteOperatorRequest {
@@ -4636,6 +4699,51 @@ pub mod control_client {
                 .insert(GrpcMethod::new("arqonbus.v1.Control", "ChangeReplay"));
             self.inner.unary(req, path, codec).await
         }
+        pub async fn drive_replay(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DriveReplayRequest>,
+        ) -> std::result::Result<tonic::Response<super::Replay>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/arqonbus.v1.Control/DriveReplay",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("arqonbus.v1.Control", "DriveReplay"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn feed_replay(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FeedReplayRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FeedReplayResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/arqonbus.v1.Control/FeedReplay",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("arqonbus.v1.Control", "FeedReplay"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn promote_operator(
             &mut self,
             request: impl tonic::IntoRequest<super::PromoteOperatorRequest>,
@@ -5438,6 +5546,17 @@ pub mod control_server {
             &self,
             request: tonic::Request<super::ChangeReplayRequest>,
         ) -> std::result::Result<tonic::Response<super::Replay>, tonic::Status>;
+        async fn drive_replay(
+            &self,
+            request: tonic::Request<super::DriveReplayRequest>,
+        ) -> std::result::Result<tonic::Response<super::Replay>, tonic::Status>;
+        async fn feed_replay(
+            &self,
+            request: tonic::Request<super::FeedReplayRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FeedReplayResponse>,
+            tonic::Status,
+        >;
         async fn promote_operator(
             &self,
             request: tonic::Request<super::PromoteOperatorRequest>,
@@ -7044,6 +7163,96 @@ pub mod control_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ChangeReplaySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/arqonbus.v1.Control/DriveReplay" => {
+                    #[allow(non_camel_case_types)]
+                    struct DriveReplaySvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::DriveReplayRequest>
+                    for DriveReplaySvc<T> {
+                        type Response = super::Replay;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DriveReplayRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::drive_replay(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DriveReplaySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/arqonbus.v1.Control/FeedReplay" => {
+                    #[allow(non_camel_case_types)]
+                    struct FeedReplaySvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::FeedReplayRequest>
+                    for FeedReplaySvc<T> {
+                        type Response = super::FeedReplayResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FeedReplayRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::feed_replay(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FeedReplaySvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -8699,6 +8908,28 @@ pub mod list_consumers_answer {
 pub struct ConsumerGroups {
     #[prost(message, repeated, tag = "1")]
     pub groups: ::prost::alloc::vec::Vec<ConsumerGroupState>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FeedRequest {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(message, optional, tag = "2")]
+    pub feed: ::core::option::Option<FeedReplayRequest>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FeedAnswer {
+    #[prost(oneof = "feed_answer::Answer", tags = "1, 2")]
+    pub answer: ::core::option::Option<feed_answer::Answer>,
+}
+/// Nested message and enum types in `FeedAnswer`.
+pub mod feed_answer {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Answer {
+        #[prost(message, tag = "1")]
+        Window(super::FeedReplayResponse),
+        #[prost(message, tag = "2")]
+        Error(super::Error),
+    }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FindOffsetRequest {
