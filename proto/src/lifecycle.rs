@@ -10,6 +10,8 @@ pub const MILLION: u32 = 1_000_000;
 
 /// The offset of a replay's first sample job. No log reaches it, so a sample is never mistaken for a stored job.
 pub const SAMPLE_OFFSET_FIRST: u64 = 1 << 48;
+/// The lowest offset of a job that is fed to a child replay. Like samples, these jobs are in no log.
+pub const FED_OFFSET_FIRST: u64 = 1 << 49;
 
 /// Checks that `version` can be named in a permission, as in `execute:TYPE@VERSION`.
 ///

@@ -56,6 +56,18 @@ pub const SAMPLES_SIZE_MAX: usize = 768 << 10;
 pub const SAMPLE_REPLAY_COUNT_MAX: usize = 4;
 /// Jobs of one load test.
 pub const LOAD_TEST_JOB_COUNT_MAX: u64 = 1_000_000;
+/// The plan of one pipeline replay.
+pub const REPLAY_PLAN_SIZE_MAX: usize = 64 << 10;
+/// The plans of a tenant's pipeline replays together, since one response lists them all.
+pub const REPLAY_PLAN_SIZE_TOTAL: usize = 2 << 20;
+/// Pairs of a queue and a version that one pipeline replay runs.
+pub const REPLAY_CHILD_COUNT_MAX: usize = 400;
+/// Jobs that a partition keeps in memory for one step of a pipeline replay. Further jobs wait in the client.
+pub const FED_COUNT_MAX: usize = 4_096;
+/// Jobs that a partition keeps in memory for one step of a pipeline replay, in bytes.
+pub const FED_SIZE_MAX: usize = 8 << 20;
+/// Jobs that a node keeps in memory for pipeline replays. One tenant may use half of it.
+pub const FED_SIZE_TOTAL: usize = 256 << 20;
 /// Shortest lease of a job, in milliseconds.
 pub const LEASE_MS_MIN: u32 = 1_000;
 /// Longest lease of a job, in milliseconds.
@@ -180,7 +192,7 @@ pub const POLICY_COUNT_MAX: usize = 100;
 pub const QUOTA_COUNT_MAX: usize = 10_000;
 /// Topic patterns bound to the policies of one tenant.
 pub const POLICY_BINDING_COUNT_MAX: usize = 1_000;
-/// The compressed module of one policy. It must fit in a control plane request, which is limited to 1 MiB.
+/// The compressed module of one policy. It must fit in a control plane request.
 pub const POLICY_SIZE_MAX: usize = 1_000_000;
 /// A policy module after decompression.
 pub const POLICY_MODULE_SIZE_MAX: usize = 8 << 20;

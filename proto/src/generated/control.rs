@@ -3031,6 +3031,8 @@ pub struct DescribeReplayRequest {
     pub name: ::prost::alloc::string::String,
     #[prost(bool, tag = "2")]
     pub with_labels: bool,
+    #[prost(string, tag = "3")]
+    pub labels_of: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Replay {
