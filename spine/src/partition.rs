@@ -82,7 +82,6 @@ pub use self::{
 pub(crate) use self::{
     backlog::{Backlog, ConsumerOffsets, EdgeCondition},
     canary::{RUN_TIME_COUNT_MIN, hang_limit_ms, latency_ratio, quantile_ms, run_time_count, run_time_ms},
-    circuits::{JobOptions, LANGUAGE},
     consumers::kafka::{GroupCaller, GroupView, KafkaGroups},
     depths::QueueDepth,
     log::has_only_tombstones,
@@ -614,9 +613,11 @@ impl Partition {
 
     /// The artifacts topics of other queues that have payloads of this partition's jobs.
     pub(crate) fn other_payload_topics(&self) -> Vec<String> {
+        let fed = self.replica().fed_jobs.payload_labels();
         let state = &self.replica().machine.lock().state;
         let labels = state.jobs().lanes().routes().keys().flat_map(|needs| labels_in(needs));
         labels
+            .chain(fed.iter().map(String::as_str))
             .filter_map(|label| Some(label.strip_prefix(LARGE_PAYLOAD_LABEL)?.strip_prefix(':')?.to_owned()))
             .collect()
     }
@@ -624,8 +625,13 @@ impl Partition {
     /// Resolves within a second of a change of [`Self::other_payload_topics`].
     pub(crate) async fn payload_topics_changed(&self) {
         let mut readable = self.group().readable();
+        let mut fed = self.replica().fed_jobs.subscribe();
         let known = self.other_payload_topics();
-        while self.other_payload_topics() == known && readable.changed().await.is_ok() {
+        while self.other_payload_topics() == known {
+            tokio::select! {
+                changed = readable.changed() => if changed.is_err() { return },
+                _ = fed.changed() => {}
+            }
             tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         }
     }
@@ -750,6 +756,11 @@ impl Partition {
         jobs_topic: Option<&str>,
     ) -> Result<wire::HandleDeadLettersResponse, Error> {
         self.parts.dead_letters.retry_or_drop(offsets, jobs_topic).await
+    }
+
+    /// Adds jobs to the window of a child replay.
+    pub(crate) fn feed_replay(&self, request: &wire::FeedReplayRequest) -> Result<wire::FeedReplayResponse, Error> {
+        self.replica().fed_jobs.feed(self.replica(), request)
     }
 
     /// What this partition knows about a replay, without its workers.

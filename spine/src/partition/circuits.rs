@@ -8,16 +8,14 @@
 //!   runner.rs  reads the log once for all edges, and commits their cursors
 //!   edge.rs    progress of one edge, and which definition applies to which event
 //!   gate.rs    keeps key order when the source gets more partitions
-//!   rule.rs    deterministic transformation of one event (source.rs: its input; job_options.rs: its job headers)
+//!   source.rs  the input of `arqon-edges`, which transforms one event deterministically
 //!   outlet.rs  ordered in-flight batches for one target partition
 //!   sink.rs    writes each output exactly once
 //! ```
 
 mod edge;
 mod gate;
-mod job_options;
 mod outlet;
-mod rule;
 mod runner;
 mod sink;
 mod source;
@@ -30,7 +28,6 @@ use arqon_proto::wire;
 
 use self::runner::Runner;
 pub use self::sink::Derived;
-pub(crate) use self::{job_options::JobOptions, rule::LANGUAGE};
 pub(super) use self::{sink::EdgeSink, source::Source};
 use super::{Replica, term::Leading};
 use crate::state::{self, layouts::partition_count_at};

@@ -2,12 +2,13 @@
 
 use std::{collections::HashMap, sync::Arc};
 
+use arqon_edges::LANGUAGE;
 use arqon_proto::{Feature, TopicClass, wire};
 use wire::CircuitState;
 
 use crate::{
     metadata::{MetadataState, Topic, current, failed_topic},
-    partition::{EdgeSettings, Edges, LANGUAGE},
+    partition::{EdgeSettings, Edges},
 };
 
 /// The edges that read from each topic, keyed by topic number.

@@ -1,11 +1,11 @@
 //! Checks the job options of an edge against its topics, and warns about those that it drops.
 
+use arqon_edges::JobOptions;
 use arqon_proto::{Feature, TopicClass, wire::EdgeSpec};
 
 use crate::{
     error::{Error, invalid},
     metadata::{MetadataState, is_broker_edge},
-    partition::JobOptions,
 };
 
 /// # Errors

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use arqon_edges::{Rule, SourceEvent, Transformed};
 use arqon_proto::{
     Batch,
     planted::{self, Bug},
@@ -12,8 +13,6 @@ use tokio::time::Instant;
 use super::{
     gate::Gate,
     outlet::{Next, Outlet, Output},
-    rule::{Rule, Transformed},
-    source::SourceEvent,
 };
 use crate::{
     error::Error,

@@ -1,5 +1,6 @@
 //! The source partition of circuit edges, and the view of its events that edges get.
 
+use arqon_edges::SourceEvent;
 use arqon_expressions::Event;
 use arqon_proto::{
     RecordRef, TopicClass,
@@ -82,19 +83,4 @@ impl Source {
             input,
         }
     }
-}
-
-/// An event with its broker metadata.
-pub(crate) struct SourceEvent<'a> {
-    pub identity: &'a [u8],
-    pub offset: u64,
-    /// Number of derivations and results that led to this event.
-    pub hops: u32,
-    pub is_result: bool,
-    /// From the stamp of a result.
-    pub stated_outcome: Outcome,
-    pub record: RecordRef<'a>,
-    pub payload: Bytes,
-    /// Input for expressions, which share the decoded payload.
-    pub input: Event<'a>,
 }

@@ -1,5 +1,6 @@
 //! Edges from and into compacted topics.
 
+use arqon_edges::{LANGUAGE, Rule, SourceEvent, Transformed};
 use arqon_expressions::Event;
 use arqon_proto::{
     BatchBuilder, Compression, DecodeError, LARGE_PAYLOAD_HEADER, Offset, Record, TOMBSTONE_EXTENSION, is_tombstone,
@@ -12,8 +13,6 @@ use tokio::time::Instant;
 use super::{
     Derived,
     edge::{Counters, Edge},
-    rule::{LANGUAGE, Rule, Transformed},
-    source::SourceEvent,
 };
 use crate::state::{OutOfSequence, PartitionState};
 

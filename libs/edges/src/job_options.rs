@@ -11,13 +11,13 @@ use arqon_proto::{
     wire::{EdgeJobOptions, JobStamp},
 };
 
-use super::source::SourceEvent;
+use crate::source::SourceEvent;
 
 /// The priority `high`, as in `arqon publish`.
 const HIGH: i32 = 5;
 
 /// Compiled job options.
-pub(crate) struct JobOptions(Vec<(Field, Setting)>);
+pub struct JobOptions(Vec<(Field, Setting)>);
 
 /// A job option that an edge can set.
 struct Field {
@@ -141,7 +141,7 @@ fn priority(number: i64) -> Result<String, String> {
 impl JobOptions {
     /// # Errors
     /// The name of the manifest field that is invalid, and why.
-    pub(crate) fn compile(options: &EdgeJobOptions) -> Result<Self, (&'static str, String)> {
+    pub fn compile(options: &EdgeJobOptions) -> Result<Self, (&'static str, String)> {
         if !matches!(&*options.others, "" | "keep" | "drop") {
             return Err(("job_options", format!("{:?} is not keep or drop", options.others)));
         }
@@ -160,7 +160,7 @@ impl JobOptions {
     }
 
     /// The manifest fields that have exactly this text; with an empty one, those that are left out.
-    pub(crate) fn fields_with(options: &EdgeJobOptions, text: &str) -> Vec<&'static str> {
+    pub fn fields_with(options: &EdgeJobOptions, text: &str) -> Vec<&'static str> {
         let named = options.fields().map(|(name, _, own)| (name, own));
         named.chain([("job_options", &*options.others)]).filter(|(_, own)| *own == text).map(|(name, _)| name).collect()
     }
@@ -169,7 +169,7 @@ impl JobOptions {
     ///
     /// # Errors
     /// An expression failed, or the queue would refuse the headers.
-    pub(super) fn headers(&self, event: &SourceEvent<'_>, key: &[u8]) -> Result<Vec<(String, String)>, String> {
+    pub(crate) fn headers(&self, event: &SourceEvent<'_>, key: &[u8]) -> Result<Vec<(String, String)>, String> {
         let time_ms = event.input.time_ms;
         let mut source = JobStamp::default();
         if self.0.iter().any(|(_, setting)| matches!(setting, Setting::Keep)) {

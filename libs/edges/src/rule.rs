@@ -10,11 +10,11 @@ use bytes::Bytes;
 use prost::Message;
 use ring::digest::{Context, SHA256};
 
-use super::{job_options::JobOptions, source::SourceEvent};
+use crate::{job_options::JobOptions, source::SourceEvent};
 
 /// The newest version of edge definitions, written from format 7 on. Version 1 rounds the numbers that it copies, keeps
-/// [`ARRAY_HEADERS`] on a new payload and has no job options.
-pub(crate) const LANGUAGE: u32 = 2;
+/// `ARRAY_HEADERS` on a new payload and has no job options.
+pub const LANGUAGE: u32 = 2;
 /// Headers that describe the payload, and become wrong when it is replaced.
 const ARRAY_HEADERS: [&str; 2] = ["arqonbus-dtype", "arqonbus-shape"];
 /// After this many hops (derivations and results), an event is considered to be in a cycle.
@@ -26,7 +26,7 @@ const FAILED_EDGE_HEADER: &str = "arqonbus-failed-edge";
 const FAILED_REASON_HEADER: &str = "arqonbus-failed-reason";
 
 /// A compiled edge definition.
-pub(super) struct Rule {
+pub struct Rule {
     pub definition: EdgeDefinition,
     when: Option<Expression>,
     map: Option<Expression>,
@@ -46,7 +46,7 @@ enum Results {
 
 /// The output of an edge for one event.
 #[derive(Debug, PartialEq)]
-pub(super) enum Transformed {
+pub enum Transformed {
     Nothing,
     Event {
         partition: u32,
@@ -62,7 +62,7 @@ pub(super) enum Transformed {
 impl Rule {
     /// # Errors
     /// An expression is not supported by this version, because a newer version wrote it.
-    pub(super) fn compile(definition: &EdgeDefinition) -> Result<Self, CompileError> {
+    pub fn compile(definition: &EdgeDefinition) -> Result<Self, CompileError> {
         let compile = |source: &str, wants| match source {
             "" => Ok(None),
             source if definition.language < 2 => {
@@ -95,7 +95,7 @@ impl Rule {
         })
     }
 
-    pub(super) fn apply(&self, edge_id: u64, event: &SourceEvent<'_>) -> Transformed {
+    pub fn apply(&self, edge_id: u64, event: &SourceEvent<'_>) -> Transformed {
         if event.is_result && !self.takes_result(event) {
             return Transformed::Nothing;
         }
