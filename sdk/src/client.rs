@@ -15,11 +15,12 @@ mod topics;
 
 use std::{
     fmt,
+    ops::Range,
     sync::{Arc, OnceLock},
     time::Duration,
 };
 
-use arqon_proto::wire;
+use arqon_proto::{Batch, DecodeError, wire};
 use bytes::{Bytes, BytesMut};
 use wire::frame::Body;
 
@@ -32,6 +33,7 @@ use crate::{
     },
     credentials::Credentials,
     error::{Error, invalid_name},
+    event::{Event, Events, Origin},
     heartbeat::Heartbeat,
     job_scope::JobScope,
     jobs::handle::JobHandle,
@@ -277,6 +279,20 @@ impl Client {
     /// `OFFSET_OUT_OF_RANGE`, unknown topic or partition, missing permission, corrupt data, or timeout.
     pub async fn fetch_raw(&self, fetch: wire::Fetch) -> Result<Fetched, Error> {
         fetch_raw(self.router(), fetch, None).await
+    }
+
+    /// Decodes the events at `offsets` in a batch from [`Client::fetch_raw`]. Large payloads stay references.
+    #[doc(hidden)]
+    pub fn decode_batch(
+        &self,
+        topic: &str,
+        partition: u32,
+        batch: &Batch,
+        offsets: Range<u64>,
+    ) -> Result<Vec<Event>, DecodeError> {
+        let mut events = Events::new(Origin { topic: topic.into(), tenant: self.router().tenant(), partition }, batch)?;
+        events.end_at(offsets.end);
+        std::iter::from_fn(|| events.next(|offset| offset >= offsets.start).transpose()).collect()
     }
 
     /// Sends one wire-protocol request and returns the response. Routes it to the right leader and retries until the

@@ -115,6 +115,29 @@ impl From<Event> for wire::Event {
     }
 }
 
+impl From<wire::Event> for Event {
+    /// An id that does not have 16 bytes becomes zero.
+    fn from(event: wire::Event) -> Self {
+        Self {
+            id: <[u8; 16]>::try_from(&event.id[..]).unwrap_or_default(),
+            r#type: event.r#type(),
+            topic: event.topic.into(),
+            time_ms: event.time_ms,
+            schema: event.schema.into(),
+            payload: event.payload,
+            key: event.key,
+            tenant_id: event.tenant_id.into(),
+            producer_id: event.producer_id,
+            sequence: event.sequence,
+            traceparent: event.traceparent,
+            headers: event.headers,
+            cause: event.cause.map(Box::new),
+            partition: event.partition,
+            offset: event.offset,
+        }
+    }
+}
+
 const TRACEPARENT: &str = "traceparent";
 
 /// With the value `true` and an empty payload, marks an [`Event`] or [`NewEvent`] as a tombstone, so a copy with the same
@@ -443,6 +466,7 @@ mod tests {
             let cause = event.cause.as_ref().unwrap();
             assert_eq!((cause.topic.as_str(), cause.offset, cause.attempt), ("g.jobs", 2, 3));
             assert_eq!(event.id, new.id.unwrap());
+            assert_eq!(Event::from(wire::Event::from(event.clone())), event);
         }
     }
 

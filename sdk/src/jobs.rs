@@ -12,6 +12,7 @@ pub(crate) mod options;
 mod outcome;
 pub(crate) mod parent;
 pub(crate) mod pipeline;
+pub(crate) mod replayed_members;
 pub(crate) mod results;
 pub(crate) mod version_pin;
 mod waiters;

@@ -313,7 +313,8 @@ impl Producer {
     ///
     /// # Errors
     /// The queue has not opted in to large payloads, or the upload failed.
-    pub(crate) async fn with_payload_stored(&self, job: NewEvent) -> Result<NewEvent, Error> {
+    #[doc(hidden)]
+    pub async fn with_payload_stored(&self, job: NewEvent) -> Result<NewEvent, Error> {
         let (topic, size) = (&self.shared().topic, job.payload.len());
         let Some(store) = self.store.as_ref().filter(|_| size > PAYLOAD_SIZE_MAX) else { return Ok(job) };
         if !self.inner.router.describe_fresh(topic).await?.queue.as_ref().is_some_and(|queue| queue.large_payloads) {

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{check_schema, limits, quantity, results_topic_of, wire};
+use arqon_proto::{check_schema, limits, provenance::REPLAY_UNSAFE_CAPABILITY, quantity, results_topic_of, wire};
 use arqon_sdk::{Credentials, Replays};
 use reqwest::Url;
 use serde::Deserialize;
@@ -329,6 +329,9 @@ impl ShimConfig {
     /// The registration that this operator sends.
     #[must_use]
     pub fn registration(&self) -> wire::OperatorRegistration {
+        let refuses_replays = self.replays != ReplayMode::No && !self.replay_safe;
+        let mut capabilities = self.capabilities.clone();
+        capabilities.extend(refuses_replays.then(|| REPLAY_UNSAFE_CAPABILITY.to_owned()));
         wire::OperatorRegistration {
             operator_id: self.operator_id.clone(),
             operator_type: self.operator_type.clone(),
@@ -337,7 +340,7 @@ impl ShimConfig {
             resource_limits: None,
             hardware_profile: self.hardware_profile.clone(),
             stage: self.stage.clone(),
-            capabilities: self.capabilities.clone(),
+            capabilities,
             ..Default::default()
         }
     }

@@ -248,25 +248,8 @@ impl Event {
     #[new]
     #[pyo3(signature = (encoded, is_denied = false))]
     fn new(encoded: &[u8], is_denied: bool) -> PyResult<Self> {
-        let invalid = || error::invalid("event", "cannot be decoded");
-        let event = wire::Event::decode(encoded).map_err(|_| invalid())?;
-        let event = arqon_sdk::Event {
-            id: event.id[..].try_into().map_err(|_| invalid())?,
-            r#type: event.r#type(),
-            topic: event.topic.into(),
-            time_ms: event.time_ms,
-            schema: event.schema.into(),
-            payload: event.payload,
-            key: event.key,
-            tenant_id: event.tenant_id.into(),
-            producer_id: event.producer_id,
-            sequence: event.sequence,
-            traceparent: event.traceparent,
-            headers: event.headers,
-            cause: event.cause.map(Box::new),
-            partition: event.partition,
-            offset: event.offset,
-        };
+        let event = wire::Event::decode(encoded).ok().filter(|event| event.id.len() == 16);
+        let event = event.map(arqon_sdk::Event::from).ok_or_else(|| error::invalid("event", "cannot be decoded"))?;
         Ok(Self { is_denied, ..event.into() })
     }
 

@@ -5,7 +5,8 @@ mod versions;
 use std::{collections::VecDeque, fmt, time::Duration};
 
 use arqon_proto::{
-    AFTER_TIMEOUT_HEADER, APP_VERSION_HEADER, Feature, JOB_ID_HEADER, JoinedJobs, RETRY_OF_HEADER, limits,
+    AFTER_TIMEOUT_HEADER, APP_VERSION_HEADER, Feature, JOB_ID_HEADER, JoinedJobs, LARGE_PAYLOAD_HEADER,
+    RETRY_OF_HEADER, limits,
 };
 
 use self::versions::Versions;
@@ -15,7 +16,10 @@ use crate::{
     error::Error,
     event::{Event, NewEvent},
     job_scope::JobScope,
-    jobs::{format::require_feature, handle::JobHandle, joined::JoinedOutcomes, version_pin::VersionPin},
+    jobs::{
+        format::require_feature, handle::JobHandle, joined::JoinedOutcomes, replayed_members, version_pin::VersionPin,
+    },
+    large_payload,
     producer::{Producer, ProducerOptions, delivery::Delivery},
 };
 
@@ -170,6 +174,20 @@ impl Client {
         let joined = follow_up.joined_jobs()?.ok_or_else(|| Error::invalid("job", "is not the follow-up of a join"))?;
         let outcomes = self.session.joined_outcomes(joined);
         Ok(if JobScope::current() == JobScope::Live { outcomes } else { outcomes.as_seen_by(follow_up) })
+    }
+
+    /// For a pipeline replay: makes `job` a follow-up whose worker gets `members` from [`Client::joined_outcomes`]. These
+    /// are final results, with their queue as `topic`. If they do not fit in a header, they are stored as an artifact.
+    #[doc(hidden)]
+    pub async fn with_replayed_members(&self, job: Event, members: &[Event]) -> Result<Event, Error> {
+        let encoded = replayed_members::encode(members);
+        if let Some(header) = replayed_members::inline(&encoded) {
+            return Ok(replayed_members::attach(job, members, header));
+        }
+        let stored =
+            Box::pin(large_payload::store(self.session.clone(), job.topic.clone(), NewEvent::new(encoded))).await?;
+        let artifact = header_of(&stored, LARGE_PAYLOAD_HEADER).unwrap_or_default();
+        Ok(replayed_members::attach(job, members, artifact.to_owned()))
     }
 }
 

@@ -9,13 +9,14 @@ use std::{
     sync::Arc,
 };
 
-use arqon_proto::{AFTER_TIMEOUT_HEADER, JoinedJobs, LARGE_PAYLOAD_HEADER, wire};
+use arqon_proto::{AFTER_TIMEOUT_HEADER, JoinedJobs, LARGE_PAYLOAD_HEADER, provenance::REPLAY_MEMBERS_HEADER, wire};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use wire::{ErrorCode, JobState};
 
 use super::{
     handle::{JobHandle, JobOutcome, without_result},
     listing::partition_page,
+    replayed_members,
     results::Results,
 };
 use crate::{error::Error, event::Event, transport::router::Router};
@@ -85,7 +86,7 @@ impl JoinedOutcomes {
     }
 
     /// For a replay: leaves out the results and retries that came after the live run of `follow_up` started, so that
-    /// both runs have the same input.
+    /// both runs have the same input. In a pipeline replay, returns the results of the replayed members.
     #[must_use]
     pub fn as_seen_by(self, follow_up: &Event) -> Self {
         Self { replayed: Some(Box::new(follow_up.clone())), ..self }
@@ -103,7 +104,13 @@ impl JoinedOutcomes {
     /// No permission on the jobs topic or to read its results, or a timeout. Safe to call again after a transient error.
     pub async fn next(&mut self) -> Result<Option<JoinedOutcome>, Error> {
         if let Some(follow_up) = &self.replayed {
-            self.live_run = self.find_live_run(follow_up).await?;
+            match follow_up.headers.get(REPLAY_MEMBERS_HEADER) {
+                Some(header) if self.joined.topic_id == replayed_members::TOPIC_ID => {
+                    self.loaded = self.load_replayed(header).await?;
+                    self.next_index = self.count();
+                }
+                _ => self.live_run = self.find_live_run(follow_up).await?,
+            }
             self.replayed = None;
         }
         if self.loaded.is_empty() && self.next_index < self.count() {
@@ -121,6 +128,15 @@ impl JoinedOutcomes {
 
     fn job(&self, partition: u32, offset: u64) -> JobHandle {
         JobHandle::new(self.router.clone(), self.results.clone(), self.topic.clone(), partition, offset, 0)
+    }
+
+    async fn load_replayed(&self, header: &str) -> Result<VecDeque<JoinedOutcome>, Error> {
+        let results = replayed_members::load(&self.router, &self.results, header, self.count()).await?;
+        let members = self.joined.jobs.iter().zip(results).map(|(&(partition, offset), result)| JoinedOutcome {
+            job: self.job(partition, offset),
+            outcome: Some(JobOutcome::Result(Box::new(result))),
+        });
+        Ok(members.collect())
     }
 
     /// `None` if the follow-up was not delivered from this record.

@@ -2,7 +2,7 @@
 
 use arqon_admin::lifecycle::VersionName;
 use arqon_operators::{Presence, check_registration};
-use arqon_proto::wire;
+use arqon_proto::{provenance::REPLAY_UNSAFE_CAPABILITY, wire};
 use arqon_sdk::{Client, Job, Replays};
 
 use super::WorkArgs;
@@ -42,12 +42,15 @@ pub(super) async fn register(
     };
     let operator_id = format!("{operator_type}-work");
     let queue = wire::AppQueue { topic: args.topic.clone(), group: args.group.clone() };
+    let refuses_replays = args.replays.is_some() && !args.replay_safe;
+    let mut capabilities = args.labels.clone();
+    capabilities.extend(refuses_replays.then(|| REPLAY_UNSAFE_CAPABILITY.to_owned()));
     let registration = wire::OperatorRegistration {
         operator_id: operator_id.clone(),
         operator_type: operator_type.to_owned(),
         version: version.to_owned(),
         hardware_profile: args.hardware_profile.as_deref().unwrap_or("cpu").to_owned(),
-        capabilities: args.labels.clone(),
+        capabilities,
         stage: "staging".to_owned(),
         app: args.app.clone().unwrap_or_default(),
         app_queues: Vec::from_iter(args.app.is_some().then_some(queue)),

@@ -24,6 +24,8 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 Replays = Literal["no", "also", "only"]
+REPLAY_UNSAFE_CAPABILITY = "replay-unsafe"
+"""Tells a pipeline replay to use the recorded results of a task."""
 THREAD_COUNT, COROUTINE_COUNT = 4, 32
 
 
@@ -209,6 +211,8 @@ class App:
         registration: OperatorOptions = {"version": task.version, "labels": labels, "resource_limits": limits}
         if self.name:
             registration["app"] = self.name
+        if not options.get("replay_safe", True):
+            registration["capabilities"] = [REPLAY_UNSAFE_CAPABILITY]
         operator.register_operator(task.name, task.name, **registration)
         if self.name:
             operator._operator.declare_app_topics([known.topic for known in self.tasks.values()])

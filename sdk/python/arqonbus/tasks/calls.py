@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from base64 import b64encode
 from collections import Counter
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import suppress
@@ -40,6 +41,7 @@ RETRY_OF_HEADER = "arqonbus-retry-of"
 MEMBERS_HEADER = "arqonbus-members"
 """On the follow-up of a join: the digest of its calls, in their order."""
 STEP_OF_HEADER = "arqonbus-step-of"
+REPLAY_STEP_HEADER = "arqonbus-replay-step"
 SHOWN_INPUT_SIZE_MAX = 64 << 10
 """A reference has the digest of a larger input."""
 CLOCK_SKEW = timedelta(seconds=15)
@@ -223,6 +225,7 @@ class Call(Generic[R_co]):
         """Starts this call once for `job`, and returns the reference that is that job's result.
 
         The payload says what was asked for and not where it is, so that a replay can compare it without starting it.
+        In a pipeline replay it also has the whole jobs, which the replay then runs.
         """
         step: dict[str, Any] = {"topic": self.task.topic}
         is_shown = len(self.payload) <= SHOWN_INPUT_SIZE_MAX
@@ -230,7 +233,23 @@ class Call(Generic[R_co]):
         if self.members is not None:
             step["joined"] = {"count": len(self.members), "digest": self._members_digest()}
         headers = {HANDOVER_HEADER: self._as_step_of(job)._start_step(job)} if job.has_effects else {}
-        return new_event({"handover": step}, schema=HANDOVER_SCHEMA, headers=headers, outcome="succeeded")
+        reference: dict[str, Any] = {"handover": step}
+        if not job.has_effects and REPLAY_STEP_HEADER in job.event.headers:
+            reference["call"] = self._described()
+            if self.members is not None:
+                reference["members"] = [member._described() for member in self.members]
+        return new_event(reference, schema=HANDOVER_SCHEMA, headers=headers, outcome="succeeded")
+
+    def _described(self) -> dict[str, Any]:
+        """The job that this call would submit. Its payload is text, so that numbers keep their digits."""
+        job = new_event(self.payload, **self._options(None)).as_event(self.task.topic)
+        return {
+            "topic": job.topic,
+            "payload": job.payload.decode(),
+            "schema": job.schema,
+            "key": b64encode(job.key).decode(),
+            "headers": job.headers,
+        }
 
     def _as_step_of(self, job: JobMessage) -> Call[R_co]:
         """Marks this call and its members, so that they wait for the result of `job`. Shared jobs must not wait."""
