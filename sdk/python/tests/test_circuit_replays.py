@@ -1,0 +1,242 @@
+"""Replays of circuits, and which recorded events they take as cases."""
+
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from itertools import count
+from typing import Any
+
+import pytest
+
+from arqonbus import App, BusClient, Invalid, JobFailed, JobMessage
+from arqonbus.circuits import Circuits
+from arqonbus.replays import Diff
+from arqonbus.testing import LocalBus
+
+WAIT = 120
+_numbers = count()
+
+
+class Circuit:
+    """A circuit whose topics have its name as their prefix. Each operator maps the field `n` of a job to its result."""
+
+    def __init__(self, local_bus: LocalBus, bus: BusClient, stack: ExitStack) -> None:
+        self.name = f"c{next(_numbers)}"
+        self.local_bus, self.bus, self.stack = local_bus, bus, stack
+
+    def __getitem__(self, topic: str) -> str:
+        return f"{self.name}-{topic}"
+
+    def apply(self, partitions: int = 1, **edges: tuple[str, str, dict[str, str]]) -> None:
+        specs = []
+        for name, (source, target, fields) in edges.items():
+            for topic in (source, target):
+                self.bus.create_topic(self[topic.replace(".results", ".jobs")], partitions=partitions)
+            start = {} if "operator" in fields else {"start": "earliest"}
+            specs.append({"name": name, "from": self[source], "to": self[target], **start, **fields})
+        manifest = {"apiVersion": "arqonbus/v1", "kind": "Circuit", "metadata": {"name": self.name}}
+        Circuits(self.bus).apply({**manifest, "spec": {"edges": specs}})
+
+    def serve(self, operator: str, function: Callable[[int], object], **options: Any) -> None:
+        """Only version 1 takes live jobs."""
+
+        def handle(_: BusClient, job: JobMessage) -> dict[str, Any]:
+            return {"n": function(job.payload["n"])}
+
+        name, version = self[operator].split("@")
+        client = self.stack.enter_context(self.local_bus.connect())
+        client.register_operator(f"{name}-{version}", name, version=version)
+        client.subscribe(f"{name}.jobs", handle, replays="also" if version == "1" else "only", **options)
+        client.start()
+        self.stack.callback(client.stop)
+
+    def publish(self, topic: str, numbers: range) -> None:
+        for n in numbers:
+            self.bus.publish(self[topic], {"n": n}, key=str(n))
+
+    def wait_for(self, topic: str, event_count: int) -> None:
+        with self.bus.consume(f"{self.name}.failed" if topic == "failed" else self[topic]) as events:
+            assert all(events.next(WAIT) for _ in range(event_count))
+
+    def event_counts(self, *topics: str) -> list[int]:
+        return [sum(1 for _ in self.bus.consume(self[topic], stop_at_end=True)) for topic in topics]
+
+    def replay(self, operator: str, **options: Any) -> Diff:
+        name = self.bus.replays.start_pipeline(circuit=self.name, operators=self[operator], **options)
+        self.bus.replays.wait(name, timeout=WAIT, progress=False)
+        return self.bus.replays.diff(name)
+
+
+@pytest.fixture
+def circuit(local_bus: LocalBus, bus: BusClient) -> Iterator[Circuit]:
+    with ExitStack() as stack:
+        yield Circuit(local_bus, bus, stack)
+
+
+def found(diff: Diff) -> dict[str, int]:
+    return {kind: number for kind, number in diff.counts.items() if number and kind != "jobs"}
+
+
+def test_only_a_change_that_reaches_the_end_fails(circuit: Circuit) -> None:
+    circuit.apply(
+        enter=("in", "a.jobs", {"map": '{"n": data.n * 10}', "delay": "1ms"}),
+        forward=("a.results", "b.jobs", {"job_options": "drop"}),
+        leave=("b.results", "out", {"map": '{"n": data.n, "id": event.id, "at": event.offset}'}),
+    )
+    circuit.serve("a@1", lambda n: n)
+    circuit.serve("b@1", lambda n: n // 10)
+    circuit.publish("in", range(6))
+    circuit.wait_for("out", 6)
+    live = ("in", "a.jobs", "a.results", "b.jobs", "b.results", "out")
+    before = circuit.event_counts(*live)
+
+    circuit.serve("a@2", lambda n: n + (n == 30))
+    harmless = circuit.replay("a@2")
+    assert (harmless.verdict, found(harmless)) == ("pass", {"equal": 6})
+    unknown = circuit.replay("a@2", recorded=circuit["b"])
+    assert (unknown.verdict, found(unknown)) == ("inconclusive", {"equal": 5, "unjudged": 1})
+
+    circuit.serve("a@3", lambda n: n - (n == 30))
+    harmful = circuit.replay("a@3")
+    assert (harmful.verdict, found(harmful)) == ("fail", {"equal": 5, "changed": 1})
+    assert (harmful.rows()[0]["offset"], harmful.rows()[0]["diverged_at"]) == (3, circuit["a.jobs"])
+    assert circuit.event_counts(*live) == before
+
+
+def test_another_branch_and_a_failing_edge_are_differences(circuit: Circuit) -> None:
+    circuit.apply(
+        low=("a.results", "low", {"when": "data.n < 2", "map": "'seen'"}),
+        high=("a.results", "high", {"when": "data.n >= 2", "map": "'seen'"}),
+    )
+    circuit.serve("a@1", lambda n: [0, 1, 2, "text"][n])
+    circuit.publish("a.jobs", range(4))
+    for topic, event_count in {"low": 2, "high": 1, "failed": 2}.items():
+        circuit.wait_for(topic, event_count)
+    circuit.serve("a@2", lambda n: [1, 2, "text", 3][n])
+    kinds = {row["offset"]: row["kind"] for row in circuit.replay("a@2", source=circuit["a.jobs"]).rows()}
+    assert kinds == {0: "equal", 1: "changed", 2: "newly_failing", 3: "newly_fixed"}
+
+
+def test_an_edge_that_copies_the_jobs_does_not_hide_their_results(circuit: Circuit) -> None:
+    circuit.apply(audit=("a.jobs", "audit", {}))
+    circuit.serve("a@1", lambda n: n)
+    circuit.publish("a.jobs", range(2))
+    circuit.wait_for("audit", 2)
+    circuit.wait_for("a.results", 2)
+    circuit.serve("a@2", lambda n: -n)
+    assert found(circuit.replay("a@2")) == {"equal": 1, "changed": 1}
+
+
+def test_a_job_is_one_case_however_often_it_is_in_the_log(circuit: Circuit, bus: BusClient) -> None:
+    circuit.apply(copy=("a.jobs", "b.jobs", {"when": "data.n == 0", "job_options": "drop"}))
+    queue = circuit["a.jobs"]
+    bus.submit(queue, {"n": 1}).cancel()
+    retried = bus.submit(queue, {"n": 0})
+    others = [bus.submit(queue, {"n": 2}, job_id="twice") for _ in range(2)] + [bus.submit(queue, {"n": 3}, delay=0.05)]
+    divisors = [1, 0]
+    circuit.serve("a@1", lambda n: n or n // divisors.pop(), retries=0)
+    circuit.serve("b@1", lambda n: n)
+    with pytest.raises(JobFailed):
+        retried.result(WAIT)
+    circuit.local_bus.run("job", "retry", queue, "--yes")
+    assert all(job.result(WAIT) for job in others)
+    circuit.wait_for("a.results", 5)
+    circuit.wait_for("b.results", 1)
+
+    circuit.serve("a@2", lambda n: n)
+    diff = circuit.replay("a@2")
+    assert (diff.verdict, found(diff)) == ("pass", {"equal": 3})
+    assert [step["jobs"] for step in diff.steps] == [3, 1]
+
+
+def test_incomplete_or_ambiguous_history_is_unjudged(circuit: Circuit, bus: BusClient) -> None:
+    circuit.apply(
+        work=("a.jobs", "a.results", {"operator": circuit["a"]}),
+        forward=("a.results", "idle.jobs", {"when": "data.n == 1", "job_options": "drop"}),
+    )
+    circuit.serve("a@1", lambda n: n, group="first")
+    circuit.serve("a@2", lambda n: n, group="first")
+    circuit.publish("a.jobs", range(3))
+    circuit.wait_for("a.results", 3)
+    circuit.wait_for("idle.jobs", 1)
+    with bus.worker(circuit["a.jobs"], group="second") as worker:
+        job = worker.next(WAIT)
+        assert job
+        job.complete({"n": 7})
+
+    diff = circuit.replay("a@2")
+    assert (diff.verdict, found(diff)) == ("inconclusive", {"equal": 1, "unjudged": 2})
+    assert "several groups" in str(diff.summary["verdict"]) and "no recorded result" in str(diff.summary["verdict"])
+    assert found(circuit.replay("a@2", group="first", filter="2 / data.n == 1")) == {"equal": 1, "unjudged": 1}
+    assert found(circuit.replay("a@2", group="first", filter="data.n != 1")) == {"equal": 2}
+    with pytest.raises(Invalid, match="has no results"):
+        circuit.replay("a@2", group="frist")
+    with pytest.raises(Invalid, match="is selected"):
+        circuit.replay("a@2", filter="false")
+
+
+def test_an_edge_that_is_newer_than_the_jobs_leaves_them_unjudged(circuit: Circuit, bus: BusClient) -> None:
+    bus.create_topic(circuit["a.jobs"])
+    circuit.serve("a@1", lambda n: n)
+    circuit.publish("a.jobs", range(2))
+    circuit.wait_for("a.results", 2)
+    circuit.apply(late=("a.results", "out", {"when": "data.n == 1", "start": "latest"}), other=("x", "y", {}))
+    circuit.serve("a@2", lambda n: n)
+    with pytest.raises(Invalid, match="choose one with --source"):
+        circuit.replay("a@2")
+    with pytest.raises(Invalid, match="to no queue"):
+        circuit.replay("a@2", source=circuit["x"])
+    diff = circuit.replay("a@2", source=circuit["a.jobs"])
+    assert found(diff) == {"equal": 1, "unjudged": 1}
+    assert "edge late has no recorded output" in str(diff.summary["verdict"])
+
+
+def test_a_circuit_leads_through_a_join_into_a_compacted_topic(circuit: Circuit, bus: BusClient) -> None:
+    def app_of(version: str) -> App:
+        app = App()
+        app.bus = bus
+
+        @app.task(name=circuit["pad"], version=version)
+        def pad(n: int) -> str:
+            # Two results do not fit in the follow-up's header.
+            return "x" * (20_000 + (version == "2" and n == 2))
+
+        @app.task(name=circuit["total"], version=version)
+        def total(texts: list[str]) -> dict[str, int]:
+            return {"n": sum(map(len, texts))}
+
+        @app.task(name=circuit["split"], version=version)
+        def split(n: int) -> Any:
+            return total.join(pad.options(key=str(index)).call(index) for index in range(n))
+
+        circuit.stack.callback(app.stop)
+        return app
+
+    app_of("1").start(replays="also")
+    circuit.local_bus.run("topic", "create", circuit["state"], "--compact")
+    circuit.apply(
+        enter=("in", "split.jobs", {}),
+        store=("total.results", "state", {"key": "'total'", "map": "data.n > 0 ? data : null"}),
+    )
+    circuit.publish("in", range(4))
+    circuit.wait_for("state", 4)
+    app_of("2").start(circuit["pad"], replays="only")
+    diff = circuit.replay("pad@2", source=circuit["in"])
+    assert found(diff) == {"equal": 3, "changed": 1}
+    assert diff.rows()[0]["diverged_at"] == circuit["pad.jobs"]
+
+
+def test_a_seed_selects_the_same_sample_of_all_partitions(circuit: Circuit) -> None:
+    circuit.apply(partitions=2, enter=("in", "a.jobs", {"key": "string(data.n + 1)"}))
+    circuit.serve("a@1", lambda n: n)
+    circuit.publish("in", range(40))
+    circuit.wait_for("a.results", 40)
+    circuit.serve("a@2", lambda n: n)
+
+    def sample(seed: int) -> set[tuple[int, int]]:
+        diff = circuit.replay("a@2", sample=0.5, seed=seed, limit=8)
+        assert found(diff) == {"equal": 8}
+        return {(row["partition"], row["offset"]) for row in diff.rows()}
+
+    first = sample(1)
+    assert first == sample(1) != sample(2)
+    assert {partition for partition, _ in first} == {0, 1}
