@@ -43,6 +43,8 @@ pub(crate) use freshness::Follower;
 pub(crate) use group::{LocalReplica, MetadataGroup, MetadataReader, Published};
 pub use members::{metadata_replica, replica_on, wanted_replicas};
 pub use policies::BoundPolicies;
-pub(crate) use replays::{has_ended, has_same_topic_and_operator, replay_id, replay_results, spec as replay_spec};
+pub(crate) use replays::{
+    has_ended, has_same_topic_and_operator, listed_name, may_drive, replay_id, replay_results, spec as replay_spec,
+};
 pub use state::{ExpectedTopic, MetadataState, Topic};
 pub(crate) use state::{QueuePartition, REPLICATION_DEFAULT, REQUIRE_APPROVAL, dead_topic, requires_approval};

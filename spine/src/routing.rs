@@ -36,7 +36,7 @@ use crate::{
     metadata::{ExpectedTopic, MetadataGroup, Topic},
     panics::catch_panic,
     partition::Partition,
-    peer::{call, rpc_error},
+    peer::{call, call_bulk, rpc_error},
     replicas::Replicas,
 };
 
@@ -293,7 +293,10 @@ impl Router {
     }
 
     async fn call_leader<R: LeaderRequest>(&self, leader: NodeId, request: &R::Request) -> Result<R::Outcome, Error> {
-        let response = call::<R>(&self.host, leader, request).await.map_err(rpc_error)?;
+        let response = match R::IS_BULK {
+            true => call_bulk::<R>(&self.host, leader, request).await.map_err(rpc_error)?,
+            false => call::<R>(&self.host, leader, request).await.map_err(rpc_error)?,
+        };
         Ok(R::from_response(response).ok_or_else(|| malformed(leader))??)
     }
 }

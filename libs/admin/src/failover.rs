@@ -274,11 +274,11 @@ impl Service<http::Request<Body>> for FailoverChannel {
     }
 }
 
-/// Whether the gRPC method at `path` changes nothing.
+/// Whether the gRPC method at `path` changes nothing, or only fills a cache.
 fn is_read(path: &str) -> bool {
     let method = path.rsplit('/').next().unwrap_or_default();
     ["List", "Describe", "Get"].iter().any(|verb| method.starts_with(verb))
-        || ["ClusterStatus", "ArchiveStatus", "ReadAudit"].contains(&method)
+        || ["ClusterStatus", "ArchiveStatus", "ReadAudit", "FeedReplay"].contains(&method)
 }
 
 /// Whether the response is so large that a probe would queue behind it, and a healthy node would seem silent.

@@ -115,7 +115,8 @@ impl LifecycleApi {
     /// The queues whose leaders have been asked for replay jobs by a live worker of this version.
     async fn replay_queues(&self, session: &Session, operator_type: String, version: String) -> Vec<String> {
         let published = self.router.metadata.published();
-        let spec = wire::ReplaySpec { tenant: session.tenant.clone(), operator_type, version, ..Default::default() };
+        let tenant = session.tenant.clone();
+        let spec = wire::ReplaySpec { tenant, operator_type, version, matches_id: true, ..Default::default() };
         let is_visible_queue = |topic: &&Arc<Topic>| {
             topic.config.class == TopicClass::Jobs.name() && Need::AnyOfTopic(&topic.config.name).is_met_by(session)
         };

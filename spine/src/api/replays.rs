@@ -1,5 +1,7 @@
 //! Replay operations: start a replay over a range of a topic's history, track it and change it.
 
+mod pipelines;
+
 use std::{collections::BTreeSet, sync::Arc};
 
 use arqon_expressions::{Expression, ResultType};
@@ -69,7 +71,8 @@ impl ReplayApi {
         let mut spec = request.spec.ok_or_else(|| invalid("spec", "the replay spec is missing"))?;
         let topic = self.router.current_topic(&session.tenant, &spec.source)?;
         self.router.metadata.published().state.require_feature(Feature::Replays)?;
-        if topic.config.class != TopicClass::Jobs.name() {
+        self.check_pipeline_fields(session, &spec)?;
+        if topic.config.class != TopicClass::Jobs.name() && !spec.is_pipeline() {
             return Err(invalid("source", format!("topic {:?} is not a jobs topic", spec.source)));
         }
         if !spec.filter.is_empty() {
@@ -78,10 +81,11 @@ impl ReplayApi {
             self.router.metadata.published().state.check_expression_format(&spec.filter)?;
         }
         let results = replay_results(&spec.source);
-        if self
-            .router
-            .current_topic(&session.tenant, &results)
-            .is_ok_and(|left| left.partitions.len() < topic.partitions.len())
+        if !spec.is_pipeline()
+            && self
+                .router
+                .current_topic(&session.tenant, &results)
+                .is_ok_and(|left| left.partitions.len() < topic.partitions.len())
         {
             let message = format!(
                 "{results:?} is left over from an earlier topic {:?} and has too few partitions; run `arqon topic \
@@ -96,7 +100,9 @@ impl ReplayApi {
         spec.matches_id =
             matches_id(&self.router, &self.operators, &session.tenant, &spec.operator_type, &spec.version)?;
         let mut trimmed = Vec::new();
-        if !spec.samples.is_empty() {
+        if spec.is_pipeline() || spec.is_child() {
+            spec.ranges.clear();
+        } else if !spec.samples.is_empty() {
             self.router.metadata.published().state.require_feature(Feature::OperatorLifecycle)?;
             spec.ranges = sample_ranges(&spec, topic.partitions.len() as u64)?;
             spec.job_count_max = 0;
@@ -113,10 +119,15 @@ impl ReplayApi {
             spec.name = self.free_name(&spec);
         }
         let name = spec.name.clone();
+        let has_journal = spec.is_pipeline();
         #[expect(clippy::disallowed_methods, reason = "request ids must be unique")]
         let request_id = Bytes::copy_from_slice(uuid::Uuid::now_v7().as_bytes());
         let command = wire::StartReplayCommand { spec: Some(spec), time_ms: self.health.now_ms(), request_id };
         self.router.metadata.submit(Command::StartReplay(command)).await?;
+        if has_journal {
+            // The driver opens it next, through any node.
+            self.router.propagate_metadata().await;
+        }
         self.router.metadata.refresh().await;
         Ok(wire::Replay { trimmed, ..self.describe_replay(session, &name).await? })
     }
@@ -130,7 +141,7 @@ impl ReplayApi {
         self.router.require_started()?;
         let is_current = has_current_metadata(&self.router).await;
         let published = self.router.metadata.published();
-        let visible = published.state.replays_of(&session.tenant);
+        let visible = published.state.listed_replays(&session.tenant);
         let visible = visible.filter(|replay| Need::AnyOfTopic(&replay_spec(replay).source).is_met_by(session));
         let replays =
             visible.map(|replay| wire::Replay { state: Some(without_samples(replay)), ..Default::default() }).collect();
@@ -145,6 +156,11 @@ impl ReplayApi {
         authorize(session, &request)?;
         let mut replay = self.describe_replay(session, &request.name).await?;
         if let Some(spec) = replay.state.as_ref().filter(|_| request.with_labels).map(replay_spec) {
+            let mut spec = spec.clone();
+            if !std::mem::take(&mut spec.pipeline).is_empty() && !request.labels_of.is_empty() {
+                authorize(session, &Need::AnyOfTopic(&request.labels_of))?;
+                spec.source.clone_from(&request.labels_of);
+            }
             let topic = self.router.current_topic(&session.tenant, &spec.source)?;
             let leaders = self.statuses.leader_statuses_for(&topic, Some(spec.clone())).await;
             if leaders.len() < topic.partitions.len() {
@@ -205,6 +221,7 @@ impl ReplayApi {
         authorize(session, &Need::AnyOfTopic(&spec.source))?;
         let (mut progress, mut workers, mut worker_count) = (Vec::new(), BTreeSet::new(), None);
         if !has_ended(&state)
+            && !spec.is_pipeline()
             && let Ok(topic) = self.router.current_topic(&session.tenant, &spec.source)
         {
             let group = format!("{REPLAY_GROUP}{}", replay_id(&state));

@@ -12,7 +12,7 @@ use super::{Listing, access::WorkerAccess, authorize, listing::has_current_metad
 use crate::{
     cluster::Reports,
     error::{Error, ErrorKind, error, invalid},
-    metadata::{Topic, has_ended, replay_spec},
+    metadata::{Topic, has_ended, listed_name, replay_spec},
     routing::{
         PARTITION_COUNT_MAX, Router, growth,
         leader_requests::{Compact, Trim},
@@ -430,7 +430,7 @@ impl TopicApi {
         };
         Err(invalid(
             "name",
-            format!("topic {topic:?} is used by a replay; run `arqon replay cancel {}` first", user.name),
+            format!("topic {topic:?} is used by a replay; run `arqon replay cancel {}` first", listed_name(user)),
         ))
     }
 

@@ -76,13 +76,15 @@ const CHANGES: &[(&str, Class, &[&str])] = &[
     ("BackUpMetadata", Repair, &[]),
 ];
 
-/// The control calls that change nothing.
+/// The control calls that change nothing, or only advance a replay whose start is recorded.
 const READS: &[&str] = &[
     "ArchiveStatus",
     "ClusterStatus",
     "DescribeCircuit",
     "DescribeReplay",
     "DescribeTopic",
+    "DriveReplay",
+    "FeedReplay",
     "GetPolicy",
     "ListApps",
     "ListCircuits",

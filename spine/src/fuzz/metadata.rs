@@ -22,6 +22,7 @@ const TOPICS: &[&str] = &["a.jobs", "a.jobs", "b.jobs", "a", "b", "a.results", "
 fn hint(state: &MetadataState, random: &mut Random, message: &str, field: &str) -> Option<Value> {
     let extreme = [0, 1_001, u64::from(u32::MAX), u64::MAX];
     Some(match (message, field) {
+        ("ReplaySpec", "pipeline" | "parent") if !random.one_in(8) => Value::Absent,
         (_, "tenant") if random.one_in(20) => random.text(&["other", "system", "a/b"]),
         (_, "tenant") => random.text(&["acme"]),
         ("TopicConfig" | "DeleteTopicCommand" | "AlterTopicCommand", "name")
@@ -48,6 +49,7 @@ fn hint(state: &MetadataState, random: &mut Random, message: &str, field: &str) 
         ("Quota", "publish_events_per_second" | "publish_bytes_per_second") => Value::Number(1 + random.below(9)),
         ("ChangeOperatorVersionRequest", "delete" | "slo" | "load_test") if !random.one_in(3) => Value::Absent,
         ("Slo", "success_ppm" | "latency_ppm") => Value::Number(random.pick(&[0, 900_000, 999_000, 1_000_001])),
+        ("DriveReplayCommand", "number") => Value::Number(random.below(state.next_replay())),
         (_, "pattern") => random.text(&["a", "a.*", "*", ""]),
         (_, "client_address" | "peer_address" | "control_address") => {
             Value::Text(format!("node:{}", 1 + random.below(999)))

@@ -4,6 +4,8 @@
 //! the replay's jobs and reports when it has finished; the last report ends the replay. The replay's number appears in
 //! lease tokens and results, and is never reused.
 
+mod pipelines;
+
 use std::{collections::BTreeMap, sync::Arc};
 
 use arqon_proto::{
@@ -12,8 +14,10 @@ use arqon_proto::{
         self, FinishReplayPartCommand, PromoteCommand, Promotion, ReplayChange, ReplayPhase, ReplaySpec, ReplayState,
     },
 };
+use bytes::Bytes;
 
-use super::MetadataState;
+pub(crate) use self::pipelines::may_drive;
+use super::{MetadataState, Topic};
 use crate::error::{Error, ErrorKind, error, invalid, not_found};
 
 /// Limit on stored replays per tenant, including finished ones.
@@ -40,14 +44,6 @@ impl Replays {
         Self { by_name: named.collect(), next, promotions }
     }
 
-    /// Drops the state of a deleted topic: a new topic with the same name has different jobs and workers.
-    pub(super) fn forget_topic(&mut self, tenant: &str, topic: &str) {
-        let belongs_to_topic = |state: &ReplayState| spec(state).tenant == tenant && spec(state).source == topic;
-        self.by_name.retain(|_, state| !belongs_to_topic(state));
-        let names = |known: &PromoteCommand| known.promotion.as_ref().is_some_and(|promotion| promotion.topic == topic);
-        self.promotions.retain(|known| known.tenant != tenant || !names(known));
-    }
-
     /// States, next number, promotions.
     pub(super) fn encode(&self) -> (Vec<ReplayState>, u64, Vec<PromoteCommand>) {
         (self.by_name.values().map(|state| (**state).clone()).collect(), self.next, self.promotions.clone())
@@ -67,6 +63,11 @@ pub(crate) fn spec(replay: &ReplayState) -> &ReplaySpec {
 /// The id by which leases and results refer to a replay.
 pub(crate) fn replay_id(replay: &ReplayState) -> String {
     format!("{}@{}", spec(replay).name, replay.number)
+}
+
+/// The name by which users know a replay. For a child, that is its parent's.
+pub(crate) fn listed_name(spec: &ReplaySpec) -> &str {
+    if spec.is_child() { &spec.parent } else { &spec.name }
 }
 
 /// Where the results of a topic's replays go.
@@ -94,6 +95,27 @@ impl MetadataState {
     pub(crate) fn replays_of(&self, tenant: &str) -> impl Iterator<Item = &Arc<ReplayState>> {
         let of_tenant = self.replays.by_name.range((tenant.to_owned(), String::new())..);
         of_tenant.take_while(move |((owner, _), _)| owner == tenant).map(|(_, replay)| replay)
+    }
+
+    /// The replays of `tenant`, without the children of pipeline replays.
+    pub(crate) fn listed_replays(&self, tenant: &str) -> impl Iterator<Item = &Arc<ReplayState>> {
+        self.replays_of(tenant).filter(|replay| !spec(replay).is_child())
+    }
+
+    /// Drops the replays and promotions of a deleted topic: a new topic with its name has different jobs and workers.
+    pub(super) fn forget_replays_of(&mut self, tenant: &str, topic: &str) {
+        let own = Vec::from_iter(self.replays_of(tenant).filter(|replay| spec(replay).source == topic).cloned());
+        own.iter().for_each(|replay| self.remove_replay(replay));
+        let names = |known: &PromoteCommand| known.promotion.as_ref().is_some_and(|promotion| promotion.topic == topic);
+        self.replays.promotions.retain(|known| known.tenant != tenant || !names(known));
+    }
+
+    fn remove_replay(&mut self, replay: &ReplayState) {
+        self.replays.by_name.remove(&key(spec(replay)));
+        if spec(replay).is_pipeline() {
+            self.remove_children(replay);
+            self.delete_journal(replay);
+        }
     }
 
     /// The replays of all tenants.
@@ -138,7 +160,7 @@ impl MetadataState {
     /// If `tenant` is at its replay limit: the finished replays whose results are past retention.
     pub(crate) fn outdated_replays(&self, tenant: &str, now_ms: u64) -> impl Iterator<Item = &Arc<ReplayState>> {
         // Leave space for a second replay, the baseline.
-        let is_full = self.replays_of(tenant).count() + 1 >= REPLAY_COUNT_MAX;
+        let is_full = self.listed_replays(tenant).count() + 1 >= REPLAY_COUNT_MAX;
         self.replays_of(tenant).filter(move |replay| {
             let results = self.topic(&spec(replay).tenant, &spec(replay).results);
             let kept_ms =
@@ -191,32 +213,67 @@ impl MetadataState {
             ));
         }
         let source = self.topic(&spec.tenant, &spec.source).ok_or_else(|| not_found("topic", &spec.source))?.clone();
-        if source.config.class != TopicClass::Jobs.name() {
+        if source.config.class != TopicClass::Jobs.name() && !spec.is_pipeline() {
             return Err(invalid("source", format!("topic {:?} is not a jobs topic", spec.source)));
         }
-        let is_running = |other: &&Arc<ReplayState>| {
-            !has_ended(other)
-                && (&*self::spec(other).tenant, &*self::spec(other).source) == (&*spec.tenant, &*spec.source)
-        };
-        if self.running_replays().filter(is_running).count() >= RUNNING_COUNT_MAX {
-            return Err(invalid(
-                "source",
-                format!(
-                    "the limit of {RUNNING_COUNT_MAX} running replays of {:?} is reached; wait for one to finish, or \
-             cancel one",
-                    spec.source
-                ),
-            ));
+        self.check_replay_counts(&spec)?;
+        if spec.is_pipeline() || spec.is_child() {
+            let replay = ReplayState { created_ms: time_ms, request_id, ..Default::default() };
+            return self.start_pipeline_or_child(spec, &source, replay);
         }
-        if self.replays_of(&spec.tenant).count() >= REPLAY_COUNT_MAX {
+        if !spec.samples.is_empty() {
+            self.check_samples(&spec)?;
+        }
+        self.create_replay_topics(&mut spec, &source, &request_id)?;
+        let number = self.take_replay_number();
+        let (name, ranges) = (key(&spec), spec.ranges.iter());
+        // Partitions without jobs are done from the start.
+        let empty = ranges.filter(|range| range.first >= range.end);
+        let parts =
+            empty.map(|range| wire::ReplayPart { partition: range.partition, done: true, ..Default::default() });
+        let parts: Vec<_> = parts.collect();
+        let is_done = parts.len() == spec.ranges.len();
+        let phase = if is_done { ReplayPhase::Done } else { ReplayPhase::Running };
+        let replay = ReplayState {
+            number,
+            spec: Some(spec),
+            phase: phase.into(),
+            parts,
+            created_ms: time_ms,
+            ended_ms: if is_done { time_ms } else { 0 },
+            request_id,
+            driver: None,
+        };
+        self.replays.by_name.insert(name, Arc::new(replay));
+        Ok(())
+    }
+
+    fn check_replay_counts(&self, new: &ReplaySpec) -> Result<(), Error> {
+        // A pipeline replay delivers through its children, so it does not count with them.
+        let running = self.replays_of(&new.tenant).filter(|other| !has_ended(other)).map(|other| spec(other));
+        let running = running.filter(|other| other.source == new.source && other.is_pipeline() == new.is_pipeline());
+        let mut names = Vec::from_iter(running.map(listed_name));
+        if names.len() >= RUNNING_COUNT_MAX {
+            names.dedup();
+            let message = format!(
+                "the limit of {RUNNING_COUNT_MAX} running replays of {:?} is reached; wait for one to finish, or \
+                 cancel one: {}",
+                new.source,
+                names.join(", ")
+            );
+            return Err(invalid("source", message));
+        }
+        if !new.is_child() && self.listed_replays(&new.tenant).count() >= REPLAY_COUNT_MAX {
             let message = format!(
                 "the limit of {REPLAY_COUNT_MAX} replays is reached; remove old ones with `arqon replay delete`"
             );
             return Err(invalid("name", message));
         }
-        if !spec.samples.is_empty() {
-            self.check_samples(&spec)?;
-        }
+        Ok(())
+    }
+
+    /// Creates the topics for the results and manifests of a queue's replays, and sets `spec.results`.
+    fn create_replay_topics(&mut self, spec: &mut ReplaySpec, source: &Topic, request_id: &Bytes) -> Result<(), Error> {
         spec.results = replay_results(&spec.source);
         if self.topic(&spec.tenant, &spec.results).is_some_and(|it| it.config.class != TopicClass::Results.name()) {
             let problem = format!("topic {:?} would receive the replay's results, but has class events", spec.results);
@@ -241,27 +298,8 @@ impl MetadataState {
             };
             let replication = self.inherited_replication(&source.config);
             let config = wire::TopicConfig { replication, ..self.complete(config)? };
-            self.place(config, &request_id);
+            self.place(config, request_id);
         }
-        let number = self.take_replay_number();
-        let (name, ranges) = (key(&spec), spec.ranges.iter());
-        // Partitions without jobs are done from the start.
-        let empty = ranges.filter(|range| range.first >= range.end);
-        let parts =
-            empty.map(|range| wire::ReplayPart { partition: range.partition, done: true, ..Default::default() });
-        let parts: Vec<_> = parts.collect();
-        let is_done = parts.len() == spec.ranges.len();
-        let phase = if is_done { ReplayPhase::Done } else { ReplayPhase::Running };
-        let replay = ReplayState {
-            number,
-            spec: Some(spec),
-            phase: phase.into(),
-            parts,
-            created_ms: time_ms,
-            ended_ms: if is_done { time_ms } else { 0 },
-            request_id,
-        };
-        self.replays.by_name.insert(name, Arc::new(replay));
         Ok(())
     }
 
@@ -302,13 +340,17 @@ impl MetadataState {
     pub(super) fn change_replay(&mut self, command: &wire::ChangeReplayCommand) -> Result<(), Error> {
         let mut replay = self.expected_replay(&command.tenant, &command.name, command.number)?;
         let name = (command.tenant.clone(), command.name.clone());
+        if spec(&replay).is_child() {
+            let parent = &spec(&replay).parent;
+            return Err(invalid("name", format!("{:?} is a step of replay {parent}; change that one", command.name)));
+        }
         let ended = has_ended(&replay);
         match command.change() {
             ReplayChange::None => {
                 return Err(invalid("change", "the change is missing, or this version does not support it"));
             }
             ReplayChange::Delete if ended => {
-                self.replays.by_name.remove(&name);
+                self.remove_replay(&replay);
                 return Ok(());
             }
             ReplayChange::Delete => return Err(invalid("name", "the replay is still running; cancel it first")),
@@ -318,6 +360,7 @@ impl MetadataState {
             ReplayChange::Resume => replay.phase = ReplayPhase::Running.into(),
             ReplayChange::Cancel => end(&mut replay, ReplayPhase::Cancelled, command.time_ms),
         }
+        self.update_children(&replay);
         self.replays.by_name.insert(name, Arc::new(replay));
         Ok(())
     }
@@ -380,7 +423,6 @@ impl MetadataState {
 #[cfg(test)]
 mod tests {
     use arqon_proto::wire::{ReplayPart, ReplayRange, metadata_command::Command};
-    use bytes::Bytes;
 
     use super::*;
 

@@ -69,7 +69,7 @@ pub struct Topic {
     pub schedules: Arc<Vec<wire::Schedule>>,
     /// The JSON Schemas that its events must fit.
     pub schemas: Option<Arc<crate::schemas::TopicSchemas>>,
-    request_id: Bytes,
+    pub(super) request_id: Bytes,
 }
 
 impl Topic {
@@ -229,6 +229,7 @@ impl MetadataState {
             Some(Command::ResumeCircuit(command)) => self.resume_circuit(&command).map(|()| None),
             Some(Command::StartReplay(command)) => self.start_replay(command).map(|()| None),
             Some(Command::ChangeReplay(command)) => self.change_replay(&command).map(|()| None),
+            Some(Command::DriveReplay(command)) => self.drive_replay(command).map(|()| None),
             Some(Command::FinishReplayPart(command)) => self.finish_replay_part(command).map(|()| None),
             Some(Command::Promote(command)) => self.promote(command).map(|()| None),
             Some(Command::SetCanary(command)) => self.set_canary(command).map(|()| None),
@@ -454,7 +455,7 @@ impl MetadataState {
         Ok(missing)
     }
 
-    fn delete_topic(&mut self, command: &wire::DeleteTopicCommand) -> Result<(), Error> {
+    pub(super) fn delete_topic(&mut self, command: &wire::DeleteTopicCommand) -> Result<(), Error> {
         let (tenant, name) = (&command.tenant, &command.name);
         if tenant == SYSTEM_TENANT {
             return Err(invalid("name", format!("topic {name:?} is a system topic and cannot be deleted")));
@@ -485,7 +486,7 @@ impl MetadataState {
             return Err(invalid("name", problem));
         }
         self.check_unused_by_policies(tenant, name)?;
-        self.replays.forget_topic(tenant, name);
+        self.forget_replays_of(tenant, name);
         self.forget_app_queue(tenant, name);
         self.canaries.retain(|canary| canary.tenant != *tenant || canary.promotion().topic != *name);
         if let Some(topics) = self.topics.get_mut(tenant) {

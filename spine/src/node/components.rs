@@ -212,6 +212,7 @@ impl Components {
             alarms: Alarms::default(),
             read_ahead,
             compaction: Default::default(),
+            fed_size: Default::default(),
         });
         let key_fetcher = KeyFetcher {
             node: router.node,

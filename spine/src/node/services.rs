@@ -11,7 +11,7 @@ use crate::{
 use bytes::Bytes;
 use roaring::RoaringTreemap;
 use std::{
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::AtomicUsize},
     time::Duration,
 };
 
@@ -53,6 +53,7 @@ pub(super) struct NodeServices {
     pub alarms: Alarms,
     pub read_ahead: ReadAhead,
     pub compaction: NodeCompaction,
+    pub fed_size: Arc<AtomicUsize>,
     pub tracer: Arc<Tracer>,
 }
 
@@ -341,6 +342,10 @@ impl MetadataServices for NodeServices {
 impl Services for NodeServices {
     fn quotas(&self, tenant: &str) -> Arc<Tenant> {
         self.quotas.tenant(tenant)
+    }
+
+    fn fed_size(&self) -> Arc<AtomicUsize> {
+        self.fed_size.clone()
     }
 
     fn compaction(&self) -> &NodeCompaction {

@@ -55,7 +55,7 @@ pub(super) use self::{
     ending::{expiry::expire_jobs, stranded::end_stranded_jobs},
     handle::QueueHandle,
     inspection::steps::members_of,
-    replays::progress as replay_progress,
+    replays::{fed::FedJobs, progress as replay_progress},
     rig::with_lost_pulse,
 };
 pub(crate) use self::{

@@ -24,6 +24,7 @@ use super::{
     deletions::Deletions,
     depths::Depths,
     error::{NEW_LEADER_RETRY_MS, overloaded, unknown_outcome},
+    queue::FedJobs,
     settings::Settings,
 };
 use crate::{
@@ -68,6 +69,7 @@ pub(crate) struct Replica {
     pub canary_counters: CanaryCounters,
     /// On the leader, by replay number: the unmet needs of the job at which it waits.
     pub replay_waits: watch::Sender<BTreeMap<u64, Arc<str>>>,
+    pub fed_jobs: FedJobs,
 }
 
 impl Replica {
@@ -110,6 +112,7 @@ impl Replica {
             depths: Depths::default(),
             canary_counters: CanaryCounters::default(),
             replay_waits: watch::Sender::new(BTreeMap::new()),
+            fed_jobs: FedJobs::default(),
         }
     }
 

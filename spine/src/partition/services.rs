@@ -6,7 +6,7 @@ mod policies;
 mod routing;
 mod steps;
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicUsize};
 
 use arqon_proto::{NodeId, wire};
 
@@ -29,6 +29,9 @@ pub trait Services:
 
     /// The node's read-ahead cache for consumers of old data.
     fn read_ahead(&self) -> &ReadAhead;
+
+    /// The memory that the jobs of pipeline replays use on this node.
+    fn fed_size(&self) -> Arc<AtomicUsize>;
 
     /// What the node's compacted partitions share.
     fn compaction(&self) -> &NodeCompaction;

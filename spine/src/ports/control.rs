@@ -26,7 +26,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(if cfg!(debug_assertions) 
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum concurrent requests per connection.
 const REQUEST_COUNT_MAX: u32 = 64;
-const REQUEST_SIZE_MAX: usize = 1 << 20;
+/// The largest request feeds one job to a replay.
+const REQUEST_SIZE_MAX: usize = limits::RECORD_SIZE_MAX + (16 << 10);
 /// Connections that may be in their TLS handshake at a time.
 const HANDSHAKE_COUNT_MAX: usize = 64;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(limits::HANDSHAKE_MS_MAX);

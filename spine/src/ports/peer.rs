@@ -30,8 +30,8 @@ use crate::{
         Router,
         forward::{derive_here, produce_here},
         leader_requests::{
-            ChangeConsumers, Compact, DeadLetters, DeleteGroup, FindOffset, LeaderRequest, ListConsumers, ObserveApp,
-            ObserveCanary, PauseQueue, ReadCanaryResults, ReadRig, RelayFailedResults, SyncConsumer, Trim,
+            ChangeConsumers, Compact, DeadLetters, DeleteGroup, FeedReplay, FindOffset, LeaderRequest, ListConsumers,
+            ObserveApp, ObserveCanary, PauseQueue, ReadCanaryResults, ReadRig, RelayFailedResults, SyncConsumer, Trim,
         },
         statuses::PartitionStatuses,
     },
@@ -156,6 +156,7 @@ impl PeerPort {
             ChangeConsumers::KIND => self.handle_as_leader::<ChangeConsumers>(request).await,
             ListConsumers::KIND => self.handle_as_leader::<ListConsumers>(request).await,
             FetchAudit::KIND => self.handle_as_leader::<FetchAudit>(request).await,
+            FeedReplay::KIND => self.handle_as_leader::<FeedReplay>(request).await,
             FindOffset::KIND => self.handle_as_leader::<FindOffset>(request).await,
             other => Err(format!("this node does not support peer requests of kind {other:?}")),
         }

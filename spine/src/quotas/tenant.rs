@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
 };
 
@@ -21,6 +21,8 @@ pub struct Tenant {
     pub(super) writes: Writes,
     pub(super) connections: Mutex<Connections>,
     pub(super) jobs: JobSlots,
+    /// The memory that the jobs of its pipeline replays use on this node.
+    pub(crate) fed_size: Arc<AtomicUsize>,
     /// Starts a round early.
     pub(super) round_request: Arc<Notify>,
     quota: Mutex<Option<wire::Quota>>,

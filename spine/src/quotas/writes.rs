@@ -256,6 +256,17 @@ impl Tenant {
         Ok(self.writes.begin(amounts, acknowledge_at))
     }
 
+    /// Charges a job of a pipeline replay, unless a rate is used up. A debt would delay the tenant's live writes.
+    ///
+    /// # Errors
+    /// QUOTA_EXCEEDED if the tenant may store no more, since no quota would refuse the job's result.
+    pub(crate) fn try_charge_spare(&self, header: &Header) -> Result<bool, Error> {
+        self.check_stored().inspect_err(|_| self.count_exceeded(QuotaKind::StoredBytes))?;
+        let now = Instant::now();
+        let has_spare = lock(&self.writes.state).buckets.iter().flatten().all(|bucket| bucket.debt(now).is_zero());
+        Ok(has_spare && self.charge(header, false).is_ok())
+    }
+
     fn throttle(&self, amounts: [u64; 2], is_retry: bool, now: Instant) -> Result<Option<Instant>, Error> {
         let mut state = lock(&self.writes.state);
         let debt_max = if is_retry { RETRY_DEBT_MAX } else { DEBT_MAX };

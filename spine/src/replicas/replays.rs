@@ -13,7 +13,7 @@ use crate::{
 pub(super) fn replays_by_topic(state: &MetadataState) -> HashMap<u64, Arc<Replays>> {
     let next_number = state.next_replay();
     let mut by_topic = HashMap::<u64, Replays>::new();
-    for replay in state.running_replays() {
+    for replay in state.running_replays().filter(|replay| !replay_spec(replay).is_pipeline()) {
         let spec = replay_spec(replay);
         if let Some(topic) = state.topic(&spec.tenant, &spec.source) {
             by_topic.entry(topic.id).or_default().running.push(replay.clone());
@@ -21,6 +21,10 @@ pub(super) fn replays_by_topic(state: &MetadataState) -> HashMap<u64, Arc<Replay
     }
     for replay in state.all_replays() {
         let spec = replay_spec(replay);
+        // A pipeline replay is compared from its journal.
+        if spec.is_pipeline() || spec.is_child() {
+            continue;
+        }
         let Some(jobs) = state.topic(&spec.tenant, &spec.source) else { continue };
         for name in [&jobs.config.results_topic, &spec.results] {
             if let Some(topic) = state.topic(&spec.tenant, name) {

@@ -69,11 +69,7 @@ pub(super) fn restored(
              you add nodes"
         ));
     }
-    for replay in state.replays.iter_mut().filter(|replay| !has_ended(replay) && replay_spec(replay).effects) {
-        (replay.phase, replay.ended_ms) = (ReplayPhase::Cancelled.into(), backup.time_ms);
-        let wire::ReplaySpec { tenant, name, .. } = replay_spec(replay);
-        warnings.push(format!("{tenant}: the replay {name} is cancelled, because it has side effects"));
-    }
+    stop_replays(&mut state.replays, backup.time_ms, warnings);
     // The hold needs this format. The partitions keep theirs, and their leaders raise it as in an upgrade.
     state.format = state.format.max(Feature::RestoreHold.format());
     state.restore_hold = Some(wire::RestoreHold { backup_time_ms: backup.time_ms, next_topic: state.next_topic });
@@ -90,9 +86,38 @@ pub(super) fn restored(
     wire::MetadataState { archive: Some(archive), lease_keys: Vec::new(), ..state }
 }
 
+fn stop_replays(replays: &mut Vec<wire::ReplayState>, time_ms: u64, warnings: &mut Vec<String>) {
+    // Their jobs were only in memory. The next driver repeats what the restored journal lacks.
+    replays.retain(|replay| !replay_spec(replay).is_child());
+    for replay in replays.iter_mut().filter(|replay| !has_ended(replay)) {
+        let spec @ wire::ReplaySpec { tenant, name, .. } = replay_spec(replay);
+        if spec.effects {
+            warnings.push(format!("{tenant}: the replay {name} is cancelled, because it has side effects"));
+            replay.set_phase(ReplayPhase::Cancelled);
+            replay.ended_ms = time_ms;
+        } else if spec.is_pipeline() {
+            warnings
+                .push(format!("{tenant}: no client runs the replay {name}; run `arqon replay status {name} --wait`"));
+            replay.driver = None;
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pipeline_replay_waits_for_a_new_driver() {
+        let replay = |spec, driver| wire::ReplayState { spec: Some(spec), driver, ..Default::default() };
+        let parent = wire::ReplaySpec { name: "p".into(), pipeline: "{}".into(), ..Default::default() };
+        let child = wire::ReplaySpec { parent: "p".into(), ..Default::default() };
+        let mut replays = vec![replay(parent.clone(), Some(Default::default())), replay(child, None)];
+        let mut warnings = Vec::new();
+        stop_replays(&mut replays, 1, &mut warnings);
+        assert_eq!(replays, [replay(parent, None)]);
+        assert!(warnings[0].contains("arqon replay status p --wait"), "{warnings:?}");
+    }
 
     #[test]
     fn a_topic_keeps_its_replication_factor_on_fewer_nodes() {

@@ -20,6 +20,9 @@ pub(crate) trait LeaderRequest: Rpc<Request: Sync> {
     /// The result on success.
     type Outcome: Send;
 
+    /// Whether requests are large enough to delay votes and heartbeats on the control connection.
+    const IS_BULK: bool = false;
+
     /// The partition.
     fn group(request: &Self::Request) -> GroupId;
 
@@ -73,7 +76,7 @@ macro_rules! leader_requests {
     ($(
         $(#[$doc:meta])*
         $name:ident = $kind:literal: $request:ident => $response:ident, $module:ident::$variant:ident($outcome:ty)
-        = $handler:path;
+        = $handler:path $(, is_bulk = $is_bulk:literal)?;
     )*) => {$(
         $(#[$doc])*
         pub(crate) enum $name {}
@@ -86,6 +89,7 @@ macro_rules! leader_requests {
 
         impl LeaderRequest for $name {
             type Outcome = $outcome;
+            $(const IS_BULK: bool = $is_bulk;)?
 
             fn group(request: &Self::Request) -> GroupId {
                 GroupId(request.group)
@@ -151,6 +155,9 @@ leader_requests! {
     /// Renews all leases of a worker.
     RenewWorker = "renew-worker": RenewWorkerRequest => RenewWorkerAnswer, renew_worker_answer::Settled(wire::Settled)
         = Partition::renew_worker;
+    /// Adds jobs to the window of a child replay.
+    FeedReplay = "feed-replay": FeedRequest => FeedAnswer, feed_answer::Window(wire::FeedReplayResponse)
+        = feed_replay, is_bulk = true;
     /// Runs one step of a backup.
     ReadBackup = "backup": ReadBackupRequest => BackupAnswer, backup_answer::Part(wire::BackupPart) = Partition::back_up;
     /// Looks up an offset by time, or the first or last one.
@@ -165,6 +172,10 @@ leader_requests! {
     /// Lists the consumer groups of a topic that the partition coordinates.
     ListConsumers = "consumer-groups": ListConsumersRequest => ListConsumersAnswer,
         list_consumers_answer::Groups(wire::ConsumerGroups) = Partition::list_consumers;
+}
+
+async fn feed_replay(partition: &Partition, request: &wire::FeedRequest) -> Result<wire::FeedReplayResponse, Error> {
+    partition.feed_replay(request.feed.as_ref().ok_or_else(|| invalid("feed", "the jobs are missing"))?)
 }
 
 async fn read_rig(partition: &Partition, _: &wire::ReadRigRequest) -> Result<wire::RigState, Error> {

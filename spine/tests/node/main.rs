@@ -22,6 +22,7 @@ mod outdated;
 mod panics;
 mod partitioners;
 mod permissions;
+mod pipeline_replays;
 mod pipelines;
 mod policies;
 mod producers;

@@ -242,6 +242,8 @@ pub fn calls() -> Vec<Call> {
         list_replays(ListReplaysRequest) lists replays => DESCRIBE,
         describe_replay(DescribeReplayRequest, name: "r") => DESCRIBE,
         change_replay(ChangeReplayRequest, name: "r", change: wire::ReplayChange::Pause) => ADMIN,
+        drive_replay(DriveReplayRequest, name: "r") => ADMIN,
+        feed_replay(FeedReplayRequest, name: "r") => ADMIN,
         promote_operator(PromoteOperatorRequest, promotion: request!(Promotion, topic: "a.jobs")) => ADMIN,
         change_canary(ChangeCanaryRequest, promotion: request!(Promotion, topic: "a.jobs")) => ADMIN,
         change_app(ChangeAppRequest, queues: vec![request!(Promotion, topic: "a.jobs")]) => ADMIN,

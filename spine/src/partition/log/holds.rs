@@ -243,7 +243,7 @@ impl Holds {
         let hold = |state: &Arc<wire::ReplayState>| {
             let replay = Replay::new(state, self.replica.partition.0)?;
             let floor = shared.state.queue(&replay.group).map_or(replay.first, |queue| queue.floor());
-            (floor < replay.end).then_some((replay, Offset(floor)))
+            (floor < replay.end && !replay.spec().is_child()).then_some((replay, Offset(floor)))
         };
         replays.iter().filter_map(hold).collect()
     }

@@ -7,7 +7,7 @@ use arqon_proto::{
 };
 use arqon_proto::{
     ARTIFACTS_HEADER, ArtifactName, BadJobHeader, Batch, DecodeError, RecordRef, TopicClass, check_each_record,
-    job_stamp, limits, named_artifacts, records,
+    job_stamp, job_stamp_of, limits, named_artifacts, records,
     wire::{ArtifactHold, JobStamp, Stamps},
 };
 use arqon_proto::{
@@ -169,6 +169,18 @@ pub(crate) fn stamp_outputs(replica: &Replica, batch: &mut Batch, stamps: &mut S
         put_stamps(batch, stamps.encode_to_vec().into())?;
     }
     Ok(())
+}
+
+/// The labels that a worker needs for the only job of `batch`, as in its stamp.
+pub(crate) fn needs_of(replica: &Replica, batch: &Batch) -> Result<String, Error> {
+    let mut needs = String::new();
+    records(batch, |_, record| {
+        let headers = record.headers().filter(|(name, _)| [NEEDS_HEADER, LARGE_PAYLOAD_HEADER].contains(name));
+        let options = job_stamp_of(record.key, headers, 0).map_err(Invalid::Job)?;
+        needs = with_holds(replica, &record, options).unwrap_or_default().needs;
+        Ok::<_, Invalid>(())
+    })?;
+    Ok(needs)
 }
 
 /// The run that a job retries, if it is in this partition and the cluster can record that.

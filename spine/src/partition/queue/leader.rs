@@ -115,6 +115,7 @@ impl<'a> QueueLeader<'a> {
         self.count_leased();
         let mut readable = self.replica.group.readable();
         let mut replays = self.replica.replays.subscribe();
+        let mut fed_jobs = self.replica.fed_jobs.subscribe();
         let mut settings = self.replica.settings.subscribe();
         loop {
             if self.leading.is_over() {
@@ -122,7 +123,7 @@ impl<'a> QueueLeader<'a> {
                 return Exit::NotLeader;
             }
             let seen_end = readable.borrow_and_update().next_offset;
-            replays.borrow_and_update();
+            let has_replays = !replays.borrow_and_update().running.is_empty();
             let now = Instant::now();
             self.timers.expire_delays(now);
             self.finalizer.start(self.replica, &self.timers, now);
@@ -178,6 +179,7 @@ impl<'a> QueueLeader<'a> {
                 Some(offer) = self.replica.job_offers.next(), if wants_offer => self.accept_offer(offer, seen_end),
                 () = self.replica.jobs_appended.notified(), if wants_jobs => {}
                 _ = replays.changed(), if is_idle => {}
+                _ = fed_jobs.changed(), if is_idle && has_replays => {}
                 _ = settings.changed(), if is_idle => {}
                 () = self.granter.slots.offered(), if is_idle => {}
                 () = self.granter.replays.read(), if is_idle => {}
@@ -255,6 +257,7 @@ impl<'a> QueueLeader<'a> {
     /// Leadership has ended: redirects all pending requests to the next leader.
     pub(crate) fn step_down(&mut self) {
         self.granter.set_leased_count(0);
+        self.replica.fed_jobs.retain(&[]);
         let error = self.replica.not_leader();
         self.outcomes = FuturesOrdered::new();
         for waiter in self.in_flight.drain(..).flat_map(|in_flight| in_flight.waiters) {

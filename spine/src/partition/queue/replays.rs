@@ -1,5 +1,6 @@
 //! Delivers replay jobs with the queue's spare capacity: after all live jobs, and only to workers that accept them.
 
+pub(crate) mod fed;
 pub(super) mod needs;
 pub(crate) mod progress;
 pub(super) mod samples;
@@ -72,8 +73,8 @@ struct RunningReplay {
 }
 
 impl RunningReplay {
-    fn new(replay: Replay, now: Instant) -> Option<Self> {
-        let replay_jobs = ReplayJobs::new(&replay).inspect_err(|cause| {
+    fn new(replica: &Replica, replay: Replay, now: Instant) -> Option<Self> {
+        let replay_jobs = ReplayJobs::new(replica, &replay).inspect_err(|cause| {
             tracing::warn!(replay = replay.id, %cause, "this version cannot compile the filter of a replay");
         });
         Some(Self { replay_jobs: replay_jobs.ok()?, replay, allowed: 0.0, since: now, rate: 0.0 })
@@ -135,7 +136,7 @@ impl<'a> ReplayDelivery<'a> {
             let replay = Replay::new(state, partition)?;
             match before.iter().position(|running| running.replay.state.number == state.number) {
                 Some(at) => Some(RunningReplay { replay, ..before.swap_remove(at) }),
-                None => RunningReplay::new(replay, now),
+                None => RunningReplay::new(self.replica, replay, now),
             }
         };
         self.running = known.running.iter().filter_map(follow).collect();
@@ -289,7 +290,7 @@ impl<'a> ReplayDelivery<'a> {
             first_served = first_served.or((grants.scan_budget.job_count > 0).then_some(at));
             let is_used_up =
                 running.replay_jobs.end() <= group_timers.scanned && group_timers.scanned < running.replay.end;
-            if is_used_up && reading.is_none() && retry_at.is_none() {
+            if is_used_up && !running.replay.spec().is_child() && reading.is_none() && retry_at.is_none() {
                 let (log, through) = (replica.group.log(), replica.group.readable().borrow().index);
                 let offset = Offset(group_timers.scanned);
                 let local = |through| replica.services.read_ahead().read(log, offset, through, READ_SIZE);

@@ -49,6 +49,7 @@ pub struct Shared {
     pub alarms: Alarms,
     pub read_ahead: ReadAhead,
     pub compaction: crate::partition::NodeCompaction,
+    pub fed_size: Arc<std::sync::atomic::AtomicUsize>,
     pub disk_headroom: std::sync::atomic::AtomicI64,
     pub is_unconfirmed: std::sync::atomic::AtomicBool,
     /// Whether disks are nearly full.
@@ -316,6 +317,10 @@ impl Services for Shared {
         Arc::default()
     }
 
+    fn fed_size(&self) -> Arc<std::sync::atomic::AtomicUsize> {
+        self.fed_size.clone()
+    }
+
     fn compaction(&self) -> &crate::partition::NodeCompaction {
         &self.compaction
     }
@@ -360,6 +365,7 @@ impl Cluster {
             alarms: Alarms::default(),
             read_ahead: ReadAhead::start(true).unwrap(),
             compaction: Default::default(),
+            fed_size: Default::default(),
             disk_headroom: i64::MAX.into(),
             is_unconfirmed: false.into(),
             is_disk_low: AtomicBool::new(false),

@@ -7,6 +7,8 @@ use std::{
 
 use arqon_proto::{
     IN_ORDER_HEADER, NEEDS_HEADER, Offset, decode_stamps,
+    lifecycle::{FED_OFFSET_FIRST, SAMPLE_OFFSET_FIRST},
+    limits,
     wire::{self, ErrorCode, Lease, ReplayPhase, ReplayState, WorkReplays},
 };
 use tokio::time::timeout;
@@ -331,4 +333,93 @@ async fn replays_and_live_jobs_share_each_limit_of_the_queue() {
         let next = live(if is_rate { 0 } else { 20_000 }).await;
         assert_eq!((next.leases.len(), replayed(300).await.leases.len()), (usize::from(!is_rate), 0), "{queue:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_load_tests_deliver_their_own_samples() {
+    let cluster = Cluster::start(1).await;
+    let jobs = cluster.leader(JOBS).await;
+    let load_test = |number: u64| {
+        let state = replay(SAMPLE_OFFSET_FIRST, SAMPLE_OFFSET_FIRST + 1, |spec| {
+            spec.version = number.to_string();
+            spec.samples = vec![format!("for {number}").into()];
+        });
+        Arc::new(ReplayState { number, ..(*state).clone() })
+    };
+    let start = async {
+        // Once this is answered, both workers wait, so one entry serves them.
+        ask(&jobs, "1", WorkReplays::None, 1, 0).await;
+        jobs.configure(&with(Replays {
+            next_number: 100,
+            running: [2, 3].map(load_test).into(),
+            ..Default::default()
+        }));
+    };
+    let (two, three, ()) = tokio::join!(
+        ask(&jobs, "2", WorkReplays::Only, 1, 20_000),
+        ask(&jobs, "3", WorkReplays::Only, 1, 20_000),
+        start
+    );
+    assert_eq!([two.1, three.1], [["for 2"], ["for 3"]]);
+}
+
+fn child() -> Arc<ReplayState> {
+    replay(FED_OFFSET_FIRST, 2 * FED_OFFSET_FIRST, |spec| spec.parent = "pipeline".into())
+}
+
+fn fed_job(payload: &str) -> wire::Event {
+    wire::Event { id: vec![1; 16].into(), key: "a".into(), payload: payload.to_owned().into(), ..Default::default() }
+}
+
+/// Returns the floor and the end of the window. All positions count from the child's first job.
+fn feed(partition: &Partition, first: u64, jobs: Vec<wire::Event>) -> (u64, u64) {
+    let first = FED_OFFSET_FIRST + first;
+    let request = wire::FeedReplayRequest { name: "again".into(), number: 7, partition: 0, first, jobs };
+    let window = partition.feed_replay(&request).unwrap();
+    (window.floor - FED_OFFSET_FIRST, window.end - FED_OFFSET_FIRST)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_window_of_fed_jobs_has_no_gaps_is_bounded_and_is_freed() {
+    let cluster = Cluster::start(1).await;
+    let jobs = cluster.leader(JOBS).await;
+    jobs.configure(&running(child()));
+    let large = fed_job(&"x".repeat(limits::PAYLOAD_SIZE_MAX));
+    assert_eq!(feed(&jobs, 1, vec![large.clone()]), (0, 0));
+    assert_eq!(feed(&jobs, 0, vec![large.clone(); 9]), (0, 7));
+    settle(&jobs, &ask(&jobs, "2", WorkReplays::Only, 1, 20_000).await.0).await;
+    assert_eq!(feed(&jobs, 6, vec![large; 3]), (1, 8));
+    let node_size = &cluster.shared.fed_size;
+    node_size.fetch_add(limits::FED_SIZE_TOTAL, Ordering::Relaxed);
+    assert_eq!(feed(&jobs, 8, vec![fed_job("small")]), (1, 8));
+    jobs.configure(&with(Replays { next_number: 100, ..Default::default() }));
+    let is_freed = async || node_size.load(Ordering::Relaxed) == limits::FED_SIZE_TOTAL;
+    arqon_test_support::cluster::until("the window is freed", is_freed).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fed_jobs_obey_their_needs_and_the_limit_per_key_across_a_restart() {
+    let mut cluster = Cluster::start(1).await;
+    let queue = wire::QueueSettings { key_concurrency: 1, ..Default::default() };
+    let spec = PartitionSpec { queue, ..running(child()) };
+    let gpu = wire::Event { headers: [(NEEDS_HEADER.to_owned(), "gpu".to_owned())].into(), ..fed_job("2") };
+    let fed = vec![fed_job("0"), fed_job("1"), gpu];
+    let jobs = cluster.leader(JOBS).await;
+    jobs.configure(&spec);
+    feed(&jobs, 0, fed.clone());
+    let (first, payloads) = ask(&jobs, "2", WorkReplays::Only, 9, 20_000).await;
+    assert_eq!(payloads, ["0"]);
+    drop(jobs);
+    cluster.restart().await;
+    let jobs = cluster.leader(JOBS).await;
+    jobs.configure(&spec);
+    let next = async |wait_ms| ask(&jobs, "2", WorkReplays::Only, 9, wait_ms).await;
+    assert!(next(0).await.1.is_empty());
+    assert_eq!(feed(&jobs, 0, fed), (0, 3));
+    assert!(next(0).await.1.is_empty(), "the first job still has the key");
+    settle(&jobs, &first).await;
+    let (second, payloads) = next(20_000).await;
+    assert_eq!(payloads, ["1"]);
+    settle(&jobs, &second).await;
+    assert!(next(0).await.1.is_empty(), "the worker has no gpu");
 }

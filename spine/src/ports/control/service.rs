@@ -198,6 +198,8 @@ service! {
         start_replay(StartReplayRequest) -> Replay = replays.start.await;
         describe_replay(DescribeReplayRequest) -> Replay = replays.describe.await;
         change_replay(ChangeReplayRequest) -> Replay = replays.change.await;
+        drive_replay(DriveReplayRequest) -> Replay = replays.drive.await;
+        feed_replay(FeedReplayRequest) -> FeedReplayResponse = replays.feed.await;
         promote_operator(PromoteOperatorRequest) -> PromoteOperatorResponse = operators.promote.await;
         change_canary(ChangeCanaryRequest) -> Canary = operators.change_canary.await;
         change_app(ChangeAppRequest) -> ChangeAppResponse = operators.change_app.await;

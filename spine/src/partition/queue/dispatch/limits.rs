@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use arqon_proto::{limits, wire};
+use arqon_proto::{lifecycle::FED_OFFSET_FIRST, limits, wire};
 use roaring::RoaringTreemap;
 use tokio::time::Instant;
 
@@ -99,7 +99,10 @@ impl KeyLimiter {
     /// Counts the running jobs again. `key_of` is called only for leases that are new to it.
     pub(crate) fn set_leases(&mut self, offsets: &[u64], mut key_of: impl FnMut(u64) -> Option<u64>) {
         let known = std::mem::take(&mut self.leased);
-        let with_key = |offset: &u64| (*offset, known.get(offset).copied().unwrap_or_else(|| key_of(*offset)));
+        // After a failover, the key of a fed job is unknown until the job is fed again.
+        let known_key =
+            |offset: u64| known.get(&offset).copied().filter(|key| key.is_some() || offset < FED_OFFSET_FIRST);
+        let with_key = |offset: &u64| (*offset, known_key(*offset).unwrap_or_else(|| key_of(*offset)));
         self.leased = offsets.iter().map(with_key).collect();
         self.leased_offsets = self.leased.keys().copied().collect();
         self.tracks_group = false;

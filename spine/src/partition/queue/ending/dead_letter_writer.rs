@@ -106,9 +106,12 @@ impl DeadLetterWriter<'_> {
             // The replay has ended, so its results are no longer needed.
             return Ok(Finalized::Ended);
         }
-        let sample = replay.as_ref().and_then(|replay| samples::record(replay, job.offset));
-        let record = match sample {
-            Some(sample) => sample,
+        let in_memory = replay.as_ref().and_then(|replay| {
+            samples::record(replay, job.offset)
+                .or_else(|| self.replica.fed_jobs.record(replay.state.number, job.offset))
+        });
+        let record = match in_memory {
+            Some(record) => record,
             None => read_record(self.replica, job.offset).await?,
         };
         let end = self.end_of(job);

@@ -51,6 +51,8 @@ impl Finalizer {
             .flat_map(|(group, group_timers)| group_timers.dead.iter().map(move |job| (group, job)));
         let dead = dead
             .filter(|(group, (offset, _))| is_free(group, **offset))
+            // Its driver may never return, and failed writes would delay those of live jobs.
+            .filter(|(group, (offset, _))| !replica.fed_jobs.is_missing(group, **offset))
             .map(|(group, (offset, attempt))| EndedJob { group: group.clone(), offset: *offset, attempt: *attempt });
         let shared = replica.machine.lock();
         // A job may expire for one group while another runs it. The first result wins, so let that worker go first.

@@ -12,7 +12,7 @@ use crate::partition::{Replica, replay::Replay};
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Reports replay progress to the cluster metadata while this replica leads.
+/// Reports replay progress to the cluster metadata while this replica leads, and frees unused fed jobs.
 pub(crate) async fn report(replica: Arc<Replica>) {
     if replica.class != TopicClass::Jobs {
         return;
@@ -20,6 +20,7 @@ pub(crate) async fn report(replica: Arc<Replica>) {
     let mut replays = replica.replays.subscribe();
     loop {
         let running = replays.borrow_and_update().running.clone();
+        replica.fed_jobs.retain(&running);
         if running.is_empty() {
             match replays.changed().await {
                 Ok(()) => continue,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use arqon_expressions::{CompileError, Expression, ResultType};
 use arqon_proto::{Batch, DecodeError, RecordCursor, wire::ReplaySkips};
 
-use super::{needs::UnmetNeeds, samples};
+use super::{fed::FedJobs, needs::UnmetNeeds, samples};
 use crate::{
     partition::{Replica, circuits::Source, queue::delivery::job_batch::JobBatch, replay::Replay},
     state::Jobs,
@@ -21,6 +21,8 @@ pub(crate) struct ReplayJobs {
     wanted: BTreeMap<u64, Vec<Option<bool>>>,
     /// Set if the jobs are samples, which need no loading and are all selected.
     with_samples: Option<Replay>,
+    /// The same for the jobs of a child replay, with its number.
+    fed: Option<(FedJobs, u64)>,
     /// The skipped jobs that are not yet in an entry.
     pub(crate) skips: Option<ReplaySkips>,
     pub(crate) unmet_needs: UnmetNeeds,
@@ -28,11 +30,12 @@ pub(crate) struct ReplayJobs {
 
 impl ReplayJobs {
     /// Compiles the replay's filter, if it has one. No jobs are loaded yet.
-    pub(crate) fn new(replay: &Replay) -> Result<Self, CompileError> {
+    pub(crate) fn new(replica: &Replica, replay: &Replay) -> Result<Self, CompileError> {
         let filter = &replay.spec().filter;
         let filter = if filter.is_empty() { None } else { Some(Expression::compile(filter, ResultType::Bool)?) };
         let with_samples = (!replay.spec().samples.is_empty()).then(|| replay.clone());
-        Ok(Self { filter, with_samples, ..Self::default() })
+        let fed = replay.spec().is_child().then(|| (replica.fed_jobs.clone(), replay.state.number));
+        Ok(Self { filter, with_samples, fed, ..Self::default() })
     }
 
     pub(crate) fn replace(&mut self, batches: Vec<Batch>) {
@@ -45,12 +48,18 @@ impl ReplayJobs {
         if let Some(replay) = &self.with_samples {
             return replay.end;
         }
+        if let Some((fed, number)) = &self.fed {
+            return fed.end(*number);
+        }
         self.batches.last().map_or(0, |batch| batch.header.next_offset().0)
     }
 
     pub(crate) fn batch_of(&self, offset: u64) -> Option<Batch> {
         if let Some(replay) = &self.with_samples {
             return samples::batch(replay, offset);
+        }
+        if let Some((fed, number)) = &self.fed {
+            return fed.batch(*number, offset);
         }
         let after = self.batches.partition_point(|batch| batch.header.base_offset.0 <= offset);
         let batch = self.batches.get(after.checked_sub(1)?)?;
@@ -59,7 +68,7 @@ impl ReplayJobs {
 
     /// Whether the replay selects the job. If not, the caller must pass over it, because it may have been counted.
     pub(crate) fn is_wanted(&mut self, replica: &Replica, replay: &Replay, jobs: &JobBatch, offset: u64) -> bool {
-        if self.with_samples.is_some() {
+        if self.with_samples.is_some() || self.fed.is_some() {
             return true;
         }
         let batch = &jobs.batch;

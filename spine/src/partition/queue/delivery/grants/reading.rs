@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use arqon_proto::{Batch, Offset, limits};
+use arqon_proto::{Batch, Offset, lifecycle::FED_OFFSET_FIRST, limits};
 use arqon_raft::Readable;
 use tokio::time::Instant;
 
@@ -35,6 +35,10 @@ impl Grants<'_> {
             self.read.insert(batch.header.base_offset.0, JobBatch::new(batch));
         }
         if self.loaded(offset).is_none() {
+            if offset >= FED_OFFSET_FIRST {
+                // The leader is woken when the job is fed again.
+                return Ok(None);
+            }
             let Some(batches) = read_committed(self.replica, Offset(offset), self.readable, READ_SIZE) else {
                 self.wake_at = earlier(self.wake_at, Some(Instant::now() + DOWNLOAD_POLL_INTERVAL));
                 return Ok(None);

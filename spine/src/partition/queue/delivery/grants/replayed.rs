@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{limits, wire};
+use arqon_proto::{lifecycle::SAMPLE_OFFSET_FIRST, limits, wire};
 use tokio::time::Instant;
 
 use super::{Grants, Served, next_of, selection::Decision};
@@ -65,6 +65,8 @@ impl Grants<'_> {
         if next_of(worker_queue, 0, accepts_replay).is_none() || job_count_max == 0 || !self.may_serve(&replay.group) {
             return Vec::new();
         }
+        // Another replay may have different samples at the same offsets.
+        self.read.retain(|offset, _| *offset < SAMPLE_OFFSET_FIRST);
         let candidates = self.replay_candidates(replay, group_timers, new_count_max);
         let queue = (&*replay.group, candidates.target);
         let reserved_count = self.allowed_count.saturating_sub(job_count_max);
@@ -153,9 +155,11 @@ impl Grants<'_> {
 
     /// Passes the keys of the `running` jobs to the limits per key.
     pub(super) fn count_keys(&mut self, dispatcher: &mut Dispatcher, running: &[u64]) {
-        // The samples of a load test are not in the log.
+        // Samples and fed jobs are not in the log.
         let end = self.readable.next_offset.0;
-        dispatcher.keys.set_leases(running, |job| if job < end { self.read(job).ok()??.key_hash(job) } else { None });
+        dispatcher.keys.set_leases(running, |job| {
+            if job < end { self.read(job).ok()??.key_hash(job) } else { self.replica.fed_jobs.key_hash(job) }
+        });
     }
 
     pub(super) fn limited<'a>(
