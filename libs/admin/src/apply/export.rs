@@ -72,7 +72,8 @@ async fn contents(control: &mut Control, tenant: &Tenant, only: &[Id]) -> Result
     let companions = objects.companions(objects);
     let is_implied = |id: &Id| {
         let users = companions.get(&id.name).map_or(&[][..], Vec::as_slice);
-        id.kind == Kind::Topic && is_as_created(objects, &objects.topics[&id.name], users)
+        id.kind == Kind::Topic
+            && (tenant.journals.contains_key(&id.name) || is_as_created(objects, &objects.topics[&id.name], users))
     };
     let is_selected =
         |id: &&Id| only.contains(id) || (only.is_empty() || only.contains(&Id::new(id.kind, ""))) && !is_implied(id);

@@ -33,6 +33,8 @@ pub struct Tenant {
     pub active_rigs: Vec<String>,
     /// Empty before [`Self::read_schedules`].
     pub schedules: Vec<wire::Schedule>,
+    /// The source of each pipeline replay, by its journal topic. A journal is created and deleted with its replay.
+    pub journals: BTreeMap<String, String>,
 }
 
 impl Tenant {
@@ -77,6 +79,12 @@ impl Tenant {
                 tenant.active_rigs.extend(is_active.then(|| name.clone()));
             }
             tenant.objects.topics.insert(name, topic);
+        }
+        if tenant.objects.topics.keys().any(|name| name.contains(".replays.")) {
+            let request = control.request(wire::ListReplaysRequest {});
+            let replays = tenant.listing(&[], control.client().list_replays(request).await)?.replays;
+            let specs = replays.into_iter().filter_map(|replay| replay.state?.spec);
+            tenant.journals = specs.filter(|spec| spec.is_pipeline()).map(|spec| (spec.results, spec.source)).collect();
         }
         let request = control.request(wire::ListTenantsRequest::default());
         let listed = tenant.listing(&[Kind::Quota], control.client().list_tenants(request).await)?;

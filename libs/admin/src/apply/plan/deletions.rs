@@ -12,14 +12,20 @@ impl Planner<'_> {
     pub(super) fn choose_deletions(&mut self, prune: bool) -> Vec<Id> {
         let (wanted, current) = (&self.files.objects, &self.tenant.objects);
         let (declared, companions) = (wanted.ids(), wanted.companions(current));
+        let journals = &self.tenant.journals;
+        let is_replayed = |name: &str| journals.values().any(|source| source == name);
         let is_implied = |name: &str| {
             let artifacts_of = current.topics.get(name).map(|topic| &topic.config.artifacts_of);
             wanted.implies(name)
                 || companions.contains_key(name)
+                || name.strip_suffix(".replays").is_some_and(|source| {
+                    is_replayed(source) && (wanted.topics.contains_key(source) || companions.contains_key(source))
+                })
                 || artifacts_of.is_some_and(|jobs| wanted.topics.contains_key(jobs))
         };
         let is_listed = |id: &Id| declared.contains(id) || id.kind == Kind::Topic && is_implied(&id.name);
-        let (listed, unlisted): (Vec<Id>, Vec<Id>) = current.ids().into_iter().partition(is_listed);
+        let ids = current.ids().into_iter().filter(|id| id.kind != Kind::Topic || !journals.contains_key(&id.name));
+        let (listed, unlisted): (Vec<Id>, Vec<Id>) = ids.partition(is_listed);
         // A quota that is missing from the files is no reason to lift the tenant's limits.
         let (deleted, kept): (Vec<Id>, Vec<Id>) = unlisted.into_iter().partition(|id| prune && id.kind != Kind::Quota);
         let is_own_topic = |id: &Id| id.kind == Kind::Topic && !TENANT_TOPICS.contains(&&*id.name);
@@ -73,8 +79,11 @@ impl Planner<'_> {
         let states = replays.into_iter().filter_map(|replay| replay.state);
         let running =
             states.filter(|state| !matches!(state.phase(), wire::ReplayPhase::Done | wire::ReplayPhase::Cancelled));
-        match running.filter_map(|state| state.spec).find(|spec| deleted.contains(&Id::new(Kind::Topic, &spec.results)))
-        {
+        // A journal is deleted with its source.
+        let needed = |spec: &wire::ReplaySpec| {
+            Id::new(Kind::Topic, if spec.is_pipeline() { &spec.source } else { &spec.results })
+        };
+        match running.filter_map(|state| state.spec).find(|spec| deleted.contains(&needed(spec))) {
             Some(wire::ReplaySpec { name, source, .. }) => Err(Error::failed(format!(
                 "--prune cannot delete topic {source} while it is replayed; run `arqon replay cancel {name}` first"
             ))),
