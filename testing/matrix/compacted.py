@@ -67,7 +67,7 @@ def group(run):
 
 
 def add_edge(run, **fields):
-    paths.apply_circuit(run, [{"name": "edge", "from": run.name, "to": f"{run.name}.to", "start": "earliest"} | fields])
+    run.apply_circuit([{"name": "edge", "from": run.name, "to": f"{run.name}.to", "start": "earliest"} | fields])
 
 
 def expect_outputs(run, suffix, expected):

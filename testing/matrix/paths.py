@@ -7,6 +7,7 @@ from pathlib import Path
 
 import kafka_paths
 import pipelines
+import replayed
 import requests
 import workers
 from arqonbus import BusError
@@ -60,17 +61,6 @@ def console(run):
     direct(run)
 
 
-def apply_circuit(run, edges):
-    manifest = {
-        "apiVersion": "arqonbus/v1",
-        "kind": "Circuit",
-        "metadata": {"name": run.name},
-        "spec": {"edges": edges},
-    }
-    (run.directory / "circuit.yaml").write_text(json.dumps(manifest))
-    run.arqon("circuit", "apply", "-f", run.directory / "circuit.yaml")
-
-
 def edge(run, mapped=None):
     """The jobs pass one edge before they run, and the results of the first queue another."""
     source, target, notes = run.jobs, f"{run.name}-next", f"{run.name}.notes"
@@ -82,7 +72,7 @@ def edge(run, mapped=None):
         {"name": "jobs", "from": source, "to": f"{target}.jobs", "job_options": "keep", "start": "earliest"} | mapping,
         {"name": "results", "from": run.results, "to": notes, "start": "earliest"} | mapping,
     ]
-    apply_circuit(run, edges)
+    run.apply_circuit(edges)
     run.submit_all()
     run.work(partial(workers.operator, group="first"))
     run.wait_until(lambda: run.admin.offset_at(notes, 0, "latest") == run.job_count)
@@ -265,6 +255,8 @@ PATHS = {
     "handover": pipelines.handover,
     "second group": second_group,
     "replay": replay,
+    "pipeline replay": replayed.pipeline_replay,
+    "evaluation set": replayed.evaluation_set,
     "canary": canary,
     "quota": quota,
     "only in the archive": archive,

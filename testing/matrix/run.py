@@ -66,6 +66,16 @@ class Run:
         self.admin.create_topic(jobs or self.jobs, partitions=1, exclusive=self.queue_kind == "exclusive", **options)
         self.admin.configure_queue(jobs or self.jobs, **self.settings)
 
+    def apply_circuit(self, edges):
+        manifest = {
+            "apiVersion": "arqonbus/v1",
+            "kind": "Circuit",
+            "metadata": {"name": self.name},
+            "spec": {"edges": edges},
+        }
+        (self.directory / "circuit.yaml").write_text(json.dumps(manifest))
+        self.arqon("circuit", "apply", "-f", self.directory / "circuit.yaml")
+
     def expect(self, kind, payload=None, **options):
         case = f"{kind}/{len(self.sent[kind])}"
         options["headers"] = options.get("headers", {}) | {"case": case}

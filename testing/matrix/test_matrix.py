@@ -1,7 +1,7 @@
 """Crosses every kind of job (kinds.py) with every path that a job can take (paths.py), on real clusters.
 Compacted topics have paths of their own (compacted.py).
 
-`pytest testing/matrix -k replay` runs one path. ARQON_WRITE_DOCS=1 rewrites the page of refused combinations.
+`pytest testing/matrix -k canary` runs one path. ARQON_WRITE_DOCS=1 rewrites the page of refused combinations.
 """
 
 import json
@@ -61,6 +61,8 @@ dead-letter retry    + + + + + + + + + + + + + + + + + + + + + +
 handover             + + + + + + + + + + + + + + + + + + + + + +
 second group         + + + + + + + + + + + + + + + + + + + + + +
 replay               + + + + + + + + + + + + + + + + + + + + + +
+pipeline replay      + + + + + + + + + + + + + + + + + + + + + +
+evaluation set       + + + + + + + + + + + + + + + + + + + + + +
 canary               + + + + + + + + + + + + + + + + + C + + + +
 quota                + + + + + + + + + + + + + + + + + + + + + +
 only in the archive  + + + + + + + + + + + + + + + + + + + + + +
