@@ -7,16 +7,23 @@ use std::{
 };
 
 use crate::{
-    Class, Distribution, Job, JobDifference, Jobs, Measure, Outcome, PathStatus, ReasonKind, Rules, Verdict,
+    Class, Distribution, FAILURE_PATH, Job, JobDifference, Jobs, Measure, Outcome, PathStatus, ReasonKind, Rules,
+    Verdict,
     coverage::Coverage,
     differences::{Difference, Differences, Location},
     distribution::Sketch,
+    errors::Errors,
     excerpt::error_excerpt,
-    limits::{EXAMPLE_COUNT_MAX, EXAMPLE_PATH_COUNT_MAX, PATH_COUNT_MAX, SUMMARY_PATH_COUNT_MAX},
+    groups::Inputs,
+    limits::{
+        EXAMPLE_COUNT_MAX, EXAMPLE_PATH_COUNT_MAX, PATH_COUNT_MAX, REASON_LENGTH_MAX, SUMMARY_PATH_COUNT_MAX,
+        UNJUDGED_REASON_COUNT_MAX,
+    },
     noise::{Baseline, Observations},
     parsed::Parsed,
     payload,
     record::Record,
+    run_time::RunTimes,
     store::{Span, Store},
     summary::{Counts, Examples, JobExample, Noise, NoisyPath, PathDifference, Summary},
     worst::Worst,
@@ -26,8 +33,8 @@ use crate::{
 /// one. Then add the old version's outcomes, which are compared immediately. The order within each of the three sets
 /// does not affect the summary.
 ///
-/// Memory holds 100 to 300 bytes per job, statistics for at most 1,000 paths, and the payloads being compared. All other
-/// payloads are spooled to the file.
+/// Memory holds a few hundred bytes per job, statistics for at most 1,000 paths, and the payloads being compared. All
+/// other payloads are spooled to the file.
 #[derive(Debug)]
 pub struct Comparison<F = File> {
     rules: Rules,
@@ -41,6 +48,11 @@ pub struct Comparison<F = File> {
     noise: Differences,
     noisy_jobs: Noise,
     baseline: Baseline,
+    inputs: Inputs,
+    errors: Errors,
+    run_times: RunTimes,
+    /// Job counts for the first [`UNJUDGED_REASON_COUNT_MAX`] reasons in alphabetical order.
+    unjudged: BTreeMap<String, u64>,
 }
 
 #[derive(Debug)]
@@ -49,19 +61,23 @@ enum JobState {
     Waiting(Outcomes),
     /// The job's [`Record`], unless there is no difference at all.
     Compared(Option<Span>),
-    Unreadable,
+    /// Unreadable or unjudged.
+    Excluded,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Outcomes {
     new: Option<Span>,
     baseline: Option<Span>,
+    /// Its index in [`Inputs`].
+    input: Option<u32>,
 }
 
 /// What the records of all jobs add up to.
 #[derive(Debug, Default)]
 struct Findings {
     worst: Worst,
+    changed_content: Worst,
     /// By the digest of a path: the number of jobs with a change there that noise does not explain, and the worst.
     paths: BTreeMap<u64, (u64, Option<JobDifference>)>,
     /// By schema, path and measure; the first [`PATH_COUNT_MAX`] that occur.
@@ -72,6 +88,9 @@ impl Findings {
     fn add(&mut self, job: Job, record: &Record) {
         if record.class() != Class::Equal {
             self.worst.add(record.largest(job));
+        }
+        if let Some(found) = record.changes().find(|found| found.change.size().0 == Measure::Content) {
+            self.changed_content.add(record.at(job, found));
         }
         for found in record.changes() {
             let Some((count, worst)) = self.paths.get_mut(&found.digest) else { continue };
@@ -129,6 +148,10 @@ impl<F: Read + Write + Seek> Comparison<F> {
             noise: Differences::default(),
             noisy_jobs: Noise::default(),
             baseline: Baseline::default(),
+            inputs: Inputs::default(),
+            errors: Errors::default(),
+            run_times: RunTimes::default(),
+            unjudged: BTreeMap::new(),
         }
     }
 
@@ -144,6 +167,14 @@ impl<F: Read + Write + Seek> Comparison<F> {
     /// The results to score, after all outcomes have been added.
     pub fn take_pairs(&mut self) -> Option<crate::Pairs> {
         self.pairs.take()
+    }
+
+    /// Adds a job's input, so that noisy paths are also tested within groups of similar jobs. `named` is one more field
+    /// to group by, with the job's value. It has no effect the second time, or after the job's old outcome.
+    pub fn put_input(&mut self, job: Job, input: &Outcome, named: Option<(&str, &str)>) {
+        if let JobState::Waiting(outcomes) = self.jobs.entry(job).or_insert(JobState::Waiting(Outcomes::default())) {
+            outcomes.input.get_or_insert_with(|| self.inputs.add(Some(input), named));
+        }
     }
 
     /// Adds an outcome of the new version.
@@ -179,7 +210,7 @@ impl<F: Read + Write + Seek> Comparison<F> {
     fn waiting(&mut self, job: Job) -> Option<&mut Outcomes> {
         match self.jobs.get_mut(&job)? {
             JobState::Waiting(outcomes) => Some(outcomes),
-            JobState::Compared(_) | JobState::Unreadable => None,
+            JobState::Compared(_) | JobState::Excluded => None,
         }
     }
 
@@ -198,10 +229,27 @@ impl<F: Read + Write + Seek> Comparison<F> {
     /// Counts a job whose old or new result cannot be read. Call it instead of adding that outcome. The job's other
     /// outcomes are discarded, unless it was compared already.
     pub fn put_unreadable(&mut self, job: Job) {
-        if matches!(self.jobs.get(&job), None | Some(JobState::Waiting(_))) {
-            self.jobs.insert(job, JobState::Unreadable);
-            self.counts.unreadable += 1;
+        self.counts.unreadable += u64::from(self.exclude(job));
+    }
+
+    /// As [`Self::put_unreadable`], for a job that could not be run to its end. The verdict quotes the most common reasons.
+    pub fn put_unjudged(&mut self, job: Job, reason: &str) {
+        if self.exclude(job) {
+            self.counts.unjudged += 1;
+            *self.unjudged.entry(reason.chars().take(REASON_LENGTH_MAX).collect()).or_default() += 1;
+            if self.unjudged.len() > UNJUDGED_REASON_COUNT_MAX {
+                self.unjudged.pop_last();
+            }
         }
+    }
+
+    /// Returns false if the job was compared or excluded already.
+    fn exclude(&mut self, job: Job) -> bool {
+        let is_open = matches!(self.jobs.get(&job), None | Some(JobState::Waiting(_)));
+        if is_open {
+            self.jobs.insert(job, JobState::Excluded);
+        }
+        is_open
     }
 
     fn put(
@@ -227,9 +275,9 @@ impl<F: Read + Write + Seek> Comparison<F> {
     /// # Errors
     /// The job already has one, or the file cannot be read or written.
     pub fn put_old(&mut self, job: Job, old: &Outcome) -> Result<(), Error> {
-        let Outcomes { new, baseline } = match self.jobs.get(&job) {
+        let Outcomes { new, baseline, input } = match self.jobs.get(&job) {
             Some(JobState::Compared(_)) => return Err(Error::Duplicate(job)),
-            Some(JobState::Unreadable) => return Ok(()),
+            Some(JobState::Excluded) => return Ok(()),
             Some(JobState::Waiting(outcomes)) => *outcomes,
             None => Outcomes::default(),
         };
@@ -253,12 +301,16 @@ impl<F: Read + Write + Seek> Comparison<F> {
         }?;
         let (payloads, observations) = results.unzip();
         let rerun = baseline.as_ref().and_then(|baseline| self.record_noise(job, old, baseline, payloads));
+        let index = input.unwrap_or_else(|| self.inputs.add(None, None));
         if let Some(observations) = observations {
-            self.baseline.add_results(&old.schema, observations, rerun);
+            let rerun_us = baseline.as_ref().filter(|run| run.failure.is_none()).and_then(|run| run.run_us);
+            self.run_times.add(old.run_us.or(rerun_us), new.as_ref().and_then(|new| new.run_us));
+            self.baseline.add_results(index, &old.schema, observations, rerun);
         }
         if let Some(new) = &new {
             let has_failed = |outcome: &Outcome| outcome.failure.is_some();
-            self.baseline.add_failures(has_failed(old), has_failed(new), baseline.as_ref().map(has_failed));
+            self.errors.add(job, old, new, baseline.as_ref());
+            self.baseline.add_failures(index, has_failed(old), has_failed(new), baseline.as_ref().map(has_failed));
         }
         self.jobs.insert(job, JobState::Compared(record));
         Ok(())
@@ -285,7 +337,7 @@ impl<F: Read + Write + Seek> Comparison<F> {
             self.counts.jobs += 1;
             self.differences.merge(compared.differences);
         }
-        self.coverage.add(&self.rules, job, payloads);
+        self.coverage.add(&self.rules, job, payloads, &compared.rescaled);
         Ok((record, compared.observations))
     }
 
@@ -309,6 +361,7 @@ impl<F: Read + Write + Seek> Comparison<F> {
         }
         let compared = payload::compare(&self.rules, job, &payloads, self.baseline.observer(old, baseline));
         self.baseline.is_truncated |= compared.differences.is_truncated;
+        self.baseline.add_repeated_uuids(&payloads);
         self.noise.merge(compared.differences);
         Some(compared.observations)
     }
@@ -327,7 +380,8 @@ impl<F: Read + Write + Seek> Comparison<F> {
     /// The file cannot be read or written.
     pub fn finish_with_jobs(mut self) -> Result<(Summary, Jobs<F>), Error> {
         let records = self.sorted_records()?;
-        let (tested, statuses) = self.baseline.finish(&mut self.store)?;
+        let (mut tested, statuses, groups) = self.baseline.finish(&mut self.store, self.inputs)?;
+        let (new_errors, error_reason) = self.errors.finish(tested.iter_mut().find(|one| one.path == FAILURE_PATH));
         let Self { rules, coverage, mut store, mut counts, mut examples, differences, noise, mut noisy_jobs, .. } =
             self;
         let paths = differences.iter().map(|(location, _)| (location.digest(), (0, None))).collect();
@@ -358,34 +412,33 @@ impl<F: Read + Write + Seek> Comparison<F> {
             }
         }
         let mut verdict = Verdict::new(&counts, tested);
+        verdict.explain_unjudged(self.unjudged);
+        error_reason.into_iter().for_each(|message| verdict.add(ReasonKind::NewError, message));
         if statuses.is_truncated && counts.changed > 0 {
             let message =
                 format!("over {PATH_COUNT_MAX} paths differ, too many to test; add rules for them, or a score");
             verdict.add(ReasonKind::TooManyPaths, message);
             verdict.could_have_missed = None;
         }
-        let mut examples = |class: Class| examples.remove(&class).unwrap_or_default().into_values().collect();
         let (paths, paths_left_out) = changed_paths(&differences, &noise, findings.paths);
-        let summary = Summary {
+        let mut summary = Summary {
             verdict,
             counts,
             paths,
             paths_left_out,
             paths_are_cut: differences.is_truncated,
             noise: with_noisy_paths(noisy_jobs, &noise, &differences),
-            examples: Examples {
-                both_failed: examples(Class::BothFailed),
-                changed: examples(Class::Changed),
-                newly_failing: examples(Class::NewlyFailing),
-                newly_fixed: examples(Class::NewlyFixed),
-                missing: examples(Class::Missing),
-                only_new: examples(Class::OnlyNew),
-            },
+            examples: to_examples(examples),
             rule_warnings: coverage.warnings(&rules),
             worst: findings.worst.into_sorted(),
+            changed_content: findings.changed_content.into_sorted(),
             distributions: distributions(findings.sketches),
-            score: None,
+            new_errors,
+            run_time: self.run_times.finish(),
+            ..Summary::default()
         };
+        summary.set_failed_groups(groups.all, groups.decisive);
+        summary.worst_group = summary.worst_group.or(groups.doubtful);
         Ok((summary, Jobs { store, remaining: records.into_iter(), statuses }))
     }
 
@@ -400,7 +453,7 @@ impl<F: Read + Write + Seek> Comparison<F> {
                     self.counts.only_new_failing += u64::from(failure.is_some());
                     records.push((job, self.count(Class::OnlyNew, job, failure)?));
                 }
-                JobState::Waiting(_) | JobState::Unreadable => {}
+                JobState::Waiting(_) | JobState::Excluded => {}
             }
         }
         records.sort_unstable_by_key(|(job, _)| *job);
@@ -449,6 +502,18 @@ fn with_noisy_paths(counts: Noise, noise: &Differences, differences: &Difference
 fn distributions(sketches: BTreeMap<(String, String, Measure), Sketch>) -> Vec<Distribution> {
     let all = sketches.into_iter().filter_map(|((schema, path, measure), sketch)| sketch.finish(schema, path, measure));
     ranked(all, |distribution| distribution.changed).0
+}
+
+fn to_examples(mut examples: BTreeMap<Class, ExampleJobs>) -> Examples {
+    let mut examples = |class: Class| examples.remove(&class).unwrap_or_default().into_values().collect();
+    Examples {
+        both_failed: examples(Class::BothFailed),
+        changed: examples(Class::Changed),
+        newly_failing: examples(Class::NewlyFailing),
+        newly_fixed: examples(Class::NewlyFixed),
+        missing: examples(Class::Missing),
+        only_new: examples(Class::OnlyNew),
+    }
 }
 
 fn keep_example(lowest: &mut ExampleJobs, example: JobExample) {

@@ -60,9 +60,31 @@ pub(crate) fn warnings(summary: &Summary, about: &About) -> Vec<String> {
     rules.chain(about.warnings.iter().filter(is_new).cloned()).collect()
 }
 
+/// The worst group, unless it is a reason for the verdict, and the new kinds of error. They contain user data.
+pub(crate) fn findings(
+    Summary { verdict, worst_group, new_errors, noise, .. }: &Summary,
+) -> Vec<(&'static str, String)> {
+    let group = worst_group
+        .iter()
+        .filter(|group| verdict.reasons.iter().all(|reason| !reason.message.starts_with(&group.message)));
+    // Without intermittent failures, the newly failing jobs say the same.
+    let errors = new_errors.iter().filter(|_| noise.failing_once > 0).take(3).map(|error| {
+        ("New error", format!("{} in {}, such as {}", error.kind, counted(error.jobs, "job"), error.example))
+    });
+    group.map(|group| ("Worst group", group.message.clone())).chain(errors).collect()
+}
+
+/// The [`findings`] and the run time, as plain text.
+pub(crate) fn notes(summary: &Summary) -> impl Iterator<Item = String> {
+    let findings = findings(summary).into_iter().map(|(title, text)| format!("{title}: {text}."));
+    findings.chain([crate::run_time::describe(summary.run_time.as_ref())])
+}
+
 /// The jobs that have no class, because they could not be compared.
 pub(crate) fn not_compared(counts: &Counts) -> impl Iterator<Item = (&'static str, u64)> {
-    [("skipped", counts.skipped), ("unreadable", counts.unreadable)].into_iter().filter(|(_, jobs)| *jobs > 0)
+    [("skipped", counts.skipped), ("unreadable", counts.unreadable), ("unjudged", counts.unjudged)]
+        .into_iter()
+        .filter(|(_, jobs)| *jobs > 0)
 }
 
 /// `jobs` as a percentage of all jobs, including those that have no class.

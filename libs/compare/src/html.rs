@@ -6,7 +6,7 @@ use crate::{
     About, Class, Distribution, Example, JobExample, Measure, PathDifference, Summary, Verdict,
     display::{
         baseline, change, count, counted, distance, distribution_label, header, noisy_path_changes, noisy_path_label,
-        not_compared, number, path_label, printable, share, sides, warnings,
+        not_compared, notes, number, path_label, printable, share, sides, warnings,
     },
     excerpt::parts,
     markup::escaped,
@@ -42,10 +42,12 @@ fn write_page(out: &mut String, summary: &Summary, about: &About) -> Result {
     }
     writeln!(out, "</dl>")?;
     write_verdict(out, &summary.verdict)?;
+    notes(summary).try_for_each(|note| writeln!(out, "<p>{}</p>", escaped(&note)))?;
     for warning in warnings(summary, about) {
         writeln!(out, "<p><strong>Warning:</strong> {}</p>", escaped(&warning))?;
     }
     write_classes(out, summary)?;
+    write_steps(out, about)?;
     write_noise(out, summary)?;
     out.extend(summary.score.iter().map(crate::score::report::html));
     write_worst(out, summary)?;
@@ -110,6 +112,21 @@ fn write_classes(out: &mut String, summary: &Summary) -> Result {
     writeln!(out, "</table></div>")
 }
 
+fn write_steps(out: &mut String, about: &About) -> Result {
+    if about.steps.is_empty() {
+        return Ok(());
+    }
+    writeln!(out, "<h2>Steps</h2>\n<div class=\"wide\"><table>")?;
+    write!(out, "<tr><th>step</th><th>in this replay</th>")?;
+    writeln!(out, "<th class=\"number\">jobs run</th><th class=\"number\">diverged here</th></tr>")?;
+    for step in &about.steps {
+        let [jobs, diverged] = [step.jobs, step.diverged].map(count);
+        write!(out, "<tr><td><code>{}</code></td><td>{}</td>", escaped(&step.topic), escaped(&step.action))?;
+        writeln!(out, "<td class=\"number\">{jobs}</td><td class=\"number\">{diverged}</td></tr>")?;
+    }
+    writeln!(out, "</table></div>")
+}
+
 fn write_worst(out: &mut String, summary: &Summary) -> Result {
     if summary.worst.is_empty() {
         return Ok(());
@@ -126,6 +143,9 @@ fn write_worst(out: &mut String, summary: &Summary) -> Result {
                 paths => format!(" and {}", counted(paths - 1, "other path")),
             };
             write!(out, "<div class=\"soft\">at <code>{}</code>{more}</div>", escaped(path))?;
+        }
+        if let Some(step) = &job.diverged_at {
+            write!(out, "<div class=\"soft\">diverged at <code>{}</code></div>", escaped(step))?;
         }
         write!(out, "</td><td><code>{input}</code></td><td>")?;
         for (side, text) in ["old", "new"].into_iter().zip(sides(job)) {

@@ -36,6 +36,8 @@ pub struct Outcome {
     pub appended_ms: u64,
     /// When the replay that produced the result was created, in Unix milliseconds. Unused for an old result.
     pub replay_created_ms: u64,
+    /// How long the job ran, in microseconds. It never makes two results differ.
+    pub run_us: Option<u64>,
 }
 
 /// Describes a payload that is a raw array of numbers in C order.

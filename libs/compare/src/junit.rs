@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use crate::{
     About, Class, Decision, PathStatus, ReasonKind, Summary,
-    display::{count, counted, distance, header, noisy_path_label, path_label, share, value},
+    display::{count, counted, distance, header, noisy_path_label, notes, path_label, share, value},
     markup::escaped,
 };
 
@@ -60,6 +60,18 @@ pub fn junit(summary: &Summary, about: &About) -> String {
         };
         Case { group: "noise", name: noisy_path_label(path, &summary.verdict.paths), result }
     }));
+    cases.extend(about.steps.iter().map(|step| {
+        let result = match step.jobs {
+            _ if step.diverged > 0
+                && [ReasonKind::Changed, ReasonKind::NewlyFailing].iter().any(|it| has_reason(summary, *it)) =>
+            {
+                Result::Failed { message: step.text(), details: String::new() }
+            }
+            0 => Result::Skipped(step.text()),
+            _ => Result::Passed(step.text()),
+        };
+        Case { group: "step", name: step.topic.clone(), result }
+    }));
     cases.extend(summary.rule_warnings.iter().map(|warning| {
         let name = format!("{} {}", warning.key, warning.path.as_ref().unwrap_or(&warning.schema));
         Case { group: "rule", name, result: Result::Skipped(warning.to_string()) }
@@ -78,9 +90,10 @@ fn has_reason(summary: &Summary, kind: ReasonKind) -> bool {
     summary.verdict.reasons.iter().any(|reason| reason.kind == kind)
 }
 
-fn verdict_case(Summary { verdict, score, .. }: &Summary) -> Case {
+fn verdict_case(summary @ Summary { verdict, score, .. }: &Summary) -> Case {
     let score = score.iter().flat_map(crate::score::report::terminal);
-    let details = verdict.could_have_missed.iter().cloned().chain(score).collect::<Vec<_>>().join("\n");
+    let details =
+        verdict.could_have_missed.iter().cloned().chain(notes(summary)).chain(score).collect::<Vec<_>>().join("\n");
     let result = match &verdict.reasons[..] {
         _ if verdict.decision == Decision::Pass => Result::Passed(format!("{verdict}\n{details}")),
         // Fixed jobs need a review before a promotion, but do not break a build.
@@ -92,7 +105,7 @@ fn verdict_case(Summary { verdict, score, .. }: &Summary) -> Case {
 
 /// Fails for any reason that leaves a comparison inconclusive, even if another reason fails the verdict.
 fn conclusive_case(summary: &Summary) -> Case {
-    let reason = summary.verdict.reasons.iter().find(|reason| reason.kind.decision() == Decision::Inconclusive);
+    let reason = summary.verdict.reasons.iter().find(|reason| reason.decision == Decision::Inconclusive);
     comparison_case("conclusive", reason.map(|reason| reason.message.clone()))
 }
 

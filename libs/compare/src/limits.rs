@@ -47,5 +47,27 @@ pub(crate) const WRONG_RATE: f64 = 0.05;
 pub(crate) const DOUBT_RATE: f64 = 0.001;
 /// How often the tests of all paths together may fail an unchanged version, and how often a clear regression may pass.
 pub(crate) const ERROR_RATE: f64 = 0.01;
+/// A report warns if a `cosine` rule accepts a vector whose length changes by more than this share.
+pub(crate) const LENGTH_CHANGE_MAX: f64 = 0.05;
+/// The parts of [`ERROR_RATE`] for the tests of groups of jobs, of kinds of error, and of paths over all jobs.
+pub(crate) const GROUP_ERROR_RATE: f64 = 0.003;
+pub(crate) const KIND_ERROR_RATE: f64 = 0.001;
+pub(crate) const PATH_ERROR_RATE: f64 = ERROR_RATE - GROUP_ERROR_RATE - KIND_ERROR_RATE;
+/// Smaller groups of jobs are not tested.
+pub(crate) const GROUP_JOB_COUNT_MIN: usize = 4;
+/// Maximum number of input fields that form groups, for each of labels, numbers, characters and lengths.
+pub(crate) const FIELD_COUNT_MAX: usize = 64;
+/// Maximum nesting depth of those fields.
+pub(crate) const FIELD_DEPTH_MAX: usize = 6;
+/// Elements of a list in an input that are searched for fields.
+pub(crate) const FIELD_ELEMENT_COUNT_MAX: usize = 32;
+/// A field with more distinct strings is grouped only by length and characters.
+pub(crate) const FIELD_VALUE_COUNT_MAX: usize = 1000;
+/// Strings of more bytes share one group.
+pub(crate) const FIELD_VALUE_SIZE_MAX: usize = 100;
+/// Maximum number of distinct reasons that are counted for unjudged jobs.
+pub(crate) const UNJUDGED_REASON_COUNT_MAX: usize = 1000;
+/// Maximum length of such a reason, in characters.
+pub(crate) const REASON_LENGTH_MAX: usize = 300;
 /// Maximum number of schemas listed when a rule matches none of them.
 pub(crate) const SCHEMA_COUNT_MAX: usize = 3;

@@ -5,8 +5,8 @@ use std::fmt::Write;
 use crate::{
     About, Class, Summary,
     display::{
-        baseline, change, count, counted, distance, distribution_label, header, noisy_path_changes, noisy_path_label,
-        not_compared, number, path_label, printable, share, sides, sparkline, value, warnings,
+        baseline, change, count, counted, distance, distribution_label, findings, header, noisy_path_changes,
+        noisy_path_label, not_compared, number, path_label, printable, share, sides, sparkline, value, warnings,
     },
     worst::selection,
 };
@@ -39,6 +39,10 @@ fn write_all(out: &mut String, summary: &Summary, about: &About) -> std::fmt::Re
     if let Some(missed) = &verdict.could_have_missed {
         writeln!(out, "{missed}\n")?;
     }
+    for (title, text) in findings(summary) {
+        writeln!(out, "**{title}:** {}\n", code_within(&text, WARNING_LENGTH_MAX))?;
+    }
+    writeln!(out, "{}\n", crate::run_time::describe(summary.run_time.as_ref()))?;
     let warnings = warnings(summary, about);
     for warning in warnings.iter().take(ROW_COUNT_MAX) {
         writeln!(out, "**Warning:** {}\n", code_within(warning, WARNING_LENGTH_MAX))?;
@@ -65,6 +69,7 @@ fn write_all(out: &mut String, summary: &Summary, about: &About) -> std::fmt::Re
     for (name, jobs) in not_compared(counts) {
         writeln!(out, "| {name} | {} | {} | |", count(jobs), share(jobs, counts))?;
     }
+    write_steps(out, about)?;
     out.extend(summary.score.iter().map(crate::score::report::markdown));
     write_noise(out, summary)?;
     write_worst(out, summary)?;
@@ -81,6 +86,16 @@ fn write_all(out: &mut String, summary: &Summary, about: &About) -> std::fmt::Re
         write_more(out, paths.len().saturating_sub(ROW_COUNT_MAX) as u64 + paths_left_out)?;
     }
     Ok(())
+}
+
+fn write_steps(out: &mut String, about: &About) -> std::fmt::Result {
+    if !about.steps.is_empty() {
+        writeln!(out, "\n| step | in this replay | jobs run | diverged here |\n|---|---|--:|--:|")?;
+    }
+    about.steps.iter().try_for_each(|step| {
+        let [jobs, diverged] = [step.jobs, step.diverged].map(count);
+        writeln!(out, "| {} | {} | {jobs} | {diverged} |", code(&step.topic), code(&step.action))
+    })
 }
 
 fn write_noise(out: &mut String, Summary { verdict, noise, .. }: &Summary) -> std::fmt::Result {
@@ -106,7 +121,8 @@ fn write_worst(out: &mut String, summary: &Summary) -> std::fmt::Result {
         let place = job.path.as_ref().map(|path| format!(" at {}", cell(Some(path)))).unwrap_or_default();
         let [old, new] = sides(job).map(|text| cell(text.as_deref()));
         let (name, input) = (cell(Some(&job.name())), cell(job.input.as_deref()));
-        writeln!(out, "| {name} | {}{place} | {input} | {old} | {new} |", change(job))?;
+        let step = job.diverged_at.as_ref().map(|step| format!(", diverged at {}", code(step))).unwrap_or_default();
+        writeln!(out, "| {name} | {}{place}{step} | {input} | {old} | {new} |", change(job))?;
     }
     Ok(())
 }

@@ -6,12 +6,14 @@
 //! old, baseline -> deviation -+
 //! ```
 
+mod cap;
 mod deviation;
 mod labels;
 mod properties;
 mod series;
 mod shape;
 mod statistics;
+mod subgroups;
 mod volatile;
 
 use std::{
@@ -23,10 +25,14 @@ use deviation::Observed;
 pub(crate) use deviation::{Key, Observations, Observer, Values};
 use series::{Position, Row, Series};
 use shape::{Census, Maps};
+pub(crate) use statistics::binomial_tail;
+use subgroups::{FailedGroups, Subgroups};
 
 use crate::{
     FAILURE_PATH, Job, Outcome, PathStatus, PathVerdict,
+    groups::Inputs,
     limits::{CHUNK_SIZE_MAX, MAP_SAMPLE_SIZE_MAX, PATH_COUNT_MAX, SAMPLE_COUNT_MAX},
+    parsed::Parsed,
     store::{Span, Store},
 };
 
@@ -39,12 +45,13 @@ pub(crate) struct Baseline {
     maps: Option<Maps>,
     /// The lowest [`PATH_COUNT_MAX`] keys, so that the order of jobs does not matter.
     columns: BTreeMap<Key, Column>,
+    repeated_uuids: volatile::RepeatedUuids,
     /// Some paths were omitted.
     pub(crate) is_truncated: bool,
     /// Jobs that succeeded in both versions.
-    results: Totals,
+    results: Coverage,
     /// Jobs that succeeded or failed in both versions.
-    outcomes: Totals,
+    outcomes: Coverage,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -55,9 +62,19 @@ struct Totals {
     outside: usize,
 }
 
-impl Totals {
-    fn add(&mut self, is_paired: bool) {
-        *if is_paired { &mut self.paired } else { &mut self.outside } += 1;
+/// Which jobs were compared, and which of them have a baseline.
+#[derive(Debug, Default)]
+struct Coverage {
+    totals: Totals,
+    /// By the index of a job's input; `None` if the job was not compared.
+    is_paired: Vec<Option<bool>>,
+}
+
+impl Coverage {
+    fn add(&mut self, job: u32, is_paired: bool) {
+        *if is_paired { &mut self.totals.paired } else { &mut self.totals.outside } += 1;
+        self.is_paired.resize(self.is_paired.len().max(job as usize + 1), None);
+        self.is_paired[job as usize] = Some(is_paired);
     }
 }
 
@@ -140,22 +157,29 @@ impl Baseline {
         Some(Observer::new(self.maps.as_ref()?, &self.columns, [old, run]))
     }
 
+    /// Adds the UUIDs that a job's old result and its baseline have in common.
+    pub(crate) fn add_repeated_uuids(&mut self, results: &[Parsed<'_>; 2]) {
+        if let Some(maps) = &self.maps {
+            self.repeated_uuids.add(maps, results);
+        }
+    }
+
     /// Adds whether a job failed in each run.
-    pub(crate) fn add_failures(&mut self, old: bool, new: bool, baseline: Option<bool>) {
+    pub(crate) fn add_failures(&mut self, job: u32, old: bool, new: bool, baseline: Option<bool>) {
         if self.maps.is_some() {
-            self.outcomes.add(baseline.is_some());
+            self.outcomes.add(job, baseline.is_some());
             let observe = |run| Observations::of_failure(old, run);
-            self.add("", observe(new), baseline.map(observe));
+            self.add(job, "", observe(new), baseline.map(observe));
         }
     }
 
     /// Adds a job that succeeded in both versions.
-    pub(crate) fn add_results(&mut self, schema: &str, new: Observations, baseline: Option<Observations>) {
-        self.results.add(baseline.is_some());
-        self.add(schema, new, baseline);
+    pub(crate) fn add_results(&mut self, job: u32, schema: &str, new: Observations, baseline: Option<Observations>) {
+        self.results.add(job, baseline.is_some());
+        self.add(job, schema, new, baseline);
     }
 
-    fn add(&mut self, schema: &str, new: Observations, baseline: Option<Observations>) {
+    fn add(&mut self, job: u32, schema: &str, new: Observations, baseline: Option<Observations>) {
         let is_paired = baseline.is_some();
         let baseline = baseline.unwrap_or_default();
         self.is_truncated |= new.is_truncated || baseline.is_truncated;
@@ -170,7 +194,7 @@ impl Baseline {
             if is_paired {
                 Position::add(&mut column.positions, &new.positions, &baseline.positions);
             }
-            let row = Row { is_paired, new: new.deviation, baseline: baseline.deviation };
+            let row = Row { job, is_paired, new: new.deviation, baseline: baseline.deviation };
             postcard::to_io(&row, &mut column.buffer).expect("writing numbers to a Vec cannot fail");
             if self.columns.len() > PATH_COUNT_MAX {
                 self.columns.pop_last();
@@ -190,34 +214,46 @@ impl Baseline {
 
     /// Tests each column that varies in the baseline.
     pub(crate) fn finish<F: Read + Write + Seek>(
-        self,
+        mut self,
         store: &mut Store<F>,
-    ) -> io::Result<(Vec<PathVerdict>, Statuses)> {
+        inputs: Inputs,
+    ) -> io::Result<(Vec<PathVerdict>, Statuses, FailedGroups)> {
         let noisy: Vec<_> = self.columns.iter().filter(|(_, column)| column.is_noisy).collect();
         let Some(maps) = self.maps.as_ref().filter(|_| !noisy.is_empty()) else { return Ok(Default::default()) };
         let mut census = Census::new(maps, noisy.iter().map(|(key, _)| key.path));
         for span in self.sample.values() {
             census.add(&store.outcome(*span)?);
         }
+        self.repeated_uuids.mark(&mut census);
+        self.results.is_paired.resize(inputs.job_count(), None);
+        self.outcomes.is_paired.resize(inputs.job_count(), None);
+        let fields = inputs.into_fields();
+        let mut subgroups = Subgroups::default();
         let mut findings = Vec::new();
         for (key, column) in &noisy {
-            let totals = if column.path == FAILURE_PATH { self.outcomes } else { self.results };
+            let coverage = if column.path == FAILURE_PATH { &self.outcomes } else { &self.results };
+            let totals = coverage.totals;
             let mut rows = column.rows(store)?;
             let series = Series::new(**key, &mut rows, &column.positions, totals, &census);
-            findings.push(if series.is_computed_time() {
+            let finding = if series.is_computed_time() {
                 rows.iter_mut().for_each(Row::subtract_run_times);
                 Series::new(**key, &mut rows, &[], totals, &census).evaluate()
             } else {
                 series.evaluate()
-            });
+            };
+            if finding.is_measured() {
+                subgroups.add_path((findings.len(), &column.path, key.aspect), &rows, &coverage.is_paired, &fields);
+            }
+            findings.push(finding);
         }
         let tested_count = findings.iter().filter(|finding| finding.is_tested()).count();
         let mut by_key: BTreeMap<_, _> = self.columns.keys().map(|key| (*key, PathStatus::Fail)).collect();
-        let paths = noisy.into_iter().zip(findings).map(|((key, column), finding)| {
-            let verdict = finding.into_verdict(&column.schema, &column.path, tested_count);
-            by_key.insert(*key, verdict.status);
-            verdict
-        });
-        Ok((paths.collect(), Statuses { by_key, is_truncated: self.is_truncated }))
+        let paths = noisy.iter().zip(findings);
+        let mut paths: Vec<_> = paths
+            .map(|((_, column), finding)| finding.into_verdict(&column.schema, &column.path, tested_count))
+            .collect();
+        let groups = subgroups.finish(&mut paths);
+        by_key.extend(noisy.iter().zip(&paths).map(|((key, _), path)| (**key, path.status)));
+        Ok((paths, Statuses { by_key, is_truncated: self.is_truncated }, groups))
     }
 }

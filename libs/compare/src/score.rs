@@ -3,6 +3,7 @@
 mod interval;
 mod pairs;
 pub(crate) mod report;
+mod subgroups;
 
 use std::collections::BTreeMap;
 
@@ -10,9 +11,10 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{interval::Estimate, pairs::Pairs};
 use crate::{
-    Job, JobDifference, Outcome, ReasonKind, Summary,
+    Decision, GroupFinding, Job, JobDifference, Outcome, Reason, ReasonKind, Summary,
     display::{count, counted, number, printable},
     excerpt::{error_excerpt, excerpt},
+    groups::Inputs,
     input,
     limits::EXAMPLE_COUNT_MAX,
 };
@@ -71,6 +73,12 @@ pub struct Score {
     /// The old and the new score, in ascending order of jobs.
     #[serde(skip)]
     jobs: Vec<(Job, [f64; 2])>,
+    /// Groups that are worse than the limit, the worst first.
+    #[serde(skip)]
+    failed_groups: Vec<GroupFinding>,
+    /// The worst group that is beyond the limit, but too small for a test.
+    #[serde(skip)]
+    doubtful_group: Option<GroupFinding>,
 }
 
 /// A job in which the new version scores worse. The texts are excerpts.
@@ -149,6 +157,8 @@ impl Score {
             worst: Vec::new(),
             groups: Vec::new(),
             jobs: Vec::new(),
+            failed_groups: Vec::new(),
+            doubtful_group: None,
             ..*self
         }
     }
@@ -171,8 +181,26 @@ impl Summary {
                 ScoreCheck::Worse => self.verdict.add(ReasonKind::ScoreWorse, message),
                 ScoreCheck::Unproven => self.verdict.add(ReasonKind::ScoreUncertain, message),
             }
+            self.set_score_groups(&score);
         }
         self.score = Some(score);
+    }
+
+    /// A group whose results differ may have improved, so the score decides on it. One that fails more often remains.
+    fn set_score_groups(&mut self, score: &Score) {
+        let had_reason = self.verdict.reasons.iter().any(|reason| reason.kind == ReasonKind::Subgroup);
+        self.verdict.accept(ReasonKind::Subgroup);
+        let failing = self.failed_groups.iter().filter(|group| group.is_about_failures());
+        let failed: Vec<_> = score.failed_groups.iter().chain(failing).cloned().collect();
+        let reason = failed.first().filter(|group| had_reason || !group.is_about_failures()).cloned();
+        let doubtful = self.worst_group.take().filter(GroupFinding::is_about_failures);
+        self.set_failed_groups(failed, reason);
+        if let Some(group) = score.doubtful_group.as_ref().filter(|_| score.failed_groups.is_empty()) {
+            let message = format!("{}; score more of these jobs", group.message);
+            self.verdict.insert(Reason { kind: ReasonKind::Subgroup, decision: Decision::Inconclusive, message });
+            self.failed_groups.push(group.clone());
+        }
+        self.worst_group = self.failed_groups.first().cloned().or(doubtful);
     }
 }
 
@@ -193,12 +221,17 @@ pub struct ScoredJob<'a> {
 pub struct Scores {
     score: Score,
     groups: BTreeMap<String, Vec<[f64; 2]>>,
+    inputs: Inputs,
 }
 
 impl Scores {
     /// `expected` is the digest of the file of expected values.
     pub fn new(settings: ScoreSettings, expected: Option<String>) -> Self {
-        Self { score: Score { settings, expected, ..Score::default() }, groups: BTreeMap::new() }
+        Self {
+            score: Score { settings, expected, ..Score::default() },
+            groups: BTreeMap::new(),
+            inputs: Inputs::default(),
+        }
     }
 
     /// A score that is not finite leaves the job unjudged.
@@ -208,6 +241,9 @@ impl Scores {
         }
         let (score, [old_score, new_score]) = (&mut self.score, scores);
         score.jobs.push((job, scores));
+        if score.settings.not_worse_by.is_some() {
+            self.inputs.add(Some(input), score.settings.by.as_deref().zip(group));
+        }
         if score.settings.by.is_some() {
             let value = excerpt(group.unwrap_or("(none)"));
             let fits = self.groups.len() < GROUP_COUNT_MAX || self.groups.contains_key(&value);
@@ -236,7 +272,7 @@ impl Scores {
     }
 
     pub fn finish(self) -> Score {
-        let Self { score, groups } = self;
+        let Self { score, groups, inputs } = self;
         let pairs = score.jobs.iter().map(|(_, scores)| *scores);
         let range = [f64::min, f64::max].map(|end| pairs.clone().flatten().reduce(end).unwrap_or(0.0));
         // Equal scores show no range. It is then that of true and false.
@@ -248,6 +284,10 @@ impl Scores {
         let gain = |group: &ScoreGroup| score.settings.gain(group.estimate.difference);
         groups.sort_by(|one, other| gain(one).total_cmp(&gain(other)));
         let overall = Estimate::of(pairs, width);
-        Score { overall, range, groups, ..score }
+        let mut score = Score { overall, range, groups, ..score };
+        if let Some(margin) = score.settings.not_worse_by {
+            score.test_groups(&inputs.into_fields(), margin);
+        }
+        score
     }
 }

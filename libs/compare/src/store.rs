@@ -23,7 +23,7 @@ impl Span {
 ///
 /// ```text
 /// 0        4           8         12      16      20
-/// │ schema │ artifacts │ failure │ dtype │ shape │ the five texts… │ two times │ contents │ payload…
+/// │ schema │ artifacts │ failure │ dtype │ shape │ the five texts… │ three times │ contents │ payload…
 /// The sizes come first; 2^32 - 1 is none. The contents are a count and the spans of other outcomes.
 /// ```
 #[derive(Debug)]
@@ -41,6 +41,7 @@ const PAGE_SIZE: u64 = 8 << 10;
 const PAGE_COUNT: usize = 509;
 
 const NO_TEXT: u32 = u32::MAX;
+const NO_TIME: u64 = u64::MAX;
 
 fn invalid(problem: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, problem)
@@ -100,7 +101,8 @@ impl<F: Read + Write + Seek> Store<F> {
 
     pub(crate) fn append_outcome(&mut self, outcome: &Outcome) -> io::Result<Span> {
         let size = |text: &str| u32::try_from(text.len()).map_err(|_| invalid("a string must be smaller than 4 GiB"));
-        let Outcome { schema, payload, artifacts, contents, layout, failure, appended_ms, replay_created_ms } = outcome;
+        let Outcome { schema, payload, artifacts, contents, layout, failure, appended_ms, replay_created_ms, run_us } =
+            outcome;
         let (dtype, shape) = layout.as_ref().map(|layout| (&layout.dtype, &layout.shape)).unzip();
         let texts = [Some(schema), Some(artifacts), failure.as_ref(), dtype, shape];
         let mut header = Vec::with_capacity(64);
@@ -108,7 +110,11 @@ impl<F: Read + Write + Seek> Store<F> {
             header.extend(text.map_or(Ok(NO_TEXT), |text| size(text))?.to_le_bytes());
         }
         header.extend(texts.into_iter().flatten().flat_map(|text| text.bytes()));
-        header.extend([appended_ms, replay_created_ms].into_iter().flat_map(|time| time.to_le_bytes()));
+        header.extend(
+            [*appended_ms, *replay_created_ms, run_us.unwrap_or(NO_TIME)]
+                .into_iter()
+                .flat_map(|time| time.to_le_bytes()),
+        );
         header.extend((contents.len() as u32).to_le_bytes());
         for content in contents {
             let Span { position, size } = self.append_outcome(content)?;
@@ -141,10 +147,14 @@ fn parsed(mut rest: Bytes) -> Option<(Outcome, Vec<Span>)> {
     });
     let layout = dtype?.zip(shape?).map(|(dtype, shape)| Layout { dtype, shape });
     let (appended_ms, replay_created_ms) = (rest.try_get_u64_le().ok()?, rest.try_get_u64_le().ok()?);
+    let run_us = Some(rest.try_get_u64_le().ok()?).filter(|time| *time != NO_TIME);
     let count = rest.try_get_u32_le().ok()?;
     let span = |_| Some(Span { position: rest.try_get_u64_le().ok()?, size: rest.try_get_u32_le().ok()? });
     let spans = (0..count).map(span).collect::<Option<_>>()?;
     let (schema, artifacts, failure) = (schema??, artifacts??, failure?);
     let (payload, contents) = (rest, Vec::new());
-    Some((Outcome { schema, payload, artifacts, contents, layout, failure, appended_ms, replay_created_ms }, spans))
+    Some((
+        Outcome { schema, payload, artifacts, contents, layout, failure, appended_ms, replay_created_ms, run_us },
+        spans,
+    ))
 }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Class, Distribution, Job, JobDifference, Verdict, display::counted};
+use crate::{Class, Distribution, GroupFinding, Job, JobDifference, NewError, RunTime, Verdict, display::counted};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Summary {
@@ -26,15 +26,30 @@ pub struct Summary {
     /// [`Measure`](crate::Measure), then by value), missing, newly fixed. At most 10 for each class and measure.
     #[serde(default)]
     pub worst: Vec<JobDifference>,
+    /// At most 10 jobs with their change of a label or other content, which in `worst` any change of a number hides.
+    #[serde(default)]
+    pub changed_content: Vec<JobDifference>,
     /// At most 100, sorted by the number of changed jobs, highest first.
     #[serde(default)]
     pub distributions: Vec<Distribution>,
     /// Set by the caller, if it scored the results.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub score: Option<crate::Score>,
+    /// The first of `failed_groups`, or else a group that leaves a path inconclusive.
+    #[serde(default)]
+    pub worst_group: Option<GroupFinding>,
+    /// Groups of jobs that failed a test or the limit of a score, the worst first. They may overlap. At most 100.
+    #[serde(default)]
+    pub failed_groups: Vec<GroupFinding>,
+    /// At most 100, the most frequent first.
+    #[serde(default)]
+    pub new_errors: Vec<NewError>,
+    /// `None` if no new result has a run time.
+    #[serde(default)]
+    pub run_time: Option<RunTime>,
 }
 
-/// A rule, or an entry of one, that matched nothing, could not be applied, or accepts everything.
+/// A rule, or an entry of one, that matched nothing, could not be applied, or accepts too much.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RuleWarning {
     /// The `schema` of the rule.
@@ -43,7 +58,7 @@ pub struct RuleWarning {
     pub key: String,
     pub path: Option<String>,
     pub problem: RuleProblem,
-    /// Jobs to which it could not be applied.
+    /// Jobs to which it could not be applied, or in which a length changed.
     pub jobs: u64,
     pub reason: String,
 }
@@ -54,6 +69,8 @@ pub enum RuleProblem {
     MatchedNothing,
     NotApplicable,
     AcceptsEverything,
+    /// A `cosine` entry accepted vectors whose Euclidean length changed.
+    LengthChanged,
 }
 
 impl fmt::Display for RuleWarning {
@@ -64,6 +81,7 @@ impl fmt::Display for RuleWarning {
             RuleProblem::MatchedNothing => "matched nothing".to_owned(),
             RuleProblem::NotApplicable => format!("could not be applied to {}", counted(*jobs, "job")),
             RuleProblem::AcceptsEverything => "accepts everything".to_owned(),
+            RuleProblem::LengthChanged => format!("accepts vectors of another length in {}", counted(*jobs, "job")),
         };
         write!(formatter, "{entry}the rule for schema {schema:?} {problem}: {reason}")
     }
@@ -99,6 +117,9 @@ pub struct Counts {
     /// Jobs whose old or new result could not be read. They have no class.
     #[serde(default)]
     pub unreadable: u64,
+    /// Jobs that could not be run to their end. They have no class.
+    #[serde(default)]
+    pub unjudged: u64,
 }
 
 impl Counts {
@@ -127,9 +148,9 @@ impl Counts {
         } += 1;
     }
 
-    /// All jobs, including the skipped and unreadable ones.
+    /// All jobs, including the skipped, unreadable and unjudged ones.
     pub fn selected(&self) -> u64 {
-        self.jobs + self.skipped + self.unreadable
+        self.jobs + self.skipped + self.unreadable + self.unjudged
     }
 
     /// Jobs that succeeded in both versions.
@@ -301,7 +322,10 @@ pub struct JobExample {
 impl Summary {
     /// The jobs that reports show, so that the caller can add their references, ids and inputs.
     pub fn shown_jobs(&mut self) -> impl Iterator<Item = &mut JobDifference> {
-        self.worst.iter_mut().chain(self.paths.iter_mut().filter_map(|path| path.worst.as_mut()))
+        self.worst
+            .iter_mut()
+            .chain(&mut self.changed_content)
+            .chain(self.paths.iter_mut().filter_map(|path| path.worst.as_mut()))
     }
 
     /// Jobs of a class with their errors: the worst if the class is ranked, otherwise the lowest.
@@ -333,6 +357,7 @@ impl Summary {
             ("undecided", "undecided_rate", counts.undecided, succeeded),
             ("skipped", "skipped_rate", counts.skipped, counts.selected()),
             ("unreadable", "unreadable_rate", counts.unreadable, counts.selected()),
+            ("unjudged", "unjudged_rate", counts.unjudged, counts.selected()),
         ];
         let mut figures = vec![("jobs", counts.jobs as f64)];
         for (name, rate_name, count, of) in with_rate {
@@ -345,7 +370,15 @@ impl Summary {
             ("noise_failing_once", self.noise.failing_once as f64),
             ("noise_jobs_excused", self.noise.jobs_excused as f64),
             ("noise_paths", self.noise.paths.len() as f64 + self.noise.paths_left_out as f64),
+            ("failed_groups", self.failed_groups.len() as f64),
+            ("new_errors", self.new_errors.len() as f64),
         ]);
+        // An unknown run time has no figure, so that no condition on it can be true.
+        if let Some(time) = self.run_time {
+            figures.extend(time.ratio.map(|ratio| ("run_time_ratio", ratio)));
+            figures.extend(time.total_ratio.map(|ratio| ("run_time_total_ratio", ratio)));
+            figures.push(("run_time_p95_ms", time.new_p95_ms));
+        }
         figures
     }
 }

@@ -5,8 +5,8 @@ use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 use crate::{
     About, Class, Counts, Decision, JobDifference, PathStatus, Summary,
     display::{
-        baseline, change, count, counted, distance, distribution_label, header, noisy_path_label, not_compared, number,
-        path_label, printable, share, sparkline, value,
+        baseline, change, count, counted, distance, distribution_label, header, noisy_path_label, not_compared, notes,
+        number, path_label, printable, share, sparkline, value,
     },
     excerpt::excerpts_within,
     worst::selection,
@@ -25,11 +25,13 @@ const NOISY_PATH_COUNT_MAX: usize = 8;
 pub fn terminal(summary: &Summary, about: &About, colour: bool) -> String {
     let mut lines = heading(about);
     lines.extend(classes(&summary.counts, colour));
+    lines.extend(about.steps.iter().flat_map(|step| wrapped(&format!("step {}", step.text()))));
     lines.extend(worst(summary, colour));
     lines.extend(distributions(summary, colour));
     lines.extend(paths(summary, colour));
 
     lines.extend(summary.score.iter().flat_map(crate::score::report::terminal));
+    lines.extend(notes(summary).flat_map(|note| wrapped(&note)));
     lines.extend(summary.rule_warnings.iter().flat_map(|warning| wrapped(&format!("warning: {warning}"))));
     lines.extend(verdict(summary, colour));
     lines.iter().map(|line| format!("{}\n", line.trim_end())).collect()
@@ -112,6 +114,9 @@ fn worst(summary: &Summary, colour: bool) -> Vec<String> {
     for job in selection(&summary.worst, WORST_COUNT_MAX) {
         let start = format!("  {}  {}", truncate(&printable(&job.name()), 30), change(job));
         lines.push(truncate(&format!("{start}{}", details(job, WIDTH.saturating_sub(start.width()))), WIDTH));
+        lines.extend(
+            job.diverged_at.iter().map(|step| truncate(&format!("      diverged at {}", printable(step)), WIDTH)),
+        );
         lines.extend(job.input.iter().map(|input| truncate(&format!("      input: {}", printable(input)), WIDTH)));
     }
     if summary.counts.newly_failing == 0 && summary.counts.both_succeeded() == 0 && summary.counts.both_failed > 0 {

@@ -1,5 +1,7 @@
 //! Pass, fail or inconclusive, with the reasons. Every report and every promotion uses this one decision.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -51,7 +53,8 @@ pub struct Verdict {
 pub struct Reason {
     pub kind: ReasonKind,
     pub decision: Decision,
-    /// What was found and what to do, in the style of an error message. It may contain paths from the results.
+    /// What was found and what to do, in the style of an error message. It may contain paths from the results, a
+    /// group's value from the inputs, and a kind of error.
     pub message: String,
 }
 
@@ -84,6 +87,12 @@ pub enum ReasonKind {
     Incomplete,
     /// A score does not show that its limit is met, or the scorer failed.
     ScoreUncertain,
+    /// Jobs could not be run to their end, as when the input of a recorded step changed.
+    Unjudged,
+    /// A noisy path or a score is worse in one group of jobs. Inconclusive if a scored group is too small for a test.
+    Subgroup,
+    /// The old version's intermittent failures do not explain a kind of error.
+    NewError,
 }
 
 impl ReasonKind {
@@ -95,6 +104,8 @@ impl ReasonKind {
             | Self::Changed
             | Self::TestFailed
             | Self::NewlyFixed
+            | Self::Subgroup
+            | Self::NewError
             | Self::ScoreWorse => Decision::Fail,
             Self::NothingCompared
             | Self::Unchecked
@@ -103,6 +114,7 @@ impl ReasonKind {
             | Self::TooManyPaths
             | Self::Skipped
             | Self::Unreadable
+            | Self::Unjudged
             | Self::Incomplete
             | Self::ScoreUncertain => Decision::Inconclusive,
         }
@@ -198,6 +210,7 @@ impl Verdict {
             (ReasonKind::OnlyNewFailing, counts.only_new_failing, only_new),
             (ReasonKind::Changed, counts.changed - counts.undecided, "have different results"),
             (ReasonKind::NewlyFixed, fixed, "failed in the old version and succeed in the new one"),
+            (ReasonKind::Unjudged, counts.unjudged, "are unjudged"),
             (ReasonKind::Skipped, counts.skipped, "were skipped, because the filter could not be evaluated on them"),
             (
                 ReasonKind::Unreadable,
@@ -222,12 +235,39 @@ impl Verdict {
         }
     }
 
+    /// Quotes the most common of `causes`, each of which has a job count.
+    pub(crate) fn explain_unjudged(&mut self, causes: BTreeMap<String, u64>) {
+        let Some(reason) = self.reasons.iter_mut().find(|reason| reason.kind == ReasonKind::Unjudged) else { return };
+        let mut causes: Vec<_> = causes.into_iter().collect();
+        causes.sort_by_key(|(_, jobs)| std::cmp::Reverse(*jobs));
+        let quote = |(cause, jobs): &(String, u64)| format!("{cause} ({})", counted(*jobs, "job"));
+        let quoted: Vec<_> = causes.iter().take(REASON_COUNT_MAX).map(quote).collect();
+        reason.message = format!("{}: {}", reason.message, quoted.join("; "));
+    }
+
     /// Adds a reason, and updates the decision.
     pub fn add(&mut self, kind: ReasonKind, message: impl Into<String>) {
-        let decision = kind.decision();
-        let index = self.reasons.partition_point(|reason| reason.decision >= decision);
-        self.reasons.insert(index, Reason { kind, decision, message: message.into() });
+        self.insert(Reason { kind, decision: kind.decision(), message: message.into() });
+    }
+
+    pub(crate) fn insert(&mut self, reason: Reason) {
+        let index = self.reasons.partition_point(|other| other.decision >= reason.decision);
+        self.reasons.insert(index, reason);
         self.decision = self.reasons[0].decision;
+    }
+
+    /// The same verdict without values from inputs and without error texts, for readers who may not see the jobs.
+    #[must_use]
+    pub fn without_jobs(&self) -> Self {
+        let mut verdict = self.clone();
+        for reason in &mut verdict.reasons {
+            match reason.kind {
+                ReasonKind::Subgroup => reason.message = "a group of jobs is worse in the new version".to_owned(),
+                ReasonKind::NewError => reason.message = "the new version has a new kind of error".to_owned(),
+                _ => {}
+            }
+        }
+        verdict
     }
 
     /// Removes the reasons of a kind, and updates the decision.

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Totals,
+    cap::Cap,
     deviation::{Aspect, Deviation, Key},
     labels::Labels,
     properties::DIFFERENT_PROPERTIES,
@@ -16,7 +17,7 @@ use super::{
 use crate::{
     PathStatus, PathVerdict,
     display::{count, counted},
-    limits::{DOUBT_RATE, ERROR_RATE, NEARLY_ALL, WRONG_RATE},
+    limits::{DOUBT_RATE, ERROR_RATE, NEARLY_ALL, PATH_ERROR_RATE, WRONG_RATE},
     verdict::percent_above,
 };
 
@@ -29,6 +30,8 @@ const SHIFT_EFFECT: f64 = 0.45;
 /// A job in which at least one run deviates.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Row {
+    /// The index of its input.
+    pub(super) job: u32,
     pub(super) is_paired: bool,
     pub(super) new: Deviation,
     pub(super) baseline: Deviation,
@@ -75,13 +78,22 @@ impl Finding {
         self.test.is_some()
     }
 
+    /// Whether the values were compared, although there may be too few differences for a test.
+    pub(super) fn is_measured(&self) -> bool {
+        self.missed_rate.is_some()
+    }
+
     pub(super) fn into_verdict(self, schema: &str, path: &str, tested_count: usize) -> PathVerdict {
         let Self { mut status, test, larger, missed_rate, baseline_changed, new_changed } = self;
         // Nearly every regression makes changes larger, so evidence that the correction hides still prevents a pass.
         if status.0 == PathStatus::Pass && larger.is_some_and(|p_value| p_value * tested_count as f64 <= ERROR_RATE) {
             status = (PathStatus::Inconclusive, "may change by more than in the baseline; replay more jobs".to_owned());
         }
-        let p_value = test.as_ref().map(|(p_value, _)| (p_value * tested_count as f64).min(1.0));
+        let p_value = test.as_ref().map(|(p_value, _)| p_value * tested_count as f64);
+        if status.0 == PathStatus::Pass && p_value.is_some_and(|p_value| p_value <= ERROR_RATE) {
+            status = (PathStatus::Inconclusive, "may differ from the baseline; replay more jobs".to_owned());
+        }
+        let p_value = p_value.map(|p_value| (p_value * ERROR_RATE / PATH_ERROR_RATE).min(1.0));
         let failed = test.filter(|_| p_value <= Some(ERROR_RATE));
         let (status, message) = failed.map_or(status, |(_, message)| (PathStatus::Fail, message));
         let (schema, path) = (schema.to_owned(), path.to_owned());
@@ -292,7 +304,7 @@ impl<'a> Series<'a> {
         let is_sparse = is_number && !is_class && rate < 0.5;
         let wrong_count = wrong_count.max(if is_sparse { self.possibly_doubled_count(&sizes) } else { 0.0 });
         let doubt = self.outliers(&sizes).or_else(|| labels?.doubt()).or_else(|| self.property_doubt());
-        let doubt = doubt.or_else(|| self.hidden_wrong_jobs(wrong_count));
+        let doubt = doubt.or_else(|| Cap::of(self)?.doubt()).or_else(|| self.hidden_wrong_jobs(wrong_count));
         let doubt = doubt.or_else(|| self.hidden_shift(&sizes, [size, shift]).filter(|_| !is_class));
         let finding = match doubt {
             Some(doubt) => {
@@ -339,12 +351,14 @@ impl<'a> Series<'a> {
         let tail = lowest([size, peak, relative].map(|ranks| ranks?.tail_p_value));
         let positions = lowest(self.positions.iter().flat_map(|position| position.0.map(Signs::p_value)));
         let property = self.property_doubt().unwrap_or_else(|| DIFFERENT_PROPERTIES.to_owned());
+        let cap = Cap::of(self).filter(|_| shift.p_value().is_some());
         let tests = [
             (self.signs(Deviation::is_changed).p_value(), &*often),
             (size.and_then(Ranks::p_value), &*much),
             (shift.p_value(), &*direction),
             (tail, "differs from the baseline in its largest changes"),
             (stretch.and_then(Ranks::p_value), "has another scale than in the baseline"),
+            cap.as_ref().map_or((None, ""), |cap| (Some(cap.p_value), &*cap.message)),
             (positions, "differs from the baseline at one index"),
             (labels.and_then(Labels::p_value), "has one value more or less often than in the baseline"),
             (self.properties_p_value(), &*property),

@@ -17,8 +17,12 @@ fn log_choose(n: usize, k: usize) -> f64 {
     log_factorial(n) - log_factorial(k) - log_factorial(n - k)
 }
 
-/// Twice the sum of a tail, from the logarithms of its decreasing terms.
 fn doubled_tail(terms: impl Iterator<Item = f64>) -> f64 {
+    f64::min(2.0 * tail(terms), 1.0)
+}
+
+/// The sum of a tail, from the logarithms of its decreasing terms.
+fn tail(terms: impl Iterator<Item = f64>) -> f64 {
     let mut sum = 0.0;
     for term in terms.map(libm::exp) {
         sum += term;
@@ -26,7 +30,15 @@ fn doubled_tail(terms: impl Iterator<Item = f64>) -> f64 {
             break;
         }
     }
-    f64::min(2.0 * sum, 1.0)
+    sum
+}
+
+/// The chance that at least `count` of `count + others` events fall on a side that gets each with probability `share`.
+/// It is 1 unless that is more than expected.
+pub(crate) fn binomial_tail(count: usize, others: usize, share: f64) -> f64 {
+    let n = count + others;
+    let term = |k| log_choose(n, k) + k as f64 * libm::log(share) + (n - k) as f64 * libm::log1p(-share);
+    if count as f64 > share * n as f64 { tail((count..=n).map(term)) } else { 1.0 }
 }
 
 /// The pairs in which the new version, or the baseline, has the greater value.

@@ -21,8 +21,8 @@ impl Pairs {
 
     pub(crate) fn add(&mut self, job: Job, old: &Outcome, new: &Outcome) -> io::Result<()> {
         let first = self.store.append_outcome(old)?;
-        let is_same =
-            *old == Outcome { appended_ms: old.appended_ms, replay_created_ms: old.replay_created_ms, ..new.clone() };
+        let Outcome { appended_ms, replay_created_ms, run_us, .. } = *old;
+        let is_same = *old == Outcome { appended_ms, replay_created_ms, run_us, ..new.clone() };
         let second = if is_same { first } else { self.store.append_outcome(new)? };
         self.spans.insert(job, [first, second]);
         Ok(())

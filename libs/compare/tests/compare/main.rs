@@ -5,12 +5,16 @@ mod arrays;
 mod calibration;
 mod cases;
 mod coverage;
+mod errors;
+mod groups;
 mod guide;
 mod noise;
 mod order;
 mod reports;
+mod run_time;
 mod scores;
 mod store;
+mod tagged;
 mod worst;
 
 use arqon_compare::{Comparison, Job, Outcome, Rules, Summary};

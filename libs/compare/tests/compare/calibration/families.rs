@@ -24,19 +24,19 @@ pub enum Version {
 }
 
 /// A generator whose sequence does not depend on the platform or on the version of a library.
-struct Random(u64);
+pub struct Random(u64);
 
 impl Random {
-    fn below(&mut self, limit: u64) -> u64 {
+    pub fn below(&mut self, limit: u64) -> u64 {
         self.0 = xxh3_64_with_seed(&self.0.to_le_bytes(), 1);
         self.0 % limit
     }
 
-    fn uniform(&mut self) -> f64 {
+    pub fn uniform(&mut self) -> f64 {
         (self.below(1 << 52) as f64 + 0.5) / (1u64 << 52) as f64
     }
 
-    fn normal(&mut self) -> f64 {
+    pub fn normal(&mut self) -> f64 {
         (-2.0 * libm::log(self.uniform())).sqrt() * libm::cos(2.0 * PI * self.uniform())
     }
 
@@ -53,11 +53,11 @@ impl Random {
 
 /// One run of one job.
 pub struct Run {
-    input: Random,
-    noise: Random,
-    version: Version,
-    is_wrong: bool,
-    offset: u64,
+    pub input: Random,
+    pub noise: Random,
+    pub version: Version,
+    pub is_wrong: bool,
+    pub offset: u64,
     time: u64,
 }
 
@@ -78,11 +78,11 @@ impl Run {
         draw(&mut self.noise) * if self.version == Spread { 2.0 } else { 1.0 } + f64::from(self.version == Shift)
     }
 
-    fn number(&mut self, draw: fn(&mut Random) -> f64, deviation: f64) -> f64 {
+    pub fn number(&mut self, draw: fn(&mut Random) -> f64, deviation: f64) -> f64 {
         rounded(self.truth() + deviation * self.error(draw), 1e7)
     }
 
-    fn score(&mut self) -> f64 {
+    pub fn score(&mut self) -> f64 {
         self.number(Random::normal, 0.01)
     }
 
@@ -91,11 +91,11 @@ impl Run {
         self.number(Random::normal, deviation)
     }
 
-    fn vector(&mut self, length: u64) -> Vec<f64> {
+    pub fn vector(&mut self, length: u64) -> Vec<f64> {
         (0..length).map(|_| self.score()).collect()
     }
 
-    fn flips(&mut self, rate: f64) -> bool {
+    pub fn flips(&mut self, rate: f64) -> bool {
         self.is_wrong || self.noise.uniform() < rate + if self.version == Labels { 0.1 } else { 0.0 }
     }
 
@@ -103,11 +103,11 @@ impl Run {
         (self.input.below(count) + if self.flips(rate) { 1 + self.noise.below(count - 1) } else { 0 }) % count
     }
 
-    fn label(&mut self, count: u64, rate: f64) -> String {
+    pub fn label(&mut self, count: u64, rate: f64) -> String {
         format!("c{}", self.class(count, rate))
     }
 
-    fn ranking(&mut self) -> Vec<String> {
+    pub fn ranking(&mut self) -> Vec<String> {
         let mut ids: Vec<_> = (0..8).map(|_| format!("d{}", (self.truth() * 1e6) as u64)).collect();
         if self.noise.uniform() < 0.3 {
             let index = self.noise.below(7) as usize;
@@ -145,12 +145,12 @@ impl Run {
     }
 }
 
-fn rounded(number: f64, scale: f64) -> f64 {
+pub fn rounded(number: f64, scale: f64) -> f64 {
     (number * scale).round() / scale
 }
 
 /// The debug format of the simulated values is JSON.
-fn field(value: impl Debug) -> Outcome {
+pub fn field(value: impl Debug) -> Outcome {
     succeeded(&format!(r#"{{"v":{value:?}}}"#))
 }
 
@@ -160,19 +160,23 @@ pub struct Family {
     pub baseline_count: u64,
     pub regressions: &'static [Version],
     pub result: fn(&mut Run) -> Outcome,
+    /// The last fields of the input: of most jobs, and of the first 20.
+    pub group: [&'static str; 2],
+    /// Set if the result is a score with this limit.
+    pub not_worse_by: Option<f64>,
 }
 
 impl Family {
-    const fn jobs(self, job_count: u64, baseline_count: u64) -> Self {
+    pub const fn jobs(self, job_count: u64, baseline_count: u64) -> Self {
         Self { job_count, baseline_count, ..self }
     }
 }
 
 const fn family(name: &'static str, regressions: &'static [Version], result: fn(&mut Run) -> Outcome) -> Family {
-    Family { name, job_count: 400, baseline_count: 400, regressions, result }
+    Family { name, job_count: 400, baseline_count: 400, regressions, result, group: [""; 2], not_worse_by: None }
 }
 
-const fn other(name: &'static str, result: fn(&mut Run) -> Outcome) -> Family {
+pub const fn other(name: &'static str, result: fn(&mut Run) -> Outcome) -> Family {
     family(name, &[Other], result)
 }
 
