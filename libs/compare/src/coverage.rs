@@ -6,13 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::{
     Job, Rules,
     array::View,
+    display::number,
     json::Value,
     limits::SCHEMA_COUNT_MAX,
     parsed::Parsed,
     path::{ARTIFACTS_FIELD, Step},
-    payload::{decoded, key, vector},
+    payload::{Field, Rescaled, decoded, key, vector},
     rules::{Entry, Rule, Setting},
     summary::{RuleProblem, RuleWarning},
+    tagged::{element_step, field_step, wraps_list},
 };
 
 /// How the rules were used, over all jobs that succeeded in both versions.
@@ -27,9 +29,27 @@ pub(crate) struct Coverage {
 #[derive(Clone, Debug, Default)]
 struct Usage {
     is_applied: bool,
-    failure_count: u64,
-    /// The lowest job where the entry could not be applied, and why.
-    failure: Option<(Job, String)>,
+    /// Where the entry could not be applied.
+    failures: Tally,
+    /// Where it accepted a vector of another length.
+    rescaled: Tally,
+}
+
+/// The jobs in which an entry had a problem.
+#[derive(Clone, Debug, Default)]
+struct Tally {
+    job_count: u64,
+    /// The lowest of them, and its details.
+    lowest: Option<(Job, String)>,
+}
+
+impl Tally {
+    fn add(&mut self, job: Job, details: String) {
+        self.job_count += 1;
+        if self.lowest.as_ref().is_none_or(|(lowest, _)| job < *lowest) {
+            self.lowest = Some((job, details));
+        }
+    }
 }
 
 impl Coverage {
@@ -38,7 +58,7 @@ impl Coverage {
     }
 
     /// Records how the rule for the old result's schema fits the payloads of a job.
-    pub(crate) fn add(&mut self, rules: &Rules, job: Job, payloads: &[Parsed<'_>; 2]) {
+    pub(crate) fn add(&mut self, rules: &Rules, job: Job, payloads: &[Parsed<'_>; 2], rescaled: &Rescaled) {
         let (old, new) = (payloads[0].outcome, payloads[1].outcome);
         if !self.schemas.contains(&old.schema) {
             self.schemas.insert(old.schema.clone());
@@ -58,11 +78,11 @@ impl Coverage {
             survey.payload(&payloads[1]);
         }
         for (index, reason) in survey.failures {
-            let usage = &mut usages[index];
-            usage.failure_count += 1;
-            if usage.failure.as_ref().is_none_or(|(lowest, _)| job < *lowest) {
-                usage.failure = Some((job, reason));
-            }
+            usages[index].failures.add(job, reason);
+        }
+        for (index, [old, new]) in rescaled {
+            let remark = if (old - 1.0).abs() < 1e-3 { ", so it is no longer normalized" } else { "" };
+            usages[*index].rescaled.add(job, format!("from {} to {}{remark}", number(*old), number(*new)));
         }
     }
 
@@ -83,7 +103,11 @@ impl Coverage {
                 continue;
             };
             for (entry, usage) in rule.entries.iter().zip(usages) {
-                let (problem, reason) = match &usage.failure {
+                if let Some((job, change)) = &usage.rescaled.lowest {
+                    let reason = format!("in job {job}, the length changes {change}");
+                    warnings.push(warning(Some(entry), RuleProblem::LengthChanged, usage.rescaled.job_count, reason));
+                }
+                let (problem, reason) = match &usage.failures.lowest {
                     // A wildcard is expected to match values of other types as well.
                     Some((job, reason)) if !(usage.is_applied && entry.pattern.ends_in_wildcard()) => {
                         (RuleProblem::NotApplicable, format!("in job {job}, {reason}"))
@@ -100,7 +124,7 @@ impl Coverage {
                     }
                     _ => continue,
                 };
-                let jobs = if problem == RuleProblem::NotApplicable { usage.failure_count } else { 0 };
+                let jobs = if problem == RuleProblem::NotApplicable { usage.failures.job_count } else { 0 };
                 warnings.push(warning(Some(entry), problem, jobs, reason));
             }
         }
@@ -194,6 +218,11 @@ impl<'v> CoverageWalk<'_, 'v> {
         if self.is_ignored() {
             return;
         }
+        if let Value::Object(fields) = value
+            && wraps_list(&self.steps, fields)
+        {
+            return self.fields(fields);
+        }
         let is_not = |expected: &str| Err(format!("the value is {}, not {expected}", value.type_name()));
         let is_vector = self.attempt(Setting::is_cosine, |_| match value {
             Value::Array(_) if vector(value).is_some() => Ok(()),
@@ -222,11 +251,17 @@ impl<'v> CoverageWalk<'_, 'v> {
         match value {
             Value::Array(elements) => {
                 for (index, element) in elements.iter().enumerate() {
-                    self.below(if is_reordered { Step::Element } else { Step::Index(index) }, element);
+                    self.below(element_step(&self.steps, (!is_reordered).then_some(index), element), element);
                 }
             }
-            Value::Object(fields) => fields.iter().for_each(|(name, value)| self.below(Step::Field(name), value)),
+            Value::Object(fields) => self.fields(fields),
             _ => {}
+        }
+    }
+
+    fn fields(&mut self, fields: &'v [Field<'v>]) {
+        for (name, value) in fields {
+            self.below(field_step(&self.steps, fields, name), value);
         }
     }
 

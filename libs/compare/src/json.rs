@@ -35,6 +35,14 @@ pub(crate) fn read(payload: &[u8]) -> Result<Value<'_>, Error> {
     }
 }
 
+/// The payload as compact JSON with sorted names. Numbers keep their digits. `None` if it is not JSON.
+#[must_use]
+pub fn canonical_json(payload: &[u8]) -> Option<String> {
+    let mut text = String::new();
+    read(payload).ok()?.write(&mut text);
+    Some(text)
+}
+
 impl Value<'_> {
     pub(crate) fn is_container(&self) -> bool {
         matches!(self, Value::Array(_) | Value::Object(_))

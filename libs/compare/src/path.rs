@@ -14,7 +14,7 @@
 
 use std::fmt;
 
-use crate::{json::write_text, limits::PATH_SIZE_MAX, rules::ARTIFACTS_PATH};
+use crate::{json::write_text, limits::PATH_SIZE_MAX, rules::ARTIFACTS_PATH, tagged::FRAME_FIELD};
 
 /// The first step of the paths inside artifacts, which is written as [`ARTIFACTS_PATH`].
 pub(crate) const ARTIFACTS_FIELD: &str = "\0artifacts";
@@ -26,6 +26,20 @@ pub(crate) enum Step<'a> {
     /// An element whose position does not matter.
     Element,
     Index(usize),
+    /// A field of a [tagged](crate::tagged) value that the plain path omits.
+    Encoding(&'a str),
+    /// A column of a DataFrame: its position in the encoded path, if that matters, and its name in the plain path.
+    Column(Option<usize>, &'a str),
+}
+
+/// The plain path, if it differs from the encoded one.
+fn plain<'a>(steps: &[Step<'a>]) -> Option<Vec<Step<'a>>> {
+    let plain = steps.iter().filter_map(|step| match *step {
+        Step::Encoding(_) => None,
+        Step::Column(_, name) => Some(Step::Field(name)),
+        step => Some(step),
+    });
+    steps.iter().any(|step| matches!(step, Step::Encoding(_))).then(|| plain.collect())
 }
 
 /// Formats the path for display. The text is also a pattern that matches the path.
@@ -36,7 +50,8 @@ pub(crate) fn text(steps: &[Step<'_>]) -> String {
         match step {
             Step::Element | Step::Index(_) => out.push_str("[*]"),
             Step::Field(ARTIFACTS_FIELD) if out.is_empty() => out.push_str(ARTIFACTS_PATH),
-            Step::Field(name) => {
+            Step::Encoding(_) => {}
+            Step::Field(name) | Step::Column(_, name) => {
                 if !out.is_empty() {
                     out.push('.');
                 }
@@ -149,6 +164,10 @@ impl Pattern {
 
     /// False if it matches neither this path nor any below it.
     pub(crate) fn may_match_below(&self, steps: &[Step<'_>]) -> bool {
+        self.may_continue(steps) || plain(steps).is_some_and(|plain| self.may_continue(&plain))
+    }
+
+    fn may_continue(&self, steps: &[Step<'_>]) -> bool {
         for (part, step) in self.0.iter().zip(steps) {
             match (part, step) {
                 (Part::Any, _) => return true,
@@ -159,7 +178,15 @@ impl Pattern {
         steps.len() <= self.0.len()
     }
 
+    /// Whether it matches the encoded or the plain path. A DataFrame's list of columns has no plain path.
     pub(crate) fn matches(&self, steps: &[Step<'_>]) -> bool {
+        self.matches_as_written(steps)
+            || plain(steps).is_some_and(|plain| {
+                steps.last() != Some(&Step::Encoding(FRAME_FIELD)) && self.matches_as_written(&plain)
+            })
+    }
+
+    fn matches_as_written(&self, steps: &[Step<'_>]) -> bool {
         let (mut part, mut step) = (0, 0);
         // For backtracking: the position of the last `**`, and the step it has consumed up to.
         let mut any = None;
@@ -170,9 +197,10 @@ impl Pattern {
                     part += 1;
                     continue;
                 }
-                (Some(Part::Field(wanted)), Step::Field(name)) => wanted == name,
-                (Some(Part::Index(wanted)), Step::Index(index)) => *wanted == index,
-                (Some(Part::AnyField), Step::Field(_)) | (Some(Part::Element), Step::Element | Step::Index(_)) => true,
+                (Some(Part::Field(wanted)), Step::Field(name) | Step::Encoding(name)) => wanted == name,
+                (Some(Part::Index(wanted)), Step::Index(index) | Step::Column(Some(index), _)) => *wanted == index,
+                (Some(Part::AnyField), Step::Field(_) | Step::Encoding(_))
+                | (Some(Part::Element), Step::Element | Step::Index(_) | Step::Column(..)) => true,
                 _ => false,
             };
             match (is_match, &mut any) {

@@ -16,14 +16,15 @@ use crate::{
     differences::{Change, Differences, Kinds, Location},
     excerpt::{excerpt, excerpts},
     json::{self, Value},
-    limits::{EXCERPT_LENGTH_MAX, PATH_COUNT_MAX, TRIAL_DEPTH_MAX},
+    limits::{EXCERPT_LENGTH_MAX, LENGTH_CHANGE_MAX, PATH_COUNT_MAX, TRIAL_DEPTH_MAX},
     noise::{Observations, Observer, Values},
     number::{Distance, Number},
     parsed::Parsed,
     path::{self, Step},
     rules::{DTYPE_PATH, NO_RULE, Rule, SCHEMA_PATH, SHAPE_PATH, Setting, Tolerance},
-    similarity::{bit_error_rate, cosine},
+    similarity::{bit_error_rate, cosine, length},
     summary::{Example, Extremes},
+    tagged::{element_step, field_step},
 };
 
 /// The comparison of one job's results.
@@ -31,11 +32,15 @@ pub(crate) struct Compared {
     pub(crate) differences: Differences,
     /// The largest difference within a rule's limit, for each path that is not in `differences`.
     pub(crate) tolerated: BTreeMap<String, (Measure, f64)>,
+    pub(crate) rescaled: Rescaled,
     /// Some value or artifact was compared and found equal, exactly or within a limit.
     pub(crate) is_confirmed: bool,
     /// Empty without an observer.
     pub(crate) observations: Observations,
 }
+
+/// By the index of a `cosine` entry: the old and new length of a vector that it accepted although they differ.
+pub(crate) type Rescaled = BTreeMap<usize, [f64; 2]>;
 
 /// Applies the rule for the old result's schema.
 pub(crate) fn compare(rules: &Rules, job: Job, payloads: &[Parsed<'_>; 2], observer: Option<Observer<'_>>) -> Compared {
@@ -60,7 +65,13 @@ pub(crate) fn compare(rules: &Rules, job: Job, payloads: &[Parsed<'_>; 2], obser
         walk.tolerated.remove(&location.path);
     }
     let observations = walk.observer.map(|observer| observer.observations).unwrap_or_default();
-    Compared { observations, differences: walk.found, tolerated: walk.tolerated, is_confirmed: walk.is_confirmed }
+    Compared {
+        observations,
+        differences: walk.found,
+        tolerated: walk.tolerated,
+        rescaled: walk.rescaled,
+        is_confirmed: walk.is_confirmed,
+    }
 }
 
 /// An empty value in place of another one is a change of structure: noise in its content does not explain it.
@@ -86,6 +97,7 @@ struct Walk<'r, 'v> {
     tolerated: BTreeMap<String, (Measure, f64)>,
     /// The steps and the value that were last added to `tolerated`.
     last_tolerated: (Vec<Step<'v>>, f64),
+    rescaled: Rescaled,
     is_confirmed: bool,
 }
 
@@ -101,6 +113,7 @@ impl<'r, 'v> Walk<'r, 'v> {
             observer: None,
             tolerated: BTreeMap::new(),
             last_tolerated: (Vec::new(), 0.0),
+            rescaled: Rescaled::new(),
             is_confirmed: true,
         }
     }
@@ -359,7 +372,7 @@ impl<'r, 'v> Walk<'r, 'v> {
 
     fn vectors(&mut self, old: &'v Value<'v>, new: &'v Value<'v>, [one, other]: [&[f64]; 2], min: f64) {
         let found = if one.len() == other.len() {
-            self.check_cosine(cosine(one.iter().copied(), other.iter().copied()), min)
+            self.check_cosine(one.iter().copied(), other.iter().copied(), min)
         } else {
             let kinds = Kinds(Kinds::STRUCTURE.0 | Kinds::OVER_LIMIT.0);
             Some((kinds.into(), format!("vectors of {} and {} numbers", one.len(), other.len())))
@@ -370,7 +383,8 @@ impl<'r, 'v> Walk<'r, 'v> {
     }
 
     /// The difference and its note, if the similarity is too low.
-    fn check_cosine(&mut self, similarity: f64, min: f64) -> Option<(Change, String)> {
+    fn check_cosine<I: Iterator<Item = f64> + Clone>(&mut self, old: I, new: I, min: f64) -> Option<(Change, String)> {
+        let similarity = cosine(old.clone(), new.clone());
         if similarity < min {
             let extremes = Extremes { cosine_min: Some(similarity), ..Default::default() };
             return Some((
@@ -379,17 +393,23 @@ impl<'r, 'v> Walk<'r, 'v> {
             ));
         }
         self.tolerate(Measure::CosineDistance, 1.0 - similarity);
+        let lengths = [old, new].map(length);
+        if (lengths[1] - lengths[0]).abs() > LENGTH_CHANGE_MAX * lengths[0]
+            && let Some((entry, _)) = self.rule.first(Setting::is_cosine, &self.steps)
+        {
+            self.rescaled.entry(entry).or_insert(lengths);
+        }
         if min > -1.0 {
             self.confirm();
         }
         None
     }
 
-    fn objects(&mut self, old: &'v [Field<'v>], new: &'v [Field<'v>]) {
+    fn objects(&mut self, old_fields: &'v [Field<'v>], new_fields: &'v [Field<'v>]) {
         let order = |old: &&Field<'_>, new: &&Field<'_>| json::compare_names(&old.0, &new.0);
-        for (old, new) in merge_join(old.iter(), new.iter(), order) {
+        for (old, new) in merge_join(old_fields.iter(), new_fields.iter(), order) {
             let Some((name, _)) = old.or(new) else { continue };
-            self.steps.push(Step::Field(name));
+            self.steps.push(field_step(&self.steps, old_fields, name));
             self.pair(old.map(|(_, value)| value), new.map(|(_, value)| value));
             self.steps.pop();
         }
@@ -404,24 +424,27 @@ impl<'r, 'v> Walk<'r, 'v> {
 
     fn lists(&mut self, old: &'v [Value<'v>], new: &'v [Value<'v>]) {
         for index in 0..old.len().max(new.len()) {
-            self.steps.push(Step::Index(index));
-            self.pair(old.get(index), new.get(index));
-            self.steps.pop();
+            self.pair_elements(Some(index), old.get(index), new.get(index));
         }
+    }
+
+    fn pair_elements(&mut self, index: Option<usize>, old: Option<&'v Value<'v>>, new: Option<&'v Value<'v>>) {
+        let Some(element) = old.or(new) else { return };
+        self.steps.push(element_step(&self.steps, index, element));
+        self.pair(old, new);
+        self.steps.pop();
     }
 
     /// Pairs elements by key. Elements with the same key, or with none, are paired in their original order.
     fn keyed(&mut self, old: &'v [Value<'v>], new: &'v [Value<'v>], names: &[String]) {
-        self.steps.push(Step::Element);
         let [old, new] = [old, new].map(|elements| {
             let mut elements: Vec<_> = elements.iter().map(|element| (key(element, names), element)).collect();
             elements.sort_by(|one, other| one.0.cmp(&other.0));
             elements
         });
         for (old, new) in merge_join(old.into_iter(), new.into_iter(), |old, new| old.0.cmp(&new.0)) {
-            self.pair(old.map(|(_, value)| value), new.map(|(_, value)| value));
+            self.pair_elements(None, old.map(|(_, value)| value), new.map(|(_, value)| value));
         }
-        self.steps.pop();
     }
 
     /// Pairs equal elements first, then, in sort order, those that are within the tolerances.
@@ -493,7 +516,7 @@ impl<'r, 'v> Walk<'r, 'v> {
     }
 }
 
-type Field<'v> = (std::borrow::Cow<'v, str>, Value<'v>);
+pub(crate) type Field<'v> = (std::borrow::Cow<'v, str>, Value<'v>);
 type SortKey = (f64, String);
 
 fn compare_sort_keys(one: &SortKey, other: &SortKey) -> Ordering {
@@ -541,7 +564,7 @@ fn write_canonical<'v>(value: &'v Value<'v>, steps: &mut Vec<Step<'v>>, rule: &R
             let is_unordered = rule.reordering(steps) == Some(&Setting::Unordered);
             let text_of = |(index, element)| {
                 let mut text = String::new();
-                steps.push(if is_unordered { Step::Element } else { Step::Index(index) });
+                steps.push(element_step(steps, (!is_unordered).then_some(index), element));
                 write_canonical(element, steps, rule, &mut text);
                 steps.pop();
                 text
@@ -557,7 +580,7 @@ fn write_canonical<'v>(value: &'v Value<'v>, steps: &mut Vec<Step<'v>>, rule: &R
         Value::Object(fields) => {
             out.push('{');
             for (name, value) in fields {
-                steps.push(Step::Field(name));
+                steps.push(field_step(steps, fields, name));
                 if !rule.ignores(steps) {
                     json::write_text(name, out);
                     out.push(':');

@@ -23,6 +23,12 @@ pub(crate) fn cosine<I: Iterator<Item = f64> + Clone>(old: I, new: I) -> f64 {
     (product / (old_square.sqrt() * new_square.sqrt())).clamp(-1.0, 1.0)
 }
 
+/// The Euclidean length of a finite vector.
+pub(crate) fn length(vector: impl Iterator<Item = f64> + Clone) -> f64 {
+    let scale = vector.clone().fold(f64::MIN_POSITIVE, |largest, value| largest.max(value.abs()));
+    scale * vector.map(|value| (value / scale).powi(2)).sum::<f64>().sqrt()
+}
+
 /// The fraction of bits that differ, from 0 to 1. Extra bits of the longer input count as errors.
 pub(crate) fn bit_error_rate(old: &[u8], new: &[u8]) -> f64 {
     let longest = old.len().max(new.len());

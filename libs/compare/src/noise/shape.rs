@@ -14,6 +14,7 @@ use crate::{
     parsed::Parsed,
     path::{self, ARTIFACTS_FIELD, Step},
     rules::{ARTIFACTS_PATH, DTYPE_PATH, SCHEMA_PATH, SHAPE_PATH},
+    tagged::{FRAME_FIELD, column_name, element_step, field_step},
 };
 
 /// A hash of a schema and a path. All dynamic keys of an object have the same one.
@@ -55,15 +56,25 @@ impl Maps {
         }
         let mut maps = Self::default();
         for (schema, values) in by_schema {
-            maps.visit(PathId::root(schema), values.iter().collect());
+            maps.visit(PathId::root(schema), values.iter().collect(), false);
         }
         maps
     }
 
-    fn visit(&mut self, path: PathId, values: Vec<&Value<'_>>) {
+    /// `are_columns`: each value is the list of a DataFrame's columns, which count as its fields.
+    fn visit(&mut self, path: PathId, values: Vec<&Value<'_>>, are_columns: bool) {
         let (mut children, mut elements, mut object_count) = (BTreeMap::<_, Vec<_>>::new(), Vec::new(), 0);
         for value in values {
             match value {
+                Value::Array(all) if are_columns => {
+                    object_count += 1;
+                    for column in all {
+                        children
+                            .entry(path.below(column_name(column).unwrap_or_default().as_bytes()))
+                            .or_default()
+                            .push(column);
+                    }
+                }
                 Value::Array(all) => elements.extend(all.iter().filter(|element| element.is_container())),
                 Value::Object(fields) => {
                     object_count += 1;
@@ -83,7 +94,7 @@ impl Maps {
         }
         children.insert(path.element(), elements);
         for (child, values) in children.into_iter().filter(|(_, values)| !values.is_empty()) {
-            self.visit(child, values);
+            self.visit(child, values, child == path.below(FRAME_FIELD.as_bytes()));
         }
     }
 
@@ -91,7 +102,7 @@ impl Maps {
     pub(super) fn child(&self, path: PathId, step: Step<'_>) -> (PathId, bool) {
         match step {
             Step::Element | Step::Index(_) => (path.element(), true),
-            Step::Field(name) => {
+            Step::Field(name) | Step::Encoding(name) | Step::Column(_, name) => {
                 let field = path.below(name.as_bytes());
                 let is_dynamic =
                     name != ARTIFACTS_FIELD && self.0.get(&path).is_some_and(|fixed| !fixed.contains(&field));
@@ -100,12 +111,30 @@ impl Maps {
         }
     }
 
+    /// Calls `visit` with `value`, to which `step` led, and with each value inside it.
+    pub(super) fn descend(
+        &self,
+        path: PathId,
+        step: Option<Step<'_>>,
+        value: &Value<'_>,
+        visit: &mut impl FnMut(PathId, &Value<'_>),
+    ) {
+        visit(path, value);
+        let steps = step.as_slice();
+        let mut below = |step, value| self.descend(self.child(path, step).0, Some(step), value, visit);
+        match value {
+            Value::Array(elements) => elements.iter().for_each(|one| below(element_step(steps, None, one), one)),
+            Value::Object(fields) => fields.iter().for_each(|(name, one)| below(field_step(steps, fields, name), one)),
+            _ => {}
+        }
+    }
+
     /// Formats a path, with `*` for dynamic keys.
     pub(super) fn text(&self, mut path: PathId, steps: &[Step<'_>]) -> String {
         let steps = steps.iter().map(|step| {
             let is_member;
             (path, is_member) = self.child(path, *step);
-            if is_member && matches!(step, Step::Field(_)) { Step::Field("*") } else { *step }
+            if is_member && matches!(step, Step::Field(_) | Step::Column(..)) { Step::Field("*") } else { *step }
         });
         path::text(&steps.collect::<Vec<_>>()).replace("\"*\"", "*")
     }
@@ -118,6 +147,8 @@ pub(super) struct Occurrences {
     pub(super) value_count: usize,
     /// How often each of the first [`LABEL_COUNT_MAX`] labels or integers occurs.
     pub(super) labels: HashMap<u64, usize>,
+    /// A UUID here is in both runs of a job. This covers all baseline jobs, not only the sample.
+    pub(super) repeats_uuid: bool,
     last_job: usize,
 }
 
@@ -158,7 +189,7 @@ impl<'a> Census<'a> {
             return self.count(path, array.view().element_count(), || None);
         }
         match payload.json() {
-            Ok(value) => self.value(path, value),
+            Ok(value) => self.maps.descend(path, None, value, &mut |path, value| self.value(path, value)),
             Err(_) => self.bytes(path, &payload.outcome.payload),
         }
     }
@@ -171,14 +202,7 @@ impl<'a> Census<'a> {
             Value::Number(number) => {
                 self.count(path, 1, || number.as_str().parse().ok().map(|integer: i64| (integer as f64).to_bits()));
             }
-            Value::Array(elements) => {
-                self.count(path, 1, || None);
-                elements.iter().for_each(|element| self.value(path.element(), element));
-            }
-            Value::Object(fields) => {
-                self.count(path, 1, || None);
-                fields.iter().for_each(|(name, value)| self.value(self.maps.child(path, Step::Field(name)).0, value));
-            }
+            Value::Array(_) | Value::Object(_) => self.count(path, 1, || None),
         }
     }
 

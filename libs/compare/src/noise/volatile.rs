@@ -1,12 +1,22 @@
 //! Recognises timestamps and UUIDs by their format and by how they change in the baseline.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::{
-    deviation::{Aspect, Deviation},
+    deviation::{Aspect, Deviation, label},
     series::{Row, Series},
+    shape::{Census, Maps, PathId},
 };
-use crate::{Outcome, PathStatus, display::counted, limits::NEARLY_ALL};
+use crate::{
+    Outcome, PathStatus,
+    display::counted,
+    json::Value,
+    limits::NEARLY_ALL,
+    parsed::Parsed,
+    path::{ARTIFACTS_FIELD, Step},
+};
 
 const DAY_SECONDS: f64 = 86_400.0;
 /// How far the clock of one worker may be behind that of another.
@@ -17,6 +27,8 @@ const BROKER_SKEW_SECONDS_MAX: f64 = 5.0;
 const OFFSET_TOLERANCE: f64 = 0.01;
 /// Fewer values than this can be distinct or ordered by chance.
 const EVIDENCE_COUNT_MIN: usize = 8;
+/// If more paths than this repeat a UUID, all are taken to.
+const REPEATED_PATH_COUNT_MAX: usize = 100_000;
 
 /// A time in a result, relative to when the broker appended that result.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -126,6 +138,50 @@ pub(super) fn are_uuids(old: &str, new: &str) -> bool {
     prefix(old).is_some_and(|old| prefix(new) == Some(old))
 }
 
+/// The paths at which both runs of some job returned the same UUID, which a generator never does.
+#[derive(Debug, Default)]
+pub(super) struct RepeatedUuids(BTreeSet<PathId>);
+
+impl RepeatedUuids {
+    pub(super) fn add(&mut self, maps: &Maps, [old, baseline]: &[Parsed<'_>; 2]) {
+        let root = PathId::root(&old.outcome.schema);
+        let old = uuids(maps, root, old);
+        if !old.is_empty() && self.0.len() <= REPEATED_PATH_COUNT_MAX {
+            self.0.extend(old.intersection(&uuids(maps, root, baseline)).map(|(path, _)| *path));
+        }
+    }
+
+    pub(super) fn mark(&self, census: &mut Census<'_>) {
+        for (path, found) in &mut census.paths {
+            found.repeats_uuid = self.0.contains(path) || self.0.len() > REPEATED_PATH_COUNT_MAX;
+        }
+    }
+}
+
+/// The UUIDs in a result, with their paths. The nil UUID is a placeholder, and names nothing.
+fn uuids(maps: &Maps, root: PathId, result: &Parsed<'_>) -> BTreeSet<(PathId, u64)> {
+    let mut found = BTreeSet::new();
+    let mut add = |path, text: &str| {
+        let text = text.trim().trim_matches('"');
+        if are_uuids(text, text) && !text.ends_with("00000000-0000-0000-0000-000000000000") {
+            found.insert((path, label(text.as_bytes())));
+        }
+    };
+    let artifact = maps.child(maps.child(root, Step::Field(ARTIFACTS_FIELD)).0, Step::Element).0;
+    let payloads = result.contents.iter().map(|content| (artifact, content)).chain([(root, result)]);
+    for (path, payload) in payloads.filter(|(_, payload)| payload.array().is_none()) {
+        match payload.json() {
+            Ok(value) => maps.descend(path, None, value, &mut |path, value| {
+                if let Value::String(text) = value {
+                    add(path, text);
+                }
+            }),
+            Err(_) => add(path, str::from_utf8(&payload.outcome.payload).unwrap_or_default()),
+        }
+    }
+    found
+}
+
 fn distinct(values: impl Iterator<Item = u64>) -> Vec<u64> {
     let mut values: Vec<_> = values.collect();
     values.sort_unstable();
@@ -157,7 +213,7 @@ impl Series<'_> {
         }
         let is_plain = self.baseline_changes().all(is_during_run);
         let drift_max = self.baseline_changes().map(|run| drift(run).abs()).fold(0.0, f64::max);
-        !self.paired.iter().chain(self.outside).all(|Row { is_paired, new, baseline }| {
+        !self.paired.iter().chain(self.outside).all(|Row { is_paired, new, baseline, .. }| {
             let tolerance = new.time.map_or(0.0, |time| OFFSET_TOLERANCE * time.old_offset.abs());
             let limit =
                 tolerance.clamp(BROKER_SKEW_SECONDS_MAX, SKEW_SECONDS_MAX) + if *is_paired { 0.0 } else { drift_max };
@@ -207,8 +263,9 @@ impl Series<'_> {
     /// UUIDs that recur in another run name existing things, and so are labels.
     fn is_generated(&self) -> bool {
         let old = distinct(self.baseline_changes().map(|run| run.old));
-        let is_fresh = |run: &Deviation| old.binary_search(&run.value).is_err();
-        self.baseline_rate() >= NEARLY_ALL && self.baseline_changes().all(is_fresh)
+        let is_fresh =
+            |run: &Deviation| old.binary_search(&run.value).is_err() && !self.occurrences.labels.contains_key(&run.old);
+        !self.occurrences.repeats_uuid && self.baseline_rate() >= NEARLY_ALL && self.baseline_changes().all(is_fresh)
     }
 
     fn uuid_problem(&self) -> Option<String> {

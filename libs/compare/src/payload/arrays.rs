@@ -7,7 +7,6 @@ use crate::{
     noise::Values,
     number::Distance,
     path::Step,
-    similarity::cosine,
 };
 
 impl Walk<'_, '_> {
@@ -23,8 +22,8 @@ impl Walk<'_, '_> {
             return self.bytes_by_bits(old.bytes, new.bytes, max);
         }
         if let Some(min) = self.rule.cosine(&self.steps).filter(|_| old.is_vector() && new.is_vector()) {
-            let similarity = cosine(old.elements().flat_map(Element::parts), new.elements().flat_map(Element::parts));
-            if let Some((change, note)) = self.check_cosine(similarity, min) {
+            let [one, other] = [old, new].map(|view| view.elements().flat_map(Element::parts));
+            if let Some((change, note)) = self.check_cosine(one, other, min) {
                 let job = self.job;
                 self.add(change, Values::Bytes(old.bytes, new.bytes), || {
                     example(job, &old.excerpt(), &new.excerpt(), Some(note))

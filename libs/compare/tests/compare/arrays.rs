@@ -29,6 +29,18 @@ fn untyped(outcome: &Outcome) -> Outcome {
 }
 
 #[test]
+fn a_change_of_length_that_a_cosine_rule_accepts_is_reported() {
+    let encodings: [fn([f32; 2]) -> Outcome; 2] = [|it| floats("2", &it), |it| succeeded(&format!("{it:?}"))];
+    for encode in encodings {
+        let jobs = [[0.61, 0.8], [3.0, 4.0], [0.3, 0.4]].map(|new| (Some(encode([0.6, 0.8])), Some(encode(new)), None));
+        let summary = compared("[[rule]]\nschema='*'\ncosine=[{path='$',at_least=0.99}]", &jobs);
+        let warning = summary.rule_warnings[0].to_string();
+        let expected = "in 2 jobs: in job 0/1, the length changes from 1 to 5, so it is no longer normalized";
+        assert!(warning.ends_with(expected), "{warning}");
+    }
+}
+
+#[test]
 fn rules_apply_to_the_elements_of_arrays() {
     const COSINE: &str = "cosine=[{path='$',at_least=0.99}]";
     const TOLERANCE: &str = "tolerance=[{path='$',absolute=0.01}]";

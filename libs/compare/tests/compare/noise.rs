@@ -110,6 +110,26 @@ fn timestamps_and_uuids_are_ignored_while_they_stay_valid() {
 }
 
 #[test]
+fn uuids_that_the_baseline_repeats_are_answers() {
+    fn product(number: u64, choice: u64) -> String {
+        format!("{number:08x}-0000-4000-8000-{choice:012x}")
+    }
+    let outcomes: [fn(u64, u64) -> Outcome; 4] = [
+        |number, run| result(product(number, if (number, run) == (7, BASELINE) { OLD } else { run })),
+        |number, run| succeeded(&product(number, if (number, run) == (7, BASELINE) { OLD } else { run })),
+        |number, run| result([[0, 1], [8, 9], [1, 0]][run as usize].map(|choice| product(number, choice))),
+        |number, run| result([product(number, run), product(number + 1, [5, 6, OLD][run as usize])]),
+    ];
+    for (index, outcome) in outcomes.into_iter().enumerate() {
+        assert_ne!(replayed(200, outcome).verdict.decision, Decision::Pass, "{index}");
+    }
+    let beside_an_answer = replayed(200, |number, run| {
+        succeeded(&format!(r#"{{"product":{:?},"request":{:?}}}"#, product(number, 9), product(number, run)))
+    });
+    assert_eq!(beside_an_answer.verdict.decision, Decision::Pass);
+}
+
+#[test]
 fn times_are_compared_by_their_offset_from_the_run() {
     // Seconds from the append time in the old, new and baseline result. Each replay began 2,000 seconds earlier.
     for (offsets, passes) in [

@@ -36,6 +36,14 @@ fn jobs_are_ranked_by_class_then_measure_then_value() {
 }
 
 #[test]
+fn a_flipped_label_is_listed_although_its_score_changed_too() {
+    let jobs =
+        [r#"{"label":"a","p":0.9}"#, r#"{"label":"b","p":0.51}"#].map(|new| both(r#"{"label":"a","p":0.5}"#, new));
+    let listed = compared("", &jobs).changed_content;
+    assert!(listed.iter().map(|one| (one.job.offset, one.path.as_deref().unwrap())).eq([(1, "label")]));
+}
+
+#[test]
 fn many_failures_do_not_hide_the_largest_change() {
     let mut jobs = vec![(Some(succeeded("1")), Some(failed("why")), None); 50];
     jobs.extend((1..=50).map(|number| both("[0]", &format!("[{number}]"))));
