@@ -10,6 +10,7 @@ use crate::{
     meter::Meter,
     node::{Body, Call, Loop, Node},
     pattern::Pattern,
+    tagged,
     value::Map,
 };
 
@@ -21,12 +22,18 @@ pub(crate) struct Evaluator<'a> {
     pub rounds_numbers: bool,
     /// Whether every use of the payload fails.
     pub hides_payload: bool,
+    /// See [`tagged`]. Never set for edges and filters, which must give the same results in every version.
+    decodes_tags: bool,
 }
 
 impl<'a> Evaluator<'a> {
     /// `locals` are the variables in the outermost scope.
     pub(crate) fn new(event: &'a Event<'a>, locals: Vec<Value>) -> Self {
-        Self { event, locals, meter: Meter::new(), rounds_numbers: false, hides_payload: false }
+        Self { event, locals, meter: Meter::new(), rounds_numbers: false, hides_payload: false, decodes_tags: false }
+    }
+
+    pub(crate) fn for_score(event: &'a Event<'a>, locals: Vec<Value>) -> Self {
+        Self { decodes_tags: true, ..Self::new(event, locals) }
     }
 
     pub(crate) fn value(&mut self, node: &Node) -> Result<Value, EvalError> {
@@ -59,15 +66,21 @@ impl<'a> Evaluator<'a> {
         }
     }
 
+    /// Evaluates `from`, in order to look up its field `name`.
+    fn owner_of(&mut self, from: &Node, name: &Key) -> Result<Value, EvalError> {
+        let value = self.value(from)?;
+        if self.decodes_tags { tagged::for_field(value, name, &mut self.meter) } else { Ok(value) }
+    }
+
     fn select(&mut self, from: &Node, name: &Key) -> Result<Value, EvalError> {
-        match self.value(from)? {
+        match self.owner_of(from, name)? {
             Value::Map(map) => map.get(name).cloned().ok_or_else(|| EvalError(format!("no such field {name}"))),
             other => Err(no_fields(&other, name)),
         }
     }
 
     fn has(&mut self, from: &Node, name: &Key) -> Result<Value, EvalError> {
-        match self.value(from)? {
+        match self.owner_of(from, name)? {
             Value::Map(map) => Ok(Value::Bool(map.contains_key(name))),
             other => Err(no_fields(&other, name)),
         }
@@ -144,6 +157,13 @@ impl<'a> Evaluator<'a> {
     }
 
     fn apply(&mut self, call: &Call, arguments: &[Value]) -> Result<Value, EvalError> {
+        let plain;
+        let arguments = if self.decodes_tags && arguments.iter().any(tagged::is_tagged) {
+            plain = tagged::for_call(call.overloads[0].name, arguments, &mut self.meter)?;
+            &plain[..]
+        } else {
+            arguments
+        };
         let types = arguments.iter().map(Value::type_of);
         match call.overloads.iter().find(|overload| overload.accepts(types.clone())) {
             Some(overload) if arguments.iter().any(|argument| matches!(argument, Value::Exact(_))) => {
@@ -178,6 +198,7 @@ impl<'a> Evaluator<'a> {
 
     fn run_loop(&mut self, it: &Loop) -> Result<Value, EvalError> {
         let range = self.value(&it.range)?;
+        let range = if self.decodes_tags { tagged::plain(&range, None, &mut self.meter)? } else { range };
         let slot = self.locals.len();
         self.locals.push(Value::Null);
         let result = match &range {

@@ -89,7 +89,7 @@ impl Expression {
 
     #[doc(hidden)]
     pub fn run_with(&self, variables: Vec<Value>) -> Result<Value, EvalError> {
-        Evaluator::new(&Event::default(), variables).value(&self.node)
+        Evaluator::for_score(&Event::default(), variables).value(&self.node)
     }
 }
 

@@ -63,6 +63,7 @@ mod parse;
 mod parse_json;
 mod pattern;
 mod score;
+mod tagged;
 mod time;
 mod value;
 

@@ -32,7 +32,7 @@ impl Score {
     pub fn of(&self, payload: &[u8]) -> Option<f64> {
         let result = parse_json::parse(payload).ok().or_else(|| str::from_utf8(payload).ok().map(Value::from))?;
         let event = Event::default();
-        let value = Evaluator::new(&event, vec![result, Value::Null, Value::Null]).value(&self.0).ok()?;
+        let value = Evaluator::for_score(&event, vec![result, Value::Null, Value::Null]).value(&self.0).ok()?;
         let score: f64 = match &value {
             Value::Bool(is_true) => f64::from(*is_true),
             Value::Int(_) | Value::Uint(_) | Value::Double(_) | Value::Exact(_) => {

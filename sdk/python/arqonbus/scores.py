@@ -19,7 +19,7 @@ SHOWN_GROUP_COUNT = 10
 
 @dataclass(frozen=True)
 class Sample:
-    """One result to score. JSON is decoded, and an array is a list."""
+    """One result to score. JSON is decoded, an array or Series is a list, and a DataFrame is a dict of columns."""
 
     id: str
     input: Any
@@ -27,6 +27,49 @@ class Sample:
     artifacts: list[Any]
     expected: Any
     """The job's row in the file of expected values, as a dict. `None` without a file."""
+
+
+class _Values(list[Any]):
+    """The values of an array or Series. A text key, such as `"shape"`, reads a field of its JSON encoding."""
+
+    encoding: dict[str, Any]
+
+    def __getitem__(self, key: Any) -> Any:
+        return self.encoding[key] if isinstance(key, str) else super().__getitem__(key)
+
+    def __contains__(self, key: object) -> bool:
+        return (isinstance(key, str) and key in self.encoding) or super().__contains__(key)
+
+    def get(self, key: str, default: Any = None) -> Any:
+        return self.encoding.get(key, default)
+
+
+class _Columns(dict[Any, Any]):
+    """The columns of a DataFrame. Any other key reads a field of its JSON encoding."""
+
+    encoding: dict[str, Any]
+
+    def __missing__(self, key: Any) -> Any:
+        return self.encoding[key]
+
+    def __contains__(self, key: object) -> bool:
+        return super().__contains__(key) or key in self.encoding
+
+    def get(self, key: Any, default: Any = None) -> Any:
+        return super().get(key, self.encoding.get(key, default))
+
+
+def _untagged(members: dict[str, Any]) -> Any:
+    value: _Values | _Columns
+    match members:
+        case {"$array": _, "data": list(data)} | {"$series": {"data": list(data)}}:
+            value = _Values(data)
+        case {"$dataframe": list(columns)}:
+            value = _Columns((column["name"], column["data"]) for column in columns)
+        case _:
+            return members
+    value.encoding = members
+    return value
 
 
 class ScoreOptions(TypedDict, total=False):
@@ -77,7 +120,7 @@ def _scorer(options: ScoreOptions) -> Callable[[str], float | str | None] | None
 
     def attempt(sample: str) -> float | str:
         try:
-            value = function(Sample(**json.loads(sample)))
+            value = function(Sample(**json.loads(sample, object_hook=_untagged)))
             return float(value) if hasattr(value, "__float__") else f"the function returned {value!r}, not a number"
         except BaseException as error:  # noqa: BLE001 - any failure leaves the job unjudged
             return repr(error)

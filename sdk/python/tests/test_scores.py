@@ -9,11 +9,13 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+import pandas as pd  # type: ignore[import-untyped]
 import pytest
 
 from arqonbus import BusClient, BusError, Invalid, JobMessage
 from arqonbus.scores import Sample
 from arqonbus.testing import LocalBus
+from arqonbus.values import dumps
 
 Model = Callable[[int, int], Any]
 Replay = Callable[[Model, int], str]
@@ -75,6 +77,32 @@ def test_a_better_version_is_promoted_by_its_score(bus: BusClient, replay: Repla
     with pytest.raises(BusError, match="40 of 42 jobs were scored"):
         bus.replays.promote(name, retire="1", score=ACCURACY, expected=labels, not_worse_by=0, min_jobs=41)
     assert bus.replays.promote(name, retire="1", score=ACCURACY, expected=labels, not_worse_by=0)["changed"]
+
+
+def test_one_odd_cell_does_not_blind_a_score(bus: BusClient, replay: Replay, tmp_path: Path) -> None:
+    name, labels = replay(lambda version, _: {"label": 1_000 * version}, 4), tmp_path / "labels.csv"
+    for odd, cell, score in (
+        ("#DIV/0!", "1000", ACCURACY),
+        ("5", '"1,000"', ACCURACY),
+        ("ask Bob", "1000", ACCURACY),
+        ("ask Bob", "1000", "string(result.label) == expected.label"),
+    ):
+        labels.write_text(f"id,label\nother,{odd}\n" + "".join(f"j{n},{cell}\n" for n in range(4)))
+        assert bus.replays.diff(name, score=score, expected=labels).score["worse"] == 4, odd
+
+
+def test_a_score_sees_arrays_and_tables_and_their_encoding(bus: BusClient, replay: Replay) -> None:
+    def model(version: int, number: int) -> Any:
+        return json.loads(dumps({"v": np.ones(version), "t": pd.DataFrame({"p": [version]})}, form="exact"))
+
+    name = replay(model, 1)
+    scores: list[str | Callable[[Sample], Any]] = [
+        "size(result.v) * result.t.p[0]",
+        "size(result.v.data) * result.t['$dataframe'][0].data[0]",
+        lambda one: np.sum(one.result["v"]) * pd.DataFrame(one.result["t"]).p[0],
+        lambda one: len(one.result["v"]["data"]) * one.result["t"]["$dataframe"][0]["data"][0],
+    ]
+    assert [bus.replays.diff(name, score=score).score["overall"]["difference"] for score in scores] == [3] * 4
 
 
 def test_a_function_that_fails_or_hangs_blocks_the_promotion(bus: BusClient, replay: Replay) -> None:

@@ -3,11 +3,11 @@
 use std::collections::HashMap;
 use std::path::Path;
 
-use csv::{ReaderBuilder, StringRecord, Trim};
 use icu_normalizer::ComposingNormalizerBorrowed;
 use ring::digest::{SHA256, digest};
 use serde_json::{Map, Value};
 
+use super::table::{DELIMITERS, Table, decode, line_of, records};
 use super::text_of;
 use crate::Error;
 use crate::replay::manifest::digest_text;
@@ -16,7 +16,7 @@ use crate::replay::manifest::digest_text;
 const HEADER_ROW_COUNT_MAX: usize = 20;
 
 #[derive(Debug)]
-pub(super) struct Expected {
+pub(crate) struct Expected {
     pub digest: String,
     rows: Rows,
 }
@@ -25,14 +25,14 @@ pub(super) struct Expected {
 type Rows = HashMap<String, Box<str>>;
 
 impl Expected {
-    pub(super) fn read(path: &Path) -> Result<Self, Error> {
+    pub(crate) fn read(path: &Path) -> Result<Self, Error> {
         let invalid = |problem: String| Error::invalid_argument(format!("--expected {}: {problem}", path.display()));
         let bytes = std::fs::read(path).map_err(|error| invalid(error.to_string()))?;
         Ok(Self { rows: parse(&bytes).map_err(invalid)?, digest: digest_text(digest(&SHA256, &bytes)) })
     }
 
     /// The values of a job, without its id.
-    pub(super) fn row(&self, id: &str) -> Option<Value> {
+    pub(crate) fn row(&self, id: &str) -> Option<Value> {
         serde_json::from_str(self.rows.get(id)?).ok()
     }
 }
@@ -64,19 +64,9 @@ fn find_text<'a>(value: &'a Value, matches: &dyn Fn(&str) -> bool) -> Option<&'a
 }
 
 fn parse(bytes: &[u8]) -> Result<Rows, String> {
-    let text = decode(bytes).ok_or("the file is not Unicode text; save it as CSV UTF-8 or JSON Lines")?;
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+    let text = decode(bytes)?;
     let rows = if text.trim_start().starts_with(['{', '[']) { json_rows(&text) } else { csv_rows(&text) }?;
     if rows.is_empty() { Err("no row has a value besides its job id".to_owned()) } else { Ok(rows) }
-}
-
-fn decode(bytes: &[u8]) -> Option<String> {
-    let unit = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8(bytes.to_vec()).ok(),
-    };
-    char::decode_utf16(bytes.as_chunks().0.iter().copied().map(unit)).collect::<Result<_, _>>().ok()
 }
 
 /// The position of `job_id` or else `id`, in any spelling such as `Job ID`.
@@ -120,65 +110,22 @@ fn json_rows(text: &str) -> Result<Rows, String> {
 }
 
 fn csv_rows(text: &str) -> Result<Rows, String> {
-    // Valid UTF-8 in memory, with rows of any length, cannot fail.
-    let records = |delimiter| {
-        let mut builder = ReaderBuilder::new();
-        builder.delimiter(delimiter).has_headers(false).flexible(true).trim(Trim::All);
-        builder.from_reader(text.as_bytes()).into_records().flatten()
-    };
-    let found = b",;\t|".iter().find_map(|delimiter| {
-        let mut first = records(*delimiter).enumerate().take(HEADER_ROW_COUNT_MAX).filter(|(_, row)| row.len() > 1);
+    let found = DELIMITERS.iter().find_map(|delimiter| {
+        let mut first =
+            records(text, *delimiter).enumerate().take(HEADER_ROW_COUNT_MAX).filter(|(_, row)| row.len() > 1);
         first.find_map(|(index, row)| Some((*delimiter, index, id_column(row.iter())?, row)))
     });
     let (delimiter, start, id, header) =
         found.ok_or("no header has the column job_id or id and a column of values, and the first line is not JSON")?;
-    let body = || records(delimiter).skip(start + 1).filter(|row| *row != header);
-    // A column has one type, so that the label "7" stays text among other texts.
-    let mut is_typed = vec![true; header.len()];
-    for record in body() {
-        is_typed
-            .iter_mut()
-            .zip(&record)
-            .for_each(|(all, cell)| *all &= is_missing(cell) || typed(cell, delimiter).is_some());
-    }
+    let body = || records(text, delimiter).skip(start + 1).filter(|row| *row != header);
+    let table = Table::new(&header, delimiter, body());
     let mut rows = Rows::new();
     for record in body() {
-        let at = |problem: String| format!("line {}: {problem}", record.position().map_or(0, csv::Position::line));
-        check_cells(&record, header.len(), delimiter).map_err(at)?;
-        let mut row = Map::new();
-        for (column, (name, cell)) in header.iter().zip(&record).enumerate() {
-            if column == id || name.is_empty() || cell.is_empty() || (is_typed[column] && is_missing(cell)) {
-                continue;
-            }
-            let value = typed(cell, delimiter).filter(|_| is_typed[column]).unwrap_or_else(|| cell.into());
-            if row.insert(name.to_owned(), value).is_some() {
-                return Err(format!("the header has the column {name:?} twice"));
-            }
-        }
+        let at = |problem: String| format!("line {}: {problem}", line_of(text, &record));
+        let row = table.row(&record, Some(id)).map_err(at)?;
         insert(&mut rows, record.get(id).unwrap_or_default(), row).map_err(at)?;
     }
     Ok(rows)
-}
-
-fn check_cells(record: &StringRecord, column_count: usize, delimiter: u8) -> Result<(), String> {
-    if record.iter().skip(column_count).any(|cell| !cell.is_empty()) {
-        let (count, delimiter) = (record.len(), char::from(delimiter));
-        return Err(format!(
-            "the row has {count} cells, the header {column_count}; quote values that contain {delimiter:?}"
-        ));
-    }
-    Ok(())
-}
-
-/// How R, pandas, databases and spreadsheets write a missing number.
-fn is_missing(cell: &str) -> bool {
-    ["", "NA", "N/A", "#N/A", "NaN", "NULL"].iter().any(|word| cell.eq_ignore_ascii_case(word))
-}
-
-/// A number or a boolean. Spreadsheets separate cells with semicolons where the comma is the decimal mark.
-fn typed(cell: &str, delimiter: u8) -> Option<Value> {
-    let cell = if delimiter == b';' { cell.replace(',', ".") } else { cell.to_owned() };
-    serde_json::from_str(&cell.to_lowercase()).ok().filter(|value: &Value| value.is_number() || value.is_boolean())
 }
 
 #[cfg(test)]
