@@ -620,7 +620,7 @@ paths:
   /replays:
     get:
       operationId: listReplays
-      summary: List replays and promotions
+      summary: List replays, promotions and canaries
       responses:
         "200":
           description: OK
@@ -628,8 +628,9 @@ paths:
             application/json:
               schema:
                 type: object
-                required: [replays, promotions]
+                required: [replays, promotions, canaries]
                 properties:
+                  canaries: { type: array, items: { $ref: "#/components/schemas/CanaryStatus" }, description: "The last one of each version, oldest first." }
                   replays: { type: array, items: { $ref: "#/components/schemas/ReplayStatus" } }
                   promotions: { type: array, items: { $ref: "#/components/schemas/Promotion" }, description: Oldest first. }
         default: { $ref: "#/components/responses/Error" }
@@ -713,9 +714,10 @@ paths:
             application/json:
               schema:
                 type: object
-                required: [summary, old_versions, groups, blocked, accepted_by]
+                required: [summary, steps, old_versions, groups, blocked, accepted_by]
                 properties:
                   summary: { $ref: "#/components/schemas/Comparison" }
+                  steps: { type: array, items: { $ref: "#/components/schemas/ReplayStep" }, description: Empty unless a pipeline was replayed. }
                   old_versions: { type: array, items: { type: string } }
                   groups: { type: array, items: { type: string }, description: The worker groups of the original results. }
                   blocked: { type: [string, "null"], description: Why these figures do not allow a promotion. }
@@ -740,6 +742,16 @@ paths:
                   input: { oneOf: [{ $ref: "#/components/schemas/Event" }, { type: "null" }] }
                   old: { oneOf: [{ $ref: "#/components/schemas/Event" }, { type: "null" }] }
                   new: { oneOf: [{ $ref: "#/components/schemas/Event" }, { type: "null" }] }
+                  finals:
+                    type: array
+                    description: For a pipeline replay, all final results. `old` and `new` repeat the first.
+                    items:
+                      type: object
+                      required: [edge, old, new]
+                      properties:
+                        edge: { type: [string, "null"], description: The last edge before the result. }
+                        old: { oneOf: [{ $ref: "#/components/schemas/Event" }, { type: "null" }] }
+                        new: { oneOf: [{ $ref: "#/components/schemas/Event" }, { type: "null" }] }
         default: { $ref: "#/components/responses/Error" }
   /replays/{name}/promote:
     parameters: [{ $ref: "#/components/parameters/name" }]
@@ -1116,16 +1128,47 @@ components:
         job_count: { oneOf: [{ $ref: "#/components/schemas/Int64" }, { type: "null" }], description: "With a filter or sample, an upper bound." }
         completion: { type: [number, "null"], description: From 0 to 1. }
         waiting: { type: [string, "null"], description: Why no worker takes its jobs. }
+    ReplayStep:
+      type: object
+      required: [topic, action, jobs, diverged]
+      properties:
+        topic: { type: string }
+        action: { type: string }
+        jobs: { type: integer, description: The jobs in which a worker ran this step. }
+        diverged: { type: integer, description: "The jobs whose final results differ, and which first diverged here." }
     Comparison:
       type: object
       description: The summary of `arqon replay diff --json`, whose integers are numbers. These are its main members.
-      required: [verdict, counts, worst, paths, paths_left_out, noise, distributions]
+      required: [verdict, counts, worst, changed_content, paths, paths_left_out, noise, distributions]
       properties:
         verdict: { $ref: "#/components/schemas/ReplayVerdict" }
         score: { $ref: "#/components/schemas/Score" }
+        worst_group:
+          type: [object, "null"]
+          required: [field, value, path, jobs, message]
+          properties: { field: { type: string }, value: { type: string }, path: { type: string }, jobs: { type: integer }, message: { type: string } }
+        new_errors:
+          type: array
+          items:
+            type: object
+            required: [kind, jobs, example]
+            properties:
+              kind: { type: string }
+              jobs: { type: integer }
+              example: { type: object, required: [partition, offset], properties: { partition: { type: integer }, offset: { type: integer } } }
+        run_time:
+          type: [object, "null"]
+          required: [jobs, old_median_ms, new_median_ms, old_p95_ms, new_p95_ms, ratio]
+          properties:
+            jobs: { type: integer }
+            old_median_ms: { type: [number, "null"] }
+            new_median_ms: { type: number }
+            old_p95_ms: { type: [number, "null"] }
+            new_p95_ms: { type: number }
+            ratio: { type: [number, "null"] }
         counts:
           type: object
-          required: [jobs, equal, unchecked, changed, newly_failing, newly_fixed, both_failed, missing, only_new, only_new_failing, undecided, skipped, unreadable]
+          required: [jobs, equal, unchecked, changed, newly_failing, newly_fixed, both_failed, missing, only_new, only_new_failing, undecided, skipped, unreadable, unjudged]
           properties:
             jobs: { type: integer }
             equal: { type: integer }
@@ -1140,10 +1183,12 @@ components:
             undecided: { type: integer }
             skipped: { type: integer }
             unreadable: { type: integer }
+            unjudged: { type: integer }
         worst:
           type: array
           items: { $ref: "#/components/schemas/JobDifference" }
           description: Worst first; at most 10 for each class and measure.
+        changed_content: { type: array, items: { $ref: "#/components/schemas/JobDifference" }, description: At most 10 jobs in which a label or other content changed. }
         paths: { type: array, items: { $ref: "#/components/schemas/PathDifference" } }
         paths_left_out: { type: integer }
         noise:
@@ -1230,8 +1275,10 @@ components:
     CanaryStatus:
       type: object
       description: The `canary` of `arqon replay status --json`, whose integers are numbers. These are its main members.
-      required: [topic, operator, retires, old_versions, phase, share, reason, time_ms, ended_ms, limits, score, objection, skipped_results, old, new]
+      required: [topic, operator, replay, retires, old_versions, phase, share, reason, time_ms, ended_ms, limits, score, objection, skipped_results, old, new]
       properties:
+        replay: { type: string, description: "The id of its evidence, if any." }
+        app: { type: [string, "null"], description: Only in listReplays. }
         topic: { type: string }
         operator: { type: string }
         retires: { type: array, items: { type: string } }
@@ -1295,3 +1342,4 @@ components:
         note: { type: [string, "null"] }
         failure: { type: [string, "null"] }
         changed_paths: { type: integer }
+        diverged_at: { type: [string, "null"], description: "In a pipeline, the topic of the first step whose output changed." }

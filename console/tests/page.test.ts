@@ -30,6 +30,7 @@ const VIEWS = [
   "apps",
   "replays",
   "replays/candidate",
+  "replays/tags",
   "policies",
   "cluster",
   "search?q=run-1",
@@ -402,6 +403,37 @@ task("a user starts a canary, raises it, undoes it, and completes a second one",
   await press("Complete");
   await confirm("Complete");
   await see("scorer@2 gets the live jobs");
+});
+
+task("a pipeline replay shows its verdict in the list, and where a job diverged", async () => {
+  await cluster.arqon(["topic", "create", "tag.jobs"]);
+  cluster.worker("tag.jobs", "tagger@1", "cat");
+  cluster.worker("tag.jobs", "tagger@2", "sed -e s/cat/dog/ -e s/70/75/ -e s/50/51/", [
+    "--replays",
+    "only",
+    "--replay-safe",
+  ]);
+  await cluster.arqon(["publish", "tag.jobs", "--wait"], '{"score":70}\n{"label":"cat","score":50}\n');
+  await cluster.arqon("replay start --source tag.jobs --pipeline --operator tag.jobs=tagger@2 --name tags".split(" "));
+  await open("replays");
+  await see("fail", page.getByRole("row", { name: /^tags/ }));
+  await open("replays/tags");
+  await see("tagger@2", page.getByRole("region", { name: "Steps" }));
+  await see("diverged at tag.jobs");
+  await see("dog", page.locator("ins"));
+  await see(/Run time: median/);
+});
+
+task("a canary that loses its workers needs attention", async () => {
+  const worker = cluster.worker("tag.jobs", "tagger@3", "cat", ["--replays", "only", "--replay-safe"]);
+  await cluster.arqon("replay start --source tag.jobs --operator tagger@3 --name same --wait".split(" "));
+  await cluster.arqon("replay promote same --canary 5% --canary-grace 1s".split(" "));
+  worker.kill();
+  await open("");
+  await page
+    .getByRole("link", { name: "The canary of tagger@3 on tag.jobs was rolled back" })
+    .click({ timeout: 120_000 });
+  await page.getByRole("heading", { name: "same" }).waitFor();
 });
 
 task("a stop is unconfirmed after a gateway dies in a pulse, until an administrator acknowledges it", async () => {

@@ -1,6 +1,7 @@
 //! Replays: running past jobs on a new operator version, comparing the results, and promoting it.
 
 use arqon_admin::parse_point;
+use arqon_admin::replay::pipeline::{FinalResult, Finals};
 use arqon_admin::replay::{self, CanaryOptions, DiffOptions, PromoteOptions, Replay, ScoreSettings, Scoring};
 use arqon_proto::wire::{self, ReplayChange};
 use arqon_proto::{Need, Verb, lifecycle::MILLION, quantity::parse_span};
@@ -48,11 +49,24 @@ pub(super) async fn list(call: Call) -> Result<Value, Error> {
             if listed.has_ended() { None } else { Replay::describe(&mut control, &listed.spec.name).await.ok() };
         replays.push(document(&current.unwrap_or(listed), &[]));
     }
-    Ok(json!({ "replays": replays, "promotions": promotions(&call, "").await? }))
+    let request = wire::ListPromotionsRequest::default();
+    let listed = control!(call, list_promotions, request).await?;
+    let canaries = listed.canaries.iter().map(|canary| {
+        let mut document = replay::canary_document(canary);
+        document["app"] = optional(&canary.promotion().app);
+        document
+    });
+    let canaries = Vec::from_iter(canaries);
+    Ok(json!({ "replays": replays, "promotions": all_to_json(&listed.promotions), "canaries": canaries }))
 }
 
 /// The app that the replayed version belongs to. Such a version is released only with all of that app's queues.
 fn app_of(replay: &Replay, canary: Option<&wire::Canary>) -> Option<String> {
+    if let Some(plan) = replay.plan()
+        && let Some((app, _)) = plan.app.split_once('@')
+    {
+        return Some(app.to_owned());
+    }
     let of_workers = replay.operators.iter().filter_map(|it| it.registration.as_ref()).map(|it| &it.app);
     of_workers.chain(canary.map(|it| &it.promotion().app)).find(|app| !app.is_empty()).cloned()
 }
@@ -61,10 +75,12 @@ pub(super) async fn describe(call: Call) -> Result<Value, Error> {
     let replay = named(&call).await?;
     let operators = replay::list_operators(&mut call.control.clone()).await?;
     let canary = replay::canary_of(&mut call.control.clone(), &replay.spec.name).await?;
+    // A pipeline replay may be the evidence for a later queue.
+    let topic = if replay.spec.is_pipeline() { "" } else { replay.spec.source.as_str() };
     Ok(json!({
         "replay": document(&replay, &operators),
         "app": app_of(&replay, canary.as_ref()),
-        "promotions": promotions(&call, &replay.spec.source).await?,
+        "promotions": promotions(&call, topic).await?,
         "canary": canary.as_ref().map(replay::canary_document),
     }))
 }
@@ -187,6 +203,7 @@ pub(super) async fn compare(call: Call) -> Result<Value, Error> {
     let blocked = replay::preview_promotion(call.client(), &mut control, &diff, &options).await?;
     Ok(json!({
         "summary": diff.summary,
+        "steps": diff.about.steps,
         "old_versions": diff.old_versions(),
         "groups": diff.groups,
         "blocked": blocked.as_ref().map(|blocked| without_flags(&blocked.reason)),
@@ -196,6 +213,9 @@ pub(super) async fn compare(call: Call) -> Result<Value, Error> {
 
 pub(super) async fn job(call: Call) -> Result<Value, Error> {
     let (replay, at) = (named(&call).await?, call.position()?);
+    if replay.spec.is_pipeline() {
+        return pipeline_job(&call, &replay, at.partition, at.offset).await;
+    }
     let (source, id, group) = (&replay.spec.source, replay.id(), call.get("group"));
     let job = jobs::origin(&call.client().job_at(source, at.partition, at.offset)?.describe().await?);
     let input = events::read(&call, &job).await?;
@@ -206,6 +226,33 @@ pub(super) async fn job(call: Call) -> Result<Value, Error> {
     let new = jobs::result(&call, &job, &replay.spec.results, replay.state.created_ms, &is_replayed);
     let [input, old, new] = [input, old.await?, new.await?].map(|event| event.as_ref().map(documents::event));
     Ok(json!({ "position": job.to_string(), "input": input, "old": old, "new": new }))
+}
+
+/// `old` and `new` are those of the first final result.
+async fn pipeline_job(call: &Call, replay: &Replay, partition: u32, offset: u64) -> Result<Value, Error> {
+    let _permit = call.nodes.comparisons.acquire().await;
+    let Finals { input, by_edge } = Finals::read(call.client(), replay, partition, offset).await?;
+    let mut finals = Vec::new();
+    for (edge, sides) in &by_edge {
+        for index in 0..sides[0].len().max(sides[1].len()) {
+            let [old, new] = sides.each_ref().map(|side| side.get(index).map(final_document));
+            finals.push(json!({ "edge": optional(edge), "old": old, "new": new }));
+        }
+    }
+    Ok(json!({
+        "position": format!("{}/{partition}/{offset}", replay.spec.source),
+        "input": input.as_ref().map(documents::event),
+        "old": finals.first().map(|first| &first["old"]),
+        "new": finals.first().map(|first| &first["new"]),
+        "finals": finals,
+    }))
+}
+
+fn final_document(FinalResult { event, failure }: &FinalResult) -> Value {
+    let mut document = documents::event(event);
+    document["outcome"] = json!(if failure.is_some() { "failed" } else { "succeeded" });
+    document["error"] = json!(failure);
+    document
 }
 
 pub(super) async fn promote(call: Call) -> Result<Value, Error> {

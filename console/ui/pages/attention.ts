@@ -1,5 +1,5 @@
 /** Decides what the overview asks an administrator to look at. */
-import type { Schemas } from "../api";
+import type { Output, Schemas } from "../api";
 import type { Severity } from "../components/states";
 import { topicLink } from "../components/values";
 import { counted } from "../format";
@@ -68,6 +68,30 @@ export function circuitFindings({ circuit, edges }: Schemas["CircuitStatus"]): F
       link("circuits"),
     ]),
   );
+}
+
+const ROLLBACK_AGE_MS_MAX = 7 * 86_400_000;
+
+/** The canaries that the cluster rolled back in the last week, unless their queue has had another release since. */
+export function canaryFindings({ canaries, promotions, replays }: Output<"/replays">): Finding[] {
+  const releases = [...canaries, ...promotions];
+  const open = canaries.filter(
+    ({ phase, topic, ended_ms }) =>
+      phase === "rolled_back" &&
+      Date.now() - ended_ms < ROLLBACK_AGE_MS_MAX &&
+      !releases.some((release) => release.topic === topic && Number(release.time_ms) > ended_ms),
+  );
+  // An app is rolled back on all its queues at once.
+  return open
+    .filter((canary) => !canary.app || open.findLast(({ app }) => app === canary.app) === canary)
+    .map(({ app, operator, topic, reason, replay }) => {
+      const evidence = replays.find(({ id }) => id === replay);
+      return {
+        severity: "warn",
+        text: `The canary of ${app ? `app ${app}` : `${operator} on ${topic}`} was rolled back: ${reason ?? ""}`,
+        href: app ? link(`apps/${app}`) : evidence ? link(`replays/${evidence.name}`) : topicLink(topic),
+      };
+    });
 }
 
 export function stopFinding({ operator_type, subject, reason }: Schemas["OperatorStop"]): Finding {

@@ -9,7 +9,14 @@ import { Ago, Badge, PositionLink } from "../components/values";
 import { causeOf, count, counted, rate, sum } from "../format";
 import { useGet, useLoad } from "../polling";
 import { current, link } from "../router";
-import { circuitFindings, clusterFindings, stopFinding, topicFindings, type Finding } from "./attention";
+import {
+  canaryFindings,
+  circuitFindings,
+  clusterFindings,
+  stopFinding,
+  topicFindings,
+  type Finding,
+} from "./attention";
 import { isActive, QueueTable } from "./queues";
 
 const WINDOW_SECONDS: Record<string, number | undefined> = {
@@ -73,6 +80,7 @@ export function Overview(): JSX.Element {
   const cluster = useGet("/cluster", {});
   const statistics = useGet("/statistics", { window });
   const [circuits, operators] = [useGet("/circuits", {}, 5_000), useGet("/operators", {}, 5_000)];
+  const releases = useGet("/replays", {}, 10_000);
   const topics = statistics.data?.topics.toSorted(
     (one, other) => Number(other.recent_events) - Number(one.recent_events),
   );
@@ -108,6 +116,7 @@ export function Overview(): JSX.Element {
     ...(operators.data?.stops.map(stopFinding) ?? []),
     ...(topics?.toSorted((one, other) => one.topic.localeCompare(other.topic)).flatMap(topicFindings) ?? []),
     ...(circuits.data?.circuits.flatMap(circuitFindings) ?? []),
+    ...(releases.data ? canaryFindings(releases.data) : []),
   ];
   const events = sum(topics ?? [], (row) => row.recent_events);
   const failed = failures.data;

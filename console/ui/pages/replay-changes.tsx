@@ -16,6 +16,7 @@ import { ReplayLog } from "./job-attempts";
 
 type Difference = Schemas["JobDifference"];
 
+const FINAL_COUNT_MAX = 20;
 const MEASURES: Record<string, string | undefined> = {
   absolute: "difference",
   bit_error_rate: "bit error rate",
@@ -50,7 +51,7 @@ function ComparedJob({ replay, group, labels, position }: Context & { position: 
   );
   return (
     <Loaded from={job}>
-      {({ position, input, old, new: updated }) => (
+      {({ position, input, old, new: updated, finals }) => (
         <div class="stack">
           <details>
             <summary>
@@ -59,9 +60,18 @@ function ComparedJob({ replay, group, labels, position }: Context & { position: 
             </summary>
             {input && <Payload event={input} />}
           </details>
-          {updated?.error && <JobError error={updated.error} />}
-          <SideBySide old={old} updated={updated} labels={labels} />
-          {updated?.error && <ReplayLog job={parsePosition(position)} replay={replay.id} />}
+          {(finals ?? [{ edge: null, old, new: updated }]).slice(0, FINAL_COUNT_MAX).map((last) => (
+            <>
+              {last.edge && <strong>After edge {last.edge}</strong>}
+              {last.new?.error && <JobError error={last.new.error} />}
+              <SideBySide old={last.old} updated={last.new} labels={labels} />
+            </>
+          ))}
+          {finals?.length === 0 && <p class="muted">This job is unjudged, or has not been replayed.</p>}
+          {finals && finals.length > FINAL_COUNT_MAX && (
+            <p class="muted">{counted(finals.length - FINAL_COUNT_MAX, "more result")} not shown.</p>
+          )}
+          {!finals && updated?.error && <ReplayLog job={parsePosition(position)} replay={replay.id} />}
         </div>
       )}
     </Loaded>
@@ -125,6 +135,7 @@ export function WorstChanges({
                     <span class="clip small muted" title={describe(job)}>
                       {describe(job)}
                     </span>
+                    {job.diverged_at && <span class="clip small muted">diverged at {job.diverged_at}</span>}
                   </a>
                 </li>
               ),

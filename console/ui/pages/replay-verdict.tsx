@@ -4,8 +4,8 @@ import type { Output, Schemas } from "../api";
 import { Card } from "../components/layout";
 import { Notice } from "../components/states";
 import { Table } from "../components/table";
-import { Badge } from "../components/values";
-import { count, counted, decimal, sentence } from "../format";
+import { Badge, Count, topicLink } from "../components/values";
+import { count, counted, decimal, duration, sentence } from "../format";
 import { linkWith } from "../router";
 import { fieldName } from "./replay-changes";
 
@@ -58,6 +58,78 @@ export function Verdict({
       <Reasons verdict={verdict} />
       <div>{verdict.could_have_missed}</div>
     </Notice>
+  );
+}
+
+export function RunTime({ summary: { run_time } }: { summary: Schemas["Comparison"] }): JSX.Element {
+  if (!run_time) return <p class="muted">Run time: unknown</p>;
+  const { old_median_ms, new_median_ms, old_p95_ms, new_p95_ms, ratio } = run_time;
+  const from = (ms: number | null): string => (ms === null ? "" : `${duration(ms)} → `);
+  return (
+    <p>
+      <strong>Run time:</strong> median {from(old_median_ms) + duration(new_median_ms)}
+      {ratio !== null && ` (${ratio.toFixed(2)} times)`}, p95 {from(old_p95_ms) + duration(new_p95_ms)}
+    </p>
+  );
+}
+
+export function WorstGroup({ summary: { worst_group } }: { summary: Schemas["Comparison"] }): JSX.Element | null {
+  if (!worst_group) return null;
+  const { field, value, jobs, path } = worst_group;
+  return (
+    <p class="wrap">
+      <strong>Worst group:</strong>{" "}
+      <code>
+        {field} = {value}
+      </code>
+      , {counted(jobs, "job")}, at <code>{fieldName(path)}</code>
+    </p>
+  );
+}
+
+export function Steps({ steps }: { steps: Schemas["ReplayStep"][] }): JSX.Element | null {
+  if (steps.length === 0) return null;
+  return (
+    <Card title="Steps" flush>
+      <Table
+        label="Steps"
+        rows={steps}
+        rowKey={(row) => row.topic}
+        columns={[
+          { title: "Step", cell: ({ topic }) => <a href={topicLink(topic)}>{topic}</a> },
+          { title: "Action", kind: "fill", cell: (row) => <span class="wrap">{row.action}</span> },
+          { title: "Jobs that ran it", kind: "number", cell: (row) => <Count of={row.jobs} /> },
+          { title: "First diverged here", kind: "number", cell: (row) => <Count of={row.diverged} tone="warn" /> },
+        ]}
+      />
+    </Card>
+  );
+}
+
+/** Selects a job, given as PARTITION/OFFSET, for the side-by-side view. */
+function JobLink({ job }: { job: string }): JSX.Element {
+  return (
+    <a href={linkWith({ job })} onClick={() => document.querySelector(".worst")?.scrollIntoView({ block: "nearest" })}>
+      {job}
+    </a>
+  );
+}
+
+export function NewErrors({ summary: { new_errors } }: { summary: Schemas["Comparison"] }): JSX.Element | null {
+  if (!new_errors?.length) return null;
+  return (
+    <Card title="New kinds of error" flush>
+      <Table
+        label="New kinds of error"
+        rows={new_errors}
+        rowKey={(row) => row.kind}
+        columns={[
+          { title: "Error", kind: "fill", cell: (row) => <span class="mono wrap">{row.kind}</span> },
+          { title: "Jobs", kind: "number", cell: (row) => count(row.jobs) },
+          { title: "Example", cell: ({ example }) => <JobLink job={`${example.partition}/${example.offset}`} /> },
+        ]}
+      />
+    </Card>
   );
 }
 
@@ -132,17 +204,7 @@ export function Score({ score }: { score: Schemas["Score"] }): JSX.Element {
         limit={3}
         rowKey={(row) => row.job}
         columns={[
-          {
-            title: "Worst losses",
-            cell: ({ job }) => (
-              <a
-                href={linkWith({ job })}
-                onClick={() => document.querySelector(".worst")?.scrollIntoView({ block: "nearest" })}
-              >
-                {job}
-              </a>
-            ),
-          },
+          { title: "Worst losses", cell: ({ job }) => <JobLink job={job} /> },
           { title: "Input", kind: "fill", cell: (row) => <span class="mono clip">{row.input}</span> },
           { title: "Score", kind: "number", cell: (row) => `${decimal(row.old_score)} → ${decimal(row.new_score)}` },
         ]}

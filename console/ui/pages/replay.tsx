@@ -13,7 +13,17 @@ import { current, go, link, linkWith } from "../router";
 import { useCan } from "../session";
 import { Canary, CanaryFields, isAborted } from "./replay-canary";
 import { ChangedFields, Distributions, WorstChanges } from "./replay-changes";
-import { NoisyFields, Reasons, Score, Verdict, type Comparison } from "./replay-verdict";
+import {
+  NewErrors,
+  NoisyFields,
+  Reasons,
+  RunTime,
+  Score,
+  Steps,
+  WorstGroup,
+  Verdict,
+  type Comparison,
+} from "./replay-verdict";
 import { isPromoted } from "./replays";
 
 type Status = Schemas["ReplayStatus"];
@@ -30,6 +40,7 @@ const CLASSES = [
   ["only_new", "plain"],
   ["skipped", "plain"],
   ["unreadable", "plain"],
+  ["unjudged", "plain"],
 ] as const;
 
 const RULES_EXAMPLE = `[[rule]]
@@ -43,10 +54,17 @@ function differing(counts: Counts): number {
 }
 
 /** The worst jobs, and then that of each field that would otherwise have no example. */
-function listed({ worst, paths }: Schemas["Comparison"], hasEnded: boolean): Schemas["JobDifference"][] {
-  const all = [...worst, ...paths.flatMap((path) => path.worst ?? [])].filter(
+function listed(
+  { worst, changed_content, paths }: Schemas["Comparison"],
+  hasEnded: boolean,
+): Schemas["JobDifference"][] {
+  const all = [...worst, ...changed_content, ...paths.flatMap((path) => path.worst ?? [])].filter(
     ({ kind }) => hasEnded || kind !== "missing",
   );
+  // Whatever their scale, differences between numbers come after flipped labels.
+  const rank = ({ kind, measure }: Schemas["JobDifference"]): number =>
+    kind === "missing" || kind === "newly_fixed" ? 2 : Number(measure === "absolute");
+  all.sort((one, other) => rank(one) - rank(other));
   return all.filter((job, index) => all.findIndex((other) => other.reference === job.reference) === index);
 }
 
@@ -131,8 +149,9 @@ function askToPromote(
   const body = (
     <>
       <p>
-        {replay.operator} will get {canary && "a share of "}the live jobs of {replay.spec.source}. The comparison is
-        checked again and recorded. {canary ? "The cluster rolls it back if it exceeds a limit." : "You can undo this."}
+        {replay.operator} will get {canary && "a share of "}the live jobs of{" "}
+        {replay.spec.pipeline ? "its queue" : replay.spec.source}. The comparison is checked again and recorded.{" "}
+        {canary ? "The cluster rolls it back if it exceeds a limit." : "You can undo this."}
       </p>
       {canary && <CanaryFields />}
       <Field
@@ -236,7 +255,7 @@ function Undo({ name, promotion }: { name: string; promotion: Schemas["Promotion
   );
 }
 
-function Progress({ replay: { completion, jobs, job_count, waiting } }: { replay: Status }): JSX.Element {
+function Progress({ replay: { completion, jobs, job_count, waiting, spec } }: { replay: Status }): JSX.Element {
   return (
     <>
       <div class="row nowrap progress">
@@ -244,7 +263,7 @@ function Progress({ replay: { completion, jobs, job_count, waiting } }: { replay
         <span>
           {completion === null
             ? "progress unknown"
-            : `${percent(completion)}, ${count(jobs ?? 0)}${job_count ? ` of ${count(job_count)}` : ""} jobs delivered`}
+            : `${percent(completion)}, ${count(jobs ?? 0)}${job_count ? ` of ${count(job_count)}` : ""} jobs ${spec.pipeline ? "finished" : "delivered"}`}
         </span>
       </div>
       {waiting && <Notice severity="warn">{waiting}</Notice>}
@@ -272,7 +291,9 @@ function Outcomes({ counts, hasEnded }: { counts: Counts; hasEnded: boolean }): 
             <dd>
               <strong>{count(counts[name])}</strong>{" "}
               <span class="muted">
-                {percent(counts[name] / Math.max(counts.jobs + counts.skipped + counts.unreadable, 1))}
+                {percent(
+                  counts[name] / Math.max(counts.jobs + counts.skipped + counts.unreadable + counts.unjudged, 1),
+                )}
                 {name === "changed" && counts.undecided > 0 && `, ${count(counts.undecided)} may be noise`}
               </span>
             </dd>
@@ -298,15 +319,18 @@ export function Replay({ name }: { name: string }): JSX.Element {
   );
   const [comparison, can] = [compared.data, useCan()];
   const canChange = replay && can("admin", replay.spec.source);
-  const latest = promotions.findLast((promotion) => promotion.operator_type === replay?.spec.operator_type);
+  const own = promotions.findLast((promotion) => promotion.replay === replay?.id);
+  const latest = promotions.findLast((it) => it.topic === own?.topic && it.operator_type === own.operator_type);
   const promotion = latest?.replay === replay?.id ? latest : undefined;
   const app = status.data?.app ?? promotion?.app;
   const canRelease = canChange && !app;
   const isOpen = !promotion && canary?.phase !== "running";
 
   const labels: [string, string] = [
-    comparison?.old_versions.map((version) => `${replay?.spec.operator_type ?? ""}@${version}`).join(", ") ||
-      "original results",
+    replay?.spec.pipeline
+      ? "recorded results"
+      : comparison?.old_versions.map((version) => `${replay?.spec.operator_type ?? ""}@${version}`).join(", ") ||
+        "original results",
     replay?.operator ?? "",
   ];
   const actions = replay && (
@@ -362,7 +386,11 @@ export function Replay({ name }: { name: string }): JSX.Element {
                   </span>
                   <span class="grow" />
                   <span class="muted">
-                    {replay.spec.sample > 0 ? `${replay.spec.sample / 1e4}% of` : "Jobs of"}{" "}
+                    {replay.spec.sample > 0
+                      ? `${replay.spec.sample / 1e4}% of`
+                      : replay.spec.pipeline
+                        ? "Pipelines from"
+                        : "Jobs of"}{" "}
                     <a href={topicLink(replay.spec.source)}>{replay.spec.source}</a>
                     {replay.spec.filter && (
                       <>
@@ -393,6 +421,8 @@ export function Replay({ name }: { name: string }): JSX.Element {
                   {(comparison) => (
                     <>
                       <Outcomes counts={comparison.summary.counts} hasEnded={hasEnded} />
+                      <RunTime summary={comparison.summary} />
+                      <WorstGroup summary={comparison.summary} />
                       {promotion && (
                         <Notice severity="good">
                           <strong>Promoted</strong> <Ago ms={promotion.time_ms} />. {replay.operator} gets the live jobs
@@ -409,6 +439,8 @@ export function Replay({ name }: { name: string }): JSX.Element {
             </Card>
             {comparison && (
               <>
+                <Steps steps={comparison.steps} />
+                <NewErrors summary={comparison.summary} />
                 {comparison.summary.score && <Score score={comparison.summary.score} />}
                 <NoisyFields summary={comparison.summary} />
                 <WorstChanges

@@ -1,6 +1,6 @@
 import { GitCompareArrows, Play } from "lucide-preact";
 import type { JSX } from "preact";
-import { useContext } from "preact/hooks";
+import { useContext, useState } from "preact/hooks";
 import { get, post, type Schemas } from "../api";
 import { ask, Command, done } from "../components/commands";
 import { Checkbox, Field, type Values } from "../components/form";
@@ -9,7 +9,7 @@ import { Empty, Loaded } from "../components/states";
 import { Table } from "../components/table";
 import { Ago, Badge, Count, Meter, topicLink } from "../components/values";
 import { percent } from "../format";
-import { useGet } from "../polling";
+import { useGet, useTask } from "../polling";
 import { go, link } from "../router";
 import { SessionContext, useCan } from "../session";
 
@@ -75,8 +75,33 @@ export function isPromoted({ id }: Schemas["ReplayStatus"], promotions: Schemas[
   return promotions.some((promotion) => promotion.replay === id);
 }
 
+/** A verdict takes a whole comparison, so the list fetches only those of the newest replays, up to this size. */
+const VERDICT_COUNT_MAX = 20;
+const VERDICT_JOB_COUNT_MAX = 10_000;
+
+/** The verdicts without rules, by replay id. They are loaded one at a time. */
+function useVerdicts(newestFirst: Schemas["ReplayStatus"][]): Record<string, string | undefined> {
+  const [verdicts, setVerdicts] = useState<Record<string, string>>({});
+  const awaitsBaseline = ({ name }: Schemas["ReplayStatus"]): boolean =>
+    newestFirst.some(({ spec, ended_ms }) => !ended_ms && spec.baseline === name);
+  const next = newestFirst
+    .filter((it) => it.ended_ms && !it.spec.baseline && Number(it.jobs ?? Infinity) <= VERDICT_JOB_COUNT_MAX)
+    .slice(0, VERDICT_COUNT_MAX)
+    .find((it) => !verdicts[it.id] && !awaitsBaseline(it));
+  useTask(next?.id ?? "", async (signal) => {
+    if (!next) return;
+    const compared = await get("/replays/{name}/comparison", { name: next.name }, signal).catch(() => undefined);
+    if (!signal.aborted)
+      setVerdicts((known) => ({ ...known, [next.id]: compared?.summary.verdict.decision ?? "unknown" }));
+  });
+  return verdicts;
+}
+
 export function Replays(): JSX.Element {
   const [listed, can, caller] = [useGet("/replays", {}, 2_000), useCan(), useContext(SessionContext)?.caller];
+  const replays =
+    listed.data?.replays.toSorted((one, other) => Number(other.created_ms) - Number(one.created_ms)) ?? [];
+  const verdicts = useVerdicts(replays);
   const canStart = caller?.admin === true || caller?.permissions.some((permission) => permission.startsWith("admin:"));
   return (
     <Page
@@ -91,12 +116,12 @@ export function Replays(): JSX.Element {
       }
     >
       <Loaded from={listed}>
-        {({ replays, promotions }) => (
+        {({ promotions }) => (
           <>
             <Card flush>
               <Table
                 label="Replays"
-                rows={replays.toSorted((one, other) => Number(other.created_ms) - Number(one.created_ms))}
+                rows={replays}
                 rowKey={(replay) => replay.id}
                 empty={
                   <Empty icon={GitCompareArrows} title="No replays yet">
@@ -116,8 +141,20 @@ export function Replays(): JSX.Element {
                     ),
                   },
                   { title: "Queue", cell: ({ spec }) => <a href={topicLink(spec.source)}>{spec.source}</a> },
-                  { title: "Version", cell: (replay) => replay.operator },
+                  {
+                    title: "Version",
+                    cell: ({ operator, spec }) => (spec.pipeline ? `${operator}, pipeline` : operator),
+                  },
                   { title: "State", cell: (replay) => <Badge state={replay.phase} /> },
+                  {
+                    title: "Verdict without rules",
+                    cell: ({ id, name, spec }) =>
+                      verdicts[id] ? (
+                        <Badge state={verdicts[id]} />
+                      ) : (
+                        !spec.baseline && <a href={link(`replays/${name}`)}>Compare</a>
+                      ),
+                  },
                   {
                     title: "Progress",
                     cell: ({ completion }) =>
