@@ -6,6 +6,7 @@ use arqon_proto::wire;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
+use super::pipeline::drive;
 use super::{Replay, waiting_reason};
 use crate::{Connector, Error, Progress, ProgressFn};
 
@@ -13,7 +14,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often to warn that no worker accepts the jobs.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Waits until all replays are done, and returns their final state.
+/// Waits until all replays are done, and returns their final state. It drives those that replay a pipeline.
 ///
 /// # Errors
 /// A replay is cancelled or deleted, or the token is rejected.
@@ -37,11 +38,19 @@ pub async fn until_done(
 }
 
 async fn until_ended(connect: &dyn Connector, replay: &Replay, progress: ProgressFn<'_>) -> Result<Replay, Error> {
+    match replay.spec.pipeline.is_empty() {
+        true => watch(connect, replay, progress).await,
+        false => Box::pin(drive(connect, replay, None, progress)).await,
+    }
+}
+
+/// Polls a replay until it has ended.
+pub(super) async fn watch(connect: &dyn Connector, replay: &Replay, progress: ProgressFn<'_>) -> Result<Replay, Error> {
     let (name, mut is_reported) = (&replay.spec.name, false);
     let mut control = connect.control().await?;
     let (mut is_new_connection, mut warn_at) = (true, Instant::now() + WARNING_INTERVAL);
     loop {
-        let request = control.request(wire::DescribeReplayRequest { name: name.clone(), with_labels: false });
+        let request = control.request(wire::DescribeReplayRequest { name: name.clone(), ..Default::default() });
         match control.client().describe_replay(request).await.map(|response| Replay::from(response.into_inner())) {
             Ok(now) if now.state.number != replay.state.number => {
                 return Err(Error::failed(format!("replay {name} was deleted, and another replay now has its name")));

@@ -1,0 +1,39 @@
+//! Replays a whole pipeline: handovers, joins and the edges of a circuit (ADR 60).
+//!
+//! ```text
+//!   history.rs ──┐                                ┌ feeder.rs   runs a job on opted-in workers
+//!                ├─ Case ─► drive.rs ─► walk.rs ──┼ edges.rs    evaluates the circuit's edges
+//!   a saved set ─┘             │                  └ the case's recorded steps
+//!                              ▼ trial.rs, one per case
+//!                          journal.rs ─► compare.rs ─► the usual verdict and reports
+//! ```
+//!
+//! A *case* is one source event with all that it caused. The *plan* says which version runs each queue's steps. The
+//! *driver* is the client that runs the cases.
+
+mod call;
+mod case;
+mod compare;
+mod drive;
+mod edges;
+mod feeder;
+mod finals;
+mod history;
+mod journal;
+mod options;
+mod outcomes;
+mod plan;
+mod runner;
+mod start;
+mod trial;
+mod walk;
+
+pub use case::{Case, Cases, Step, Trace, Via, is_same};
+pub(super) use compare::{Findings, PipelineComparison};
+pub use drive::drive;
+pub use edges::Edges;
+pub use finals::{FinalResult, Finals};
+pub use history::history;
+pub use options::PipelineOptions;
+pub use plan::{Action, Edge, Plan, PlanOptions, Queue, Selection, Shape};
+pub use start::start;
