@@ -1,4 +1,4 @@
-"""Runs two circuits on three nodes with the real operators, and kills a node in the middle of a pulse."""
+"""Runs two circuits on three nodes with the real operators, kills a node during a pulse, and replays two sounds."""
 
 import argparse
 import base64
@@ -19,6 +19,7 @@ from launcher import Json, Lab, LabError, report
 
 EXAMPLES = Path(__file__).resolve().parent.parent
 SOUND_COUNT = 6
+REPLAYED_COUNT = 2
 RATE = 48_000
 OUTPUTS = {"pictures": "genesis.results", "sounds": "bowlnet.features"}
 
@@ -95,6 +96,18 @@ def check(inputs: list[Json], outputs: list[Json]) -> Json:
     return {"inputs": len(inputs), "outputs": len(outputs), "without_one_output": wrong}
 
 
+def pulse_count(lab: Lab) -> int:
+    return int(lab.query("queue", "budget", "nvm.jobs")["runs"]["spent"])
+
+
+def replay_sounds(lab: Lab) -> Json:
+    """Replays the sound circuit through a second bowlnet. The queue of nvm is exclusive, so its captures are reused."""
+    lab.start_operator("bowlnet-2", 'version = "2"\nreplays = "only"\n', lab.program.with_name("bowlnet-operator"))
+    lab.arqon(*f"replay start --circuit sound --operator bowlnet@2 --limit-jobs {REPLAYED_COUNT} --name sounds".split())
+    summary = lab.query("replay", "diff", "sounds")["summary"]
+    return {"verdict": summary["verdict"]["decision"], "equal": summary["counts"]["equal"], "pulses": pulse_count(lab)}
+
+
 def run(lab: Lab, device: str) -> Json:
     pids = set_up(lab, device)
     inputs = {
@@ -114,10 +127,13 @@ def run(lab: Lab, device: str) -> Json:
     lab.wait_until("every input has an output", is_done)
     outputs = {name: lab.events(topic) for name, topic in OUTPUTS.items()}
     summary: Json = {name: check(inputs[name], outputs[name]) for name in OUTPUTS}
-    pulses = lab.query("queue", "budget", "nvm.jobs")["runs"]["spent"]
+    pulses = pulse_count(lab)
     is_ok = all(not part["without_one_output"] and part["inputs"] == part["outputs"] for part in summary.values())
     last = (outputs["sounds"] or lab.events("nvm.results"))[-1]
     trace = lab.arqon("trace", f"{last['topic']}/{last['partition']}/{last['offset']}")
+    if is_ok:
+        summary["replay"] = replay_sounds(lab)
+        is_ok = summary["replay"] == {"verdict": "pass", "equal": REPLAYED_COUNT, "pulses": pulses}
     return {"ok": is_ok and pulses == SOUND_COUNT, "killed_node": killed, "pulses": pulses, **summary, "trace": trace}
 
 
@@ -126,7 +142,10 @@ def show(summary: Json) -> None:
         part = summary[name]
         wrong = f"; not exactly one for {', '.join(part['without_one_output'])}" if part["without_one_output"] else ""
         print(f"{part['inputs']} {name} in, {part['outputs']} results on {topic}{wrong}")
-    print(f"{summary['pulses']} pulses for {SOUND_COUNT} sounds\n\n{summary['trace']}", end="")
+    print(f"{summary['pulses']} pulses for {SOUND_COUNT} sounds")
+    if replay := summary.get("replay"):
+        print(f"replay on bowlnet@2: {replay['verdict']}, {replay['equal']} equal, {replay['pulses']} pulses in all")
+    print(f"\n{summary['trace']}", end="")
 
 
 def keep_running(lab: Lab) -> None:
