@@ -13,6 +13,7 @@ mod consume;
 mod dead;
 mod demo;
 mod doctor;
+mod eval;
 mod export;
 mod group;
 mod health;
@@ -139,6 +140,9 @@ enum Command {
     /// Replay past jobs on another operator version, compare the results, and promote it
     #[command(subcommand)]
     Replay(ReplayCommand),
+    /// Save jobs as an evaluation set, and run a set through local code
+    #[command(subcommand)]
+    Eval(eval::EvalCommand),
     /// Release all queues of an app as one version
     #[command(subcommand)]
     App(app::AppCommand),
@@ -275,6 +279,7 @@ async fn dispatch(command: Command, log: LogArgs) -> Result<(), Failure> {
         Command::Schema(command) => schema::schema(command).await,
         Command::Dead(command) => dead::dead(command).await,
         Command::Replay(command) => replay::replay(command).await,
+        Command::Eval(command) => eval::eval(command).await,
         Command::App(command) => app::app(command).await,
         Command::Trace(args) => trace::trace(args).await,
         Command::Token(args) => token::token(args).await,

@@ -7,7 +7,7 @@ use clap::Command;
 const GROUPS: &[(&str, &[&str])] = &[
     ("Getting started", &["demo", "up", "completions"]),
     ("Events", &["topic", "schema", "publish", "consume", "group", "circuit", "artifact", "trace"]),
-    ("Jobs", &["work", "operator", "job", "queue", "schedule", "dead", "replay", "app"]),
+    ("Jobs", &["work", "operator", "job", "queue", "schedule", "dead", "replay", "eval", "app"]),
     ("Servers", &["node", "shield", "console"]),
     ("Operations", &["cluster", "apply", "export", "archive", "health", "doctor", "log"]),
     ("Access control", &["token", "overseer", "tenant", "quota", "audit"]),

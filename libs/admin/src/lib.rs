@@ -6,6 +6,7 @@
 //!   settings what is configured on a topic, for manifests and backups
 //!   trace    the lineage of an event: its causes and the events derived from it
 //!   replay   compares the results of a replay with the original ones, and promotes the new version
+//!   eval     saves jobs as an evaluation set, and replays a set on another bus
 //!   app      replays, promotes and undoes a version on all queues of an app
 //!   lifecycle  load-tests operator versions, changes their stage, and compares their figures with their SLO
 //!   backup   copies a topic to a directory, and restores it
@@ -25,6 +26,7 @@ mod confirmation;
 mod connect;
 mod control;
 mod error;
+pub mod eval;
 mod expression;
 mod failover;
 pub mod key_order;

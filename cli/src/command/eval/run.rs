@@ -1,0 +1,219 @@
+//! `arqon eval run`.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use arqon_admin::eval::Set;
+use arqon_admin::replay::pipeline::{Plan, PlanOptions};
+use arqon_admin::replay::{self, Diff, DiffOptions, PromoteOptions, list_operators, parse_filter, promotion_blocker};
+use arqon_admin::{Connector, Progress, format_duration};
+use arqon_compare::{Decision, PathStatus, ReasonKind};
+use arqon_proto::wire::OperatorRegistration;
+use tokio::time::{Instant, sleep};
+
+use super::bus::{Bus, BusArgs};
+use super::report::ReportArgs;
+use super::until_stopped;
+use super::workers::{Workers, command_count};
+use crate::Failure;
+use crate::command::replay::{ScoreArgs, exit_for};
+use crate::progress::warn;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A worker registers its steps one by one, and the set may not know them all. So the plan must stay the same for
+/// this many polls.
+const STABLE_POLL_COUNT: u32 = 5;
+
+/// Arguments of `arqon eval run`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct RunArgs {
+    /// Directory of the set
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// Shell command of a worker that accepts replays; it finds the bus in ARQON_SERVER and ARQON_TOKEN; repeatable
+    #[arg(long = "worker", value_name = "COMMAND", required_unless_present = "bus")]
+    workers: Vec<String>,
+    /// How long to wait for the workers to start
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = humantime::parse_duration)]
+    worker_timeout: Duration,
+    /// Operator to wait for and run; repeatable [default: for each step, the only version that accepts replays]
+    #[arg(long = "operator", value_name = "[QUEUE=]NAME[@VERSION]")]
+    operators: Vec<String>,
+    /// Use the recorded results of this queue, task or operator instead of running it; repeatable
+    #[arg(long, value_name = "STEP")]
+    recorded: Vec<String>,
+    /// Also run the recorded version, to measure how much its results vary; start it with another --worker
+    #[arg(long)]
+    baseline: bool,
+    /// TOML file of comparison rules [default: every difference counts]
+    #[arg(long, value_name = "FILE")]
+    rules: Option<PathBuf>,
+    #[command(flatten)]
+    score: ScoreArgs,
+    /// Pass only if the comparison satisfies this expression, as for `arqon replay promote`, e.g.
+    /// 'data.changed_rate < 0.01'
+    #[arg(long = "if", value_name = "EXPRESSION", value_parser = parse_filter)]
+    condition: Option<String>,
+    #[command(flatten)]
+    reports: ReportArgs,
+    #[command(flatten)]
+    target: BusArgs,
+}
+
+pub(super) async fn run(args: RunArgs) -> Result<(), Failure> {
+    args.reports.clear()?;
+    let options =
+        DiffOptions { score: args.score.scoring_for_set()?, ..DiffOptions::read(args.rules.as_deref(), None)? };
+    let set = Set::open(&args.directory)?;
+    if args.baseline && set.is_imported() {
+        return Err(Failure::usage("--baseline needs recorded results; judge an imported set with --score"));
+    }
+    let is_unscored = options.score.is_none() && !set.is_imported();
+    let mut diff = until_stopped(supervise(&args, &set, options)).await?;
+    if let Some(condition) = &args.condition {
+        apply_condition(&mut diff, condition)?;
+    }
+    let has_changed = diff.summary.verdict.reasons.iter().any(|reason| reason.kind == ReasonKind::Changed);
+    if is_unscored && has_changed && diff.summary.counts.changed > 0 && !args.baseline {
+        add_warning(&mut diff, noise_advice(&set));
+    }
+    args.reports.write(&diff)?;
+    exit_for(&diff.summary.verdict)
+}
+
+/// Runs the bus and the workers for the duration of the comparison.
+async fn supervise(args: &RunArgs, set: &Set, options: DiffOptions) -> Result<Diff, Failure> {
+    let (bus, mut temporary) = args.target.open().await?;
+    let client = bus.client().await?;
+    set.create_topics(&client).await?;
+    let mut workers = Workers::start(&args.workers, &bus)?;
+    let replayed = async {
+        let plan = wait_for_workers(args, set, &bus).await?;
+        Ok::<_, Failure>(set.run(&bus, &plan, &warn).await?)
+    };
+    let bus_exited = async {
+        match &mut temporary {
+            Some(temporary) => temporary.cluster.exited().await.1,
+            None => std::future::pending().await,
+        }
+    };
+    let replay = tokio::select! {
+        replay = replayed => replay,
+        failure = workers.exited() => Err(failure),
+        failure = bus_exited => Err(failure.at("the temporary bus")),
+    };
+    workers.stop().await;
+    let name = replay?.spec.name.clone();
+    let mut diff = replay::diff(&client, &mut bus.control().await?, &name, options, &warn).await?;
+    if args.target.is_temporary() {
+        diff.about.replay = args.directory.display().to_string();
+    }
+    Ok(diff)
+}
+
+async fn wait_for_workers(args: &RunArgs, set: &Set, bus: &Bus) -> Result<Plan, Failure> {
+    let started = Instant::now();
+    let mut previous = None;
+    let mut stable_count = 0;
+    loop {
+        match ready_plan(args, set, bus).await {
+            Ok(plan) => {
+                let lines = Some(plan.lines());
+                stable_count = if lines == previous { stable_count + 1 } else { 0 };
+                if stable_count == STABLE_POLL_COUNT {
+                    return Ok(plan);
+                }
+                previous = lines;
+            }
+            Err(failure) if started.elapsed() >= args.worker_timeout => {
+                let timeout = format_duration(args.worker_timeout);
+                return Err(failure.at(format_args!("not ready after {timeout} (--worker-timeout)")).with_code(1));
+            }
+            Err(_) => previous = None,
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The plan, if every step that it runs has a worker.
+async fn ready_plan(args: &RunArgs, set: &Set, bus: &Bus) -> Result<Plan, Failure> {
+    let known = list_operators(&mut bus.control().await?).await?;
+    let live: Vec<_> =
+        known.into_iter().filter(|status| status.live).filter_map(|status| status.registration).collect();
+    let registered = command_count(live.iter());
+    if registered < args.workers.len() {
+        return Err(Failure::failed(format!(
+            "{registered} of {} --worker commands registered an operator; each must connect to ARQON_SERVER",
+            args.workers.len()
+        )));
+    }
+    if args.baseline && args.target.is_temporary() {
+        require_distinct_versions(&live)?;
+    }
+    let options = PlanOptions {
+        app: new_app(set, &live).filter(|_| args.baseline),
+        operators: args.operators.clone(),
+        recorded: args.recorded.clone(),
+        baseline: args.baseline,
+    };
+    let plan = Plan::new(bus, set.shape().clone(), None, &options).await?;
+    let missing = plan.missing_workers(bus).await?;
+    if missing.is_empty() { Ok(plan) } else { Err(Failure::failed(missing.join("; "))) }
+}
+
+/// If old and new code shared a version, each would get jobs of both runs, and their differences would count as noise.
+fn require_distinct_versions(live: &[OperatorRegistration]) -> Result<(), Failure> {
+    for OperatorRegistration { operator_id, version, .. } in live {
+        if command_count(live.iter().filter(|it| it.operator_id == *operator_id && it.version == *version)) > 1 {
+            return Err(Failure::failed(format!(
+                "--baseline: two --worker commands run {operator_id}@{version}; give the new code its own version"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// The only running version of an app that the set did not record. Its steps must not fall back to the baseline's.
+fn new_app(set: &Set, live: &[OperatorRegistration]) -> Option<(String, String)> {
+    let is_recorded = |version: &str| set.shape().queues.values().any(|queue| queue.version == version);
+    let new = live.iter().filter(|it| !it.app.is_empty() && !is_recorded(&it.version));
+    let mut apps: BTreeSet<_> = new.map(|it| (it.app.clone(), it.version.clone())).collect();
+    apps.pop_first().filter(|_| apps.is_empty())
+}
+
+/// Makes the verdict say what `--if` decides, so that the reports agree with the exit code.
+fn apply_condition(diff: &mut Diff, condition: &str) -> Result<(), Failure> {
+    let options = PromoteOptions { condition: Some(condition.to_owned()), ..PromoteOptions::default() };
+    let blocker = promotion_blocker(diff, &options)?;
+    let verdict = &mut diff.summary.verdict;
+    match (blocker, verdict.decision) {
+        (None, Decision::Pass) => {}
+        (Some(blocker), Decision::Pass) => verdict.add(ReasonKind::Changed, blocker),
+        (Some(blocker), _) => add_warning(diff, format!("--if does not accept this: {blocker}")),
+        (None, _) => {
+            let accepted: Vec<_> = verdict.reasons.drain(..).map(|reason| reason.message).collect();
+            verdict.decision = Decision::Pass;
+            for path in verdict.paths.iter_mut().filter(|path| path.status > PathStatus::Scored) {
+                path.status = PathStatus::Ignored;
+            }
+            add_warning(diff, format!("accepted by --if '{condition}': {}", accepted.join("; ")));
+        }
+    }
+    Ok(())
+}
+
+fn add_warning(diff: &mut Diff, warning: String) {
+    warn(Progress::Warning(warning.clone()));
+    diff.about.warnings.push(warning);
+}
+
+fn noise_advice(set: &Set) -> String {
+    let queues = set.shape().queues.values().filter(|queue| queue.not_run.is_none());
+    let versions: BTreeSet<_> = queues.map(|queue| queue.version.as_str()).collect();
+    format!(
+        "if the results also vary between runs of the same code, add --baseline and a --worker of the recorded version \
+         ({}), or judge them with --score or --rules",
+        Vec::from_iter(versions).join(", ")
+    )
+}
