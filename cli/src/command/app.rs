@@ -19,7 +19,8 @@ pub enum AppCommand {
     #[command(after_help = "Example: arqon app status search")]
     Status(status::StatusArgs),
     /// Replay past jobs of all its queues on a version, and wait for them
-    #[command(after_help = "Example: arqon app replay search@2 --from 3d --limit-jobs 1000\n\n\
+    #[command(after_help = "Examples:\n  arqon app replay search@2 --from 3d --limit-jobs 1000\n  \
+        arqon app replay search@2 --pipeline chunk --recorded notify\n\n\
         `arqon app promote` compares the results. The replays of versions that were released and have since\n\
         been replaced are deleted; their manifests remain.")]
     Replay(replay::ReplayArgs),
@@ -27,7 +28,8 @@ pub enum AppCommand {
     #[command(after_help = "Examples:\n  arqon app promote search@2\n  \
         arqon app promote search@2 --canary 5%\n  \
         arqon app promote search@2 --if 'rank.jobs:data.changed_rate < 0.01' --without-replay mail.jobs\n\n\
-        Each queue's evidence is its newest replay on that version. The replaced version finishes the\n\
+        Each queue's evidence is its newest replay on that version. A pipeline replay counts for all the\n\
+        queues that it ran, and is checked with the arguments for its source. The replaced version finishes the\n\
         pipelines that it has started.")]
     Promote(Box<release::PromoteArgs>),
     /// Abort a canary, or return to the version before

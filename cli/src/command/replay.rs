@@ -16,6 +16,7 @@ use arqon_proto::wire;
 pub(crate) use self::canary::CanaryArgs;
 use self::change::ChangeArgs;
 use self::diff::DiffArgs;
+pub(crate) use self::diff::exit_for;
 use self::list::ListArgs;
 use self::promote::PromoteArgs;
 use self::run::RunArgs;
@@ -30,11 +31,15 @@ use crate::Failure;
 pub enum ReplayCommand {
     /// Replay past jobs on one version of an operator
     #[command(after_help = "Examples:\n  arqon replay start --source genesis.jobs --operator genesis@2 --from 3d\n  \
-        arqon replay start --source genesis.jobs --operator genesis@2 --sample 5% --baseline --wait\n\n\
+        arqon replay start --source genesis.jobs --operator genesis@2 --sample 5% --baseline --wait\n  \
+        arqon replay start --source chunk.jobs --pipeline --operator chunk@2\n  \
+        arqon replay start --circuit sound --operator bowlnet@2 --dry-run\n\n\
         The jobs go to workers of that version that have replays enabled in their configuration. The live\n\
         queue is not affected. Results are written to a separate topic; compare them with `arqon replay\n\
-        diff`.")]
-    Start(StartArgs),
+        diff`.\n\n\
+        A pipeline replay advances only while a client waits for it, so the command always waits. After an\n\
+        interruption, continue it with `arqon replay status NAME --wait`.")]
+    Start(Box<StartArgs>),
     /// Show the progress of a replay
     #[command(after_help = "Example: arqon replay status genesis-2-1")]
     Status(StatusArgs),
@@ -86,7 +91,7 @@ pub enum ReplayCommand {
 pub async fn replay(command: ReplayCommand) -> Result<(), Failure> {
     use wire::ReplayChange::{Cancel, Delete, Pause, Resume};
     match command {
-        ReplayCommand::Start(args) => start::start(args).await,
+        ReplayCommand::Start(args) => start::start(*args).await,
         ReplayCommand::Status(args) => status::status(args).await,
         ReplayCommand::List(args) => list::list(args).await,
         ReplayCommand::Pause(args) => change::change(args, Pause).await,

@@ -19,6 +19,7 @@ mod inputs;
 mod manifest;
 mod operator;
 mod original;
+pub mod pipeline;
 mod promote;
 mod results;
 mod retire;
@@ -41,9 +42,12 @@ pub use operator::{list_operators, live_versions, resolve_operator, split_operat
 pub use promote::{PromoteOptions, Promoted, promote, undo_promotion};
 pub(crate) use promote::{check_replay, evidence_caveats, list_promotions, replaced_versions};
 pub use results::publish_times;
+pub(crate) use score::{Expected, ids_of, read_table};
 pub use score::{Scorer, ScorerError, Scoring};
 pub use skipped::{Skipped, skipped_jobs};
 pub use start::{Rate, StartOptions, parse_filter, parse_rate, start};
-pub use status::{Throughput, document, promotion_document, retired_operators, status, status_document};
+pub use status::{
+    Throughput, document, promotion_document, retired_operators, status, status_document, steps_document,
+};
 pub use undo::{UndoOutcome, undo_outcome};
 pub use wait::until_done;

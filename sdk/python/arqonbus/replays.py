@@ -122,23 +122,59 @@ class Replays:
         the jobs, `limit` a number of jobs, and `rate` is in jobs per second. `baseline` also reruns the old version
         (`True`, or that version) to measure its noise. `allow_effects` allows external side effects.
         """
-        if sample is not None and not 0 < sample <= 1:
-            raise Invalid(f"sample is {sample!r}, it must be above 0 and at most 1", "INVALID", field="sample")
         replay = self._admin.run(
             "start_replay",
             topic=topic,
             operator=operator,
-            name=name or "",
-            start=_point(start),
-            end=_point(end),
-            filter=filter or "",
-            sample=None if sample is None else float(sample),
-            limit=limit,
-            rate=str(rate),
+            **_jobs(name, start, end, filter, sample, limit, rate),
             baseline=bool(baseline) if isinstance(baseline, bool | None) else str(baseline),
             allow_effects=bool(allow_effects),
         )
         return str(replay["name"])
+
+    def start_pipeline(
+        self,
+        source: str | None = None,
+        *,
+        app: str | None = None,
+        circuit: str | None = None,
+        operators: str | Sequence[str] = (),
+        recorded: str | Sequence[str] = (),
+        baseline: bool = False,
+        group: str | None = None,
+        seed: int = 0,
+        name: str | None = None,
+        start: datetime | timedelta | int | None = None,
+        end: datetime | timedelta | int | None = None,
+        filter: str | None = None,
+        sample: float | None = None,
+        limit: int | None = None,
+        rate: int | Literal["max"] = "max",
+    ) -> str:
+        """Creates a replay that follows the jobs of the topic `source` to their final results, and returns its name.
+
+        It advances only during `wait`. It follows handovers, joins and the edges of `circuit`. Steps run on the version
+        of `app` (`APP@VERSION`) or of `operators` (`[QUEUE=]NAME@VERSION`), and otherwise on their recorded versions.
+        The steps in `recorded` are not run. `group` chooses among several groups' results, and `seed` the sample.
+        The other arguments are as for `start`.
+        """
+        if not source and not circuit:
+            raise Invalid("a pipeline replay needs a source or a circuit", "INVALID", field="source")
+        if app is not None and not (isinstance(app, str) and all(app.partition("@"))):
+            raise Invalid(f"app is {app!r}, it must be APP@VERSION, such as search@2", "INVALID", field="app")
+        if isinstance(baseline, str):
+            raise Invalid(f"baseline is {baseline!r}, it must be True or False", "INVALID", field="baseline")
+        jobs = _jobs(name, start, end, filter, sample, limit, rate)
+        jobs |= {"topic": source or "", "operator": "", "baseline": bool(baseline), "allow_effects": False}
+        steps = {
+            "app": app and app.split("@", 1),
+            "circuit": circuit,
+            "operators": [operators] if isinstance(operators, str) else list(operators),
+            "recorded": [recorded] if isinstance(recorded, str) else list(recorded),
+            "group": group,
+            "seed": seed,
+        }
+        return str(self._admin.run("start_pipeline", jobs=jobs, steps=steps)["name"])
 
     def status(self, name: str) -> dict[str, Any]:
         """Returns the `phase`, the `jobs` delivered, `jobs_total`, the fraction `done`, `seconds_left` and more."""
@@ -147,10 +183,13 @@ class Replays:
     def wait(self, name: str, *, timeout: Seconds | None = None, progress: Progress = True) -> dict[str, Any]:
         """Waits for a replay and its baseline, and returns the final status. Raises `BusError` if it is cancelled.
 
-        After Ctrl-C or `TimedOut`, the replay continues. `progress` is as for `BusClient.map`, such as `tqdm`.
+        After Ctrl-C or `TimedOut`, the replay continues; a pipeline replay does so at the next `wait`.
+        `progress` is as for `BusClient.map`, such as `tqdm`.
         """
         deadline = None if timeout is None else time.monotonic() + seconds(timeout)
-        total = self.status(name)["jobs_total"]
+        first = self.status(name)
+        total = first["jobs_total"]
+        remedy = "call wait() again to continue it" if "steps" in first else "it is still running"
         bar = progress(total=total, desc=name) if callable(progress) else None
         line = ProgressLine(name, total, progress is True)
 
@@ -163,7 +202,7 @@ class Replays:
 
         def tick() -> None:
             if deadline is not None and time.monotonic() >= deadline:
-                raise TimedOut(f"replay {name} did not finish in time; it is still running", "TIMED_OUT", True)
+                raise TimedOut(f"replay {name} did not finish in time; {remedy}", "TIMED_OUT", True)
             if bar is not None or line._shows:
                 # The wait itself rides out an outage, and reports any other error.
                 with suppress(BusError):
@@ -205,6 +244,9 @@ class Replays:
                     rows = heapq.nsmallest(rows_max, (_row(json.loads(job)) for job in jobs), key=_rank)
         if 0 < rows_max < (count := report["summary"]["counts"]["jobs"]):
             logger.warning("the table of replay %s has the worst %d of %d jobs; see rows_max", name, rows_max, count)
+        if "steps" in report["about"]:
+            for row in rows:
+                row.setdefault("diverged_at", None)
         return Diff(report["about"], report["summary"], rows)
 
     def promote(
@@ -280,6 +322,16 @@ class Diff:
         """The `overall` means and interval, the `worst` losses, the `groups` and more. Empty without a score."""
         return dict(self.summary.get("score", {}))
 
+    @property
+    def steps(self) -> list[dict[str, Any]]:
+        """For each `topic` of a pipeline: the `action`, the `jobs` that ran it, and how many `diverged` there."""
+        return list(self.about.get("steps", []))
+
+    @property
+    def run_time(self) -> dict[str, Any]:
+        """`old_median_ms`, `new_median_ms`, `old_p95_ms`, `new_p95_ms` and the `ratio`. Empty if it is unknown."""
+        return dict(self.summary.get("run_time") or {})
+
     def rows(self) -> list[dict[str, Any]]:
         """Returns one flat dict per job, worst first: `input`, `kind`, `path`, `measure`, `value` and more."""
         return [dict(row) for row in self._rows]
@@ -291,15 +343,19 @@ class Diff:
     def _sections(self) -> Iterator[tuple[str, list[list[str]]]]:
         """Yields paragraphs, each with a table that may be empty. A table's first row is its header."""
         about, counts = self.about, self.counts
-        kinds = (*_KINDS, "unchecked", "skipped", "unreadable")
-        found = ", ".join(f"{counts[kind]} {kind.replace('_', ' ')}" for kind in kinds if counts[kind])
+        kinds = (*_KINDS, "unchecked", "skipped", "unreadable", "unjudged")
+        found = ", ".join(f"{counts[kind]} {kind.replace('_', ' ')}" for kind in kinds if counts.get(kind))
         versions = f"{about['old_version']} → {about['new_version']}"
-        total = counts["jobs"] + counts["skipped"] + counts["unreadable"]
+        total = counts["jobs"] + counts["skipped"] + counts["unreadable"] + counts.get("unjudged", 0)
         yield f"{about['topic']}, {versions}: {total} jobs" + (f", {found}" if found else ""), []
         verdict = self.summary["verdict"]
         reasons = [[_text(reason["message"])] for reason in verdict["reasons"]]
         title = f"Verdict: {self.verdict}. {verdict['could_have_missed'] or ''}".rstrip()
         yield title, [["reasons"], *reasons] if reasons else []
+        if self.steps:
+            names = ["topic", "action", "jobs", "diverged"]
+            yield "Steps", [names, *([_text(step[name]) for name in names] for step in self.steps)]
+        yield _run_time_text(self.run_time), []
         if verdict["paths"]:
             names = ["path", "status", "baseline_changed", "new_changed", "message"]
             yield "Noisy paths", [names, *([_text(path[name]) for name in names] for path in verdict["paths"])]
@@ -313,11 +369,11 @@ class Diff:
         if worst:
             # Excerpts of two long vectors say less than their distance.
             values = ["old", "new"] if any(row["measure"] != "cosine_distance" for row in worst) else []
-            names = ["offset", "kind", "path", "measure", "value", *values, "failure", "input"]
-            names = [name for name in names if any(row[name] is not None for row in worst)]
+            names = ["offset", "kind", "diverged_at", "path", "measure", "value", *values, "failure", "input"]
+            names = [name for name in names if any(row.get(name) is not None for row in worst)]
             header = ["job" if name == "offset" else name for name in names]
             cells = [row | {"offset": f"{row['partition']}/{row['offset']}"} for row in worst]
-            yield "Worst jobs", [header, *([_text(row[name]) for name in names] for row in cells)]
+            yield "Worst jobs", [header, *([_text(row.get(name)) for name in names] for row in cells)]
         for spread in self.distributions[:SHOWN_ROW_COUNT]:
             figures = ", ".join(f"{name} {_text(spread[name])}" for name in ("min", "p50", "p90", "p99", "max"))
             most = max(bin["jobs"] for bin in spread["histogram"])
@@ -362,6 +418,38 @@ def _row(job: Mapping[str, Any]) -> dict[str, Any]:
 def _rank(row: Mapping[str, Any]) -> tuple[int, int, float, int]:
     kind = "only_new_failing" if row["kind"] == "only_new" and row["failure"] is not None else row["kind"]
     return _KINDS.index(kind), _MEASURES.index(row["measure"]), -(row["value"] or 0), -row["changed_paths"]
+
+
+def _run_time_text(times: Mapping[str, Any]) -> str:
+    if not times:
+        return "Run time: unknown"
+    if times["ratio"] is None:
+        return f"Run time: median {times['new_median_ms']:.1f} ms, p95 {times['new_p95_ms']:.1f} ms"
+    pairs = (f"{of} {times[f'old_{of}_ms']:.1f} → {times[f'new_{of}_ms']:.1f} ms" for of in ("median", "p95"))
+    return f"Run time: {_text(times['ratio'])} times the old one; {', '.join(pairs)}"
+
+
+def _jobs(
+    name: str | None,
+    start: datetime | timedelta | int | None,
+    end: datetime | timedelta | int | None,
+    filter: str | None,
+    sample: float | None,
+    limit: int | None,
+    rate: int | str,
+) -> dict[str, Any]:
+    """Returns the arguments that `start` and `start_pipeline` share."""
+    if sample is not None and not 0 < sample <= 1:
+        raise Invalid(f"sample is {sample!r}, it must be above 0 and at most 1", "INVALID", field="sample")
+    return {
+        "name": name or "",
+        "start": _point(start),
+        "end": _point(end),
+        "filter": filter or "",
+        "sample": None if sample is None else float(sample),
+        "limit": limit,
+        "rate": str(rate),
+    }
 
 
 def _point(point: datetime | timedelta | int | None) -> str | None:

@@ -32,6 +32,12 @@ pub struct ReplayArgs {
     /// Leave this queue out; repeatable
     #[arg(long, value_name = "QUEUE")]
     skip: Vec<String>,
+    /// Replay whole pipelines from this task or queue, and compare their final results; repeatable
+    #[arg(long = "pipeline", value_name = "TASK", conflicts_with = "skip")]
+    pipelines: Vec<String>,
+    /// Do not run this task or queue, and use its recorded results; repeatable
+    #[arg(long, value_name = "STEP", requires = "pipelines", conflicts_with = "skip")]
+    recorded: Vec<String>,
     #[command(flatten)]
     connect: ConnectControl,
     /// Print one JSON document
@@ -40,8 +46,9 @@ pub struct ReplayArgs {
 }
 
 pub(super) async fn replay(args: ReplayArgs) -> Result<(), Failure> {
-    let ReplayArgs { target: (name, version), from, sample, limit_jobs, baseline, skip, connect, json } = args;
-    let options = ReplayOptions { from, sample, limit_jobs, baseline, skip };
+    let ReplayArgs { target: (name, version), from, sample, limit_jobs, baseline, skip, connect, json, .. } = args;
+    let options =
+        ReplayOptions { from, sample, limit_jobs, baseline, skip, pipelines: args.pipelines, recorded: args.recorded };
     let replays = app::replay(&connect, &name, &version, options, &warn).await?;
     if json {
         return output::json(&json!({ "replays": replays.iter().map(document).collect::<Vec<_>>() }));

@@ -208,7 +208,7 @@ async fn follow(
         }
         sleep(POLL_INTERVAL).await;
         let request =
-            control.request(wire::DescribeReplayRequest { name: replay.spec.name.clone(), with_labels: false });
+            control.request(wire::DescribeReplayRequest { name: replay.spec.name.clone(), ..Default::default() });
         match control.client().describe_replay(request).await {
             Ok(response) => replay = response.into_inner().into(),
             Err(status) if matches!(status.code(), Code::NotFound | Code::PermissionDenied) => {

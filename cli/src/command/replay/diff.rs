@@ -3,7 +3,7 @@
 use std::io::IsTerminal;
 
 use arqon_admin::replay::{self, Manifest};
-use arqon_compare::{Decision, html, junit, markdown, terminal};
+use arqon_compare::{Decision, Verdict, html, junit, markdown, terminal};
 use serde_json::json;
 
 use super::compare::{CompareArgs, warn_about_rules};
@@ -89,7 +89,12 @@ pub async fn diff(args: DiffArgs) -> Result<(), Failure> {
         };
         output::line(text.trim_end())?;
     }
-    let verdict = &summary.verdict;
+    exit_for(&summary.verdict)
+}
+
+/// # Errors
+/// The verdict is a fail (exit code [`EXIT_CODE_DIFFERENCES`]) or inconclusive.
+pub(crate) fn exit_for(verdict: &Verdict) -> Result<(), Failure> {
     match verdict.decision {
         Decision::Pass => Ok(()),
         Decision::Inconclusive => Err(Failure::failed(verdict)),

@@ -48,16 +48,29 @@ impl ScoreArgs {
     /// # Errors
     /// An argument or the file of expected values is invalid.
     pub(crate) fn scoring(&self) -> Result<Option<Scoring>, Failure> {
+        let scoring =
+            self.scorer().map(|(settings, command)| Scoring::new(settings, command, self.expected.as_deref()));
+        Ok(scoring.transpose()?)
+    }
+
+    /// As [`Self::scoring`], for an evaluation set, which may have its own expected values.
+    pub(crate) fn scoring_for_set(&self) -> Result<Option<Scoring>, Failure> {
+        let scoring =
+            self.scorer().map(|(settings, command)| Scoring::for_set(settings, command, self.expected.as_deref()));
+        Ok(scoring.transpose()?)
+    }
+
+    fn scorer(&self) -> Option<(ScoreSettings, Option<Arc<dyn Scorer>>)> {
         let (scorer, command): (_, Option<Arc<dyn Scorer>>) = match (self.score.clone(), self.score_command.clone()) {
             (Some(expression), _) => (expression, None),
             (_, Some(script)) => {
                 (format!("command: {script}"), Some(Arc::new(CommandScorer { script, timeout: self.score_timeout })))
             }
-            (None, None) => return Ok(None),
+            (None, None) => return None,
         };
         let Self { not_worse_by, lower_is_better, .. } = *self;
         let settings = ScoreSettings { scorer, by: self.score_by.clone(), not_worse_by, lower_is_better };
-        Ok(Some(Scoring::new(settings, command, self.expected.as_deref())?))
+        Some((settings, command))
     }
 }
 

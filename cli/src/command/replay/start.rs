@@ -1,5 +1,6 @@
 //! `arqon replay start`.
 
+use arqon_admin::replay::pipeline::{self, PipelineOptions, PlanOptions, Selection};
 use arqon_admin::replay::{self, Rate, Replay, StartOptions, document, parse_filter, parse_rate, until_done};
 use arqon_proto::quantity::parse_size;
 
@@ -11,13 +12,33 @@ use crate::{Failure, output};
 
 /// Arguments of `arqon replay start`.
 #[derive(Clone, Debug, clap::Args)]
+#[command(group(clap::ArgGroup::new("steps").args(["pipeline", "circuit"]).multiple(true)))]
 pub struct StartArgs {
     /// Jobs topic to replay, e.g. genesis.jobs
-    #[arg(long, value_name = "TOPIC")]
-    source: String,
-    /// Operator to run the jobs, by type or ID, e.g. genesis@2; the version is optional if only one is running
-    #[arg(long, value_name = "NAME[@VERSION]")]
-    operator: String,
+    #[arg(long, value_name = "TOPIC", required_unless_present = "circuit")]
+    source: Option<String>,
+    /// Operator to run the jobs, by type or ID, e.g. genesis@2; the version is optional if only one is running. In a
+    /// pipeline it is repeatable, may start with QUEUE=, and the other steps run on their recorded versions
+    #[arg(long, value_name = "NAME[@VERSION]", required = true)]
+    operator: Vec<String>,
+    /// Follow each job's handovers and joins to the end, and compare the final results
+    #[arg(long)]
+    pipeline: bool,
+    /// As --pipeline, and also follow the edges of this circuit; --source defaults to the circuit's source
+    #[arg(long, value_name = "NAME")]
+    circuit: Option<String>,
+    /// Do not run this queue, task or operator of the pipeline, and use its recorded results; repeatable
+    #[arg(long, value_name = "STEP", requires = "steps")]
+    recorded: Vec<String>,
+    /// Worker group whose recorded results count, where a step of the pipeline has several
+    #[arg(long, value_name = "NAME", requires = "steps")]
+    group: Option<String>,
+    /// Seed of a pipeline's --sample [default: 0]
+    #[arg(long, value_name = "N", requires_all = ["steps", "sample"])]
+    seed: Option<u64>,
+    /// List the pipeline's steps and missing workers, and start nothing
+    #[arg(long, requires = "steps")]
+    dry_run: bool,
     /// Start of the range: a timestamp (2026-01-31T12:00:00Z, or Unix seconds as @1798000000), a duration ago (3d), or
     /// an offset applied to every partition [default: the oldest retained job]
     #[arg(long, value_name = "TIME|OFFSET", value_parser = parse_point)]
@@ -77,7 +98,14 @@ pub(crate) fn parse_sample(text: &str) -> Result<u32, String> {
 /// # Errors
 /// The control plane rejects the request.
 pub async fn start(args: StartArgs) -> Result<(), Failure> {
-    let StartArgs { source, operator, from, to, name, filter, sample, rate, .. } = args;
+    if args.pipeline || args.circuit.is_some() {
+        return Box::pin(start_pipeline(args)).await;
+    }
+    let Ok([operator]) = <[String; 1]>::try_from(args.operator) else {
+        return Err(Failure::usage("--operator can be repeated only with --pipeline or --circuit"));
+    };
+    let source = args.source.unwrap_or_default();
+    let StartArgs { from, to, name, filter, sample, rate, .. } = args;
     let StartArgs { limit_jobs, hold_bytes, allow_effects, baseline, .. } = args;
     let options = StartOptions {
         source,
@@ -104,6 +132,45 @@ pub async fn start(args: StartArgs) -> Result<(), Failure> {
         .await?
         .iter()
         .try_for_each(|replay| status::print(replay, None, args.json))
+}
+
+async fn start_pipeline(args: StartArgs) -> Result<(), Failure> {
+    let refusals = [
+        (args.allow_effects, "--allow-effects, because it may run a step twice; pass --recorded STEP"),
+        (args.hold_bytes > 0, "--hold-bytes; raise the retention of its topics instead"),
+        (args.rate == Rate::Original, "--rate original; pass the jobs per second of each step"),
+        (matches!(args.baseline, Some(Some(_))), "a version for --baseline, because it reruns the recorded versions"),
+    ];
+    if let Some((_, refusal)) = refusals.into_iter().find(|(applies, _)| *applies) {
+        return Err(Failure::usage(format!("a pipeline replay does not accept {refusal}")));
+    }
+    let StartArgs { circuit, from, to, filter, sample, limit_jobs, group, recorded, connect, .. } = args;
+    let source = args.source.unwrap_or_default();
+    let seed = args.seed.unwrap_or(0);
+    let selection = Selection { source, filter, sample, seed, limit_jobs, group, ..Default::default() };
+    let steps = PlanOptions { app: None, operators: args.operator, recorded, baseline: args.baseline.is_some() };
+    let plan = PipelineOptions { selection, circuit, from, to, steps }.plan(&connect).await?;
+    if args.dry_run {
+        let missing = plan.missing_workers(&connect).await?;
+        if args.json {
+            return output::json(&serde_json::json!({
+                "source": plan.shape.source,
+                "jobs_total": plan.shape.job_count,
+                "steps": replay::steps_document(&plan),
+                "missing_workers": missing,
+            }));
+        }
+        let heading =
+            format!("would replay {} from {}", output::counted(plan.shape.job_count, "job"), plan.shape.source);
+        return output::line([vec![heading], plan.lines(), missing].concat().join("\n  "));
+    }
+    let rate = if let Rate::PerSecond(rate) = args.rate { rate } else { 0 };
+    let replay = pipeline::start(&connect, &plan, &args.name, rate, &warn).await?;
+    if !args.json {
+        print_started(&replay, false)?;
+    }
+    let done = until_done(&connect, &[replay], &warn).await?;
+    done.iter().try_for_each(|replay| status::print(replay, None, args.json))
 }
 
 pub(super) fn print_started(replay: &Replay, json: bool) -> Result<(), Failure> {

@@ -58,7 +58,11 @@ fn text(replay: &Replay, current: Option<Throughput>, now: SystemTime) -> String
         vec![format!("{} ({}): {} on {}", replay.spec.name, replay.phase(), replay.spec.source, replay.operator())];
     let unknown = replay.unknown_partitions();
     if unknown.is_empty() {
-        lines.push(format!("  {jobs} jobs delivered, {:.1}% done", done * 100.0));
+        let count = match replay.plan() {
+            Some(plan) => format!("{jobs} of {} jobs finished", plan.shape.job_count),
+            None => format!("{jobs} jobs delivered"),
+        };
+        lines.push(format!("  {count}, {:.1}% done", done * 100.0));
         lines.push(format!("  {:.digits$} jobs/s {when}", throughput.jobs_per_second));
     } else if replay.has_ended() {
         lines.push(format!(
@@ -75,7 +79,9 @@ fn text(replay: &Replay, current: Option<Throughput>, now: SystemTime) -> String
         lines.push("  incomplete: retention removed some of its jobs; use a larger --hold-bytes".to_owned());
     }
     lines.extend(replay.skipped().and_then(|skipped| skipped.reason).map(|reason| format!("  incomplete: {reason}")));
-    if !replay.has_ended() {
+    if let Some(plan) = replay.plan() {
+        lines.extend(plan.lines().into_iter().chain(waiting_reason(replay, &[])).map(|line| format!("  {line}")));
+    } else if !replay.has_ended() {
         let (operator, live_count) = (replay.operator(), replay.operators.len());
         lines.push(match (waiting_reason(replay, &[]), replay.worker_count) {
             (Some(reason), _) => format!("  {reason}"),

@@ -40,6 +40,10 @@ pub struct ReleaseOptions {
 }
 
 impl ReleaseOptions {
+    pub(super) fn check_of(&self, topic: &str) -> &Check {
+        self.queue_checks.get(topic).unwrap_or(&self.check)
+    }
+
     fn expected<'a>(&'a self, version: &'a str) -> ExpectedQueues<'a> {
         ExpectedQueues { version, named: &self.queues, removed: &self.remove }
     }
@@ -190,8 +194,9 @@ async fn add_evidence(
     let queues = served_queues(app, &version)?;
     options.expected(&version).check(app)?;
     require_known(&queues, &options.without_replay)?;
-    require_known(&queues, &Vec::from_iter(options.queue_checks.keys().cloned()))?;
-    let candidate = Candidate::new(client, control, app, &version, progress).await?;
+    let mut candidate = Candidate::new(client, control, app, &version, progress).await?;
+    let checked: Vec<_> = options.queue_checks.keys().filter(|it| !candidate.is_pipeline_source(it)).cloned().collect();
+    require_known(&queues, &checked)?;
     let is_live = version_in(app, AppPhase::Live).is_some_and(|live| live.version == version);
     let mut manifests = Vec::new();
     let mut problems = Vec::new();
@@ -202,8 +207,7 @@ async fn add_evidence(
         if options.without_replay.contains(topic) {
             report(Progress::Warning("its results are not checked".to_owned()));
         } else if !(is_live && is_live_on(app, topic)) {
-            let check = options.queue_checks.get(topic).unwrap_or(&options.check);
-            match candidate.check(control, queue, check, &report).await.map_err(|error| error.at(topic))? {
+            match candidate.check(control, queue, options, &report).await.map_err(|error| error.at(topic))? {
                 Ok(checked) => evidence = checked,
                 Err(reason) => problems.push(format!("{topic}: {reason}")),
             }
@@ -217,11 +221,16 @@ async fn add_evidence(
         return Err(Error::failed(problems.join(". ")));
     }
     tried?;
+    let mut recorded = BTreeMap::<String, String>::new();
     for (promotion, manifest) in request.queues.iter_mut().zip(manifests) {
         if !options.dry_run
             && let Some((manifest, replay)) = manifest
         {
-            promotion.manifest = manifest.record(client, &replay).await?;
+            promotion.manifest = match recorded.get(&manifest.replay) {
+                Some(position) => position.clone(),
+                None => manifest.record(client, &replay).await?,
+            };
+            recorded.insert(manifest.replay, promotion.manifest.clone());
         }
     }
     Ok(())

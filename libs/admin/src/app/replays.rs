@@ -4,6 +4,7 @@ use arqon_proto::wire::{AppPhase, AppQueueStatus, AppStatus, ReplayChange};
 
 use super::evidence::has_earlier_results;
 use super::status::{describe, record, require_known, served_queues, version_in};
+use crate::replay::pipeline::{self, PipelineOptions, PlanOptions, Selection};
 use crate::replay::{Rate, Replay, StartOptions, start, until_done};
 use crate::{Connector, Control, Error, Point, Progress, ProgressFn};
 
@@ -17,6 +18,10 @@ pub struct ReplayOptions {
     pub baseline: bool,
     /// The queues to leave out.
     pub skip: Vec<String>,
+    /// The tasks or queues from which to replay whole pipelines, instead of each queue by itself.
+    pub pipelines: Vec<String>,
+    /// The steps of those pipelines whose recorded results are used.
+    pub recorded: Vec<String>,
 }
 
 /// Replays each queue of the version that has earlier results, and waits for these replays.
@@ -34,6 +39,10 @@ pub async fn replay(
     let mut control = connect.control().await?;
     let app = describe(&mut control, app, false, progress).await?;
     let mut queues = served_queues(&app, version)?;
+    if !options.pipelines.is_empty() {
+        delete_superseded(&mut control, &app, progress).await?;
+        return Box::pin(replay_pipelines(connect, &app, version, &queues, &options, progress)).await;
+    }
     check_skipped(&app, version, &queues, &options.skip)?;
     queues.retain(|queue| !options.skip.contains(&queue.topic));
     delete_superseded(&mut control, &app, progress).await?;
@@ -60,6 +69,39 @@ pub async fn replay(
         };
         let (request, baseline) = one.resolve(connect).await?;
         replays.extend(start(connect, request, baseline, |_| Ok::<(), Error>(()), progress).await?);
+    }
+    until_done(connect, &replays, progress).await
+}
+
+/// Plans all pipelines first, so that a mistake in one starts none.
+async fn replay_pipelines(
+    connect: &dyn Connector,
+    app: &AppStatus,
+    version: &str,
+    queues: &[AppQueueStatus],
+    options: &ReplayOptions,
+    progress: ProgressFn<'_>,
+) -> Result<Vec<Replay>, Error> {
+    let mut plans = Vec::new();
+    for task in &options.pipelines {
+        let source = match queues.iter().find(|it| it.topic == *task || it.operator_type == *task) {
+            Some(queue) => queue.topic.clone(),
+            None => format!("{}.jobs", task.trim_end_matches(".jobs")),
+        };
+        let selection =
+            Selection { source, sample: options.sample, limit_jobs: options.limit_jobs, ..Default::default() };
+        let steps = PlanOptions {
+            app: Some((app.name.clone(), version.to_owned())),
+            operators: Vec::new(),
+            recorded: options.recorded.clone(),
+            baseline: options.baseline,
+        };
+        let one = PipelineOptions { selection, steps, from: options.from, ..Default::default() };
+        plans.push(one.plan(connect).await.map_err(|error| error.at(format!("--pipeline {task}")))?);
+    }
+    let mut replays = Vec::new();
+    for plan in &plans {
+        replays.push(pipeline::start(connect, plan, "", 0, progress).await?);
     }
     until_done(connect, &replays, progress).await
 }

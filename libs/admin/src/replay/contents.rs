@@ -24,6 +24,7 @@ pub(super) fn outcome_of(event: &Event) -> Outcome {
         schema: event.schema.to_string(),
         failure: event.job_error(),
         appended_ms: event.time_ms,
+        run_us: event.cause.as_ref().and_then(|cause| cause.run_us),
         ..payload_of(event)
     }
 }

@@ -2,6 +2,7 @@
 
 use arqon_proto::wire;
 
+use super::pipeline::Plan;
 use crate::{Control, Error, Progress, ProgressFn, STALE_WARNING, is_stale};
 
 /// A replay as the control plane describes it.
@@ -36,7 +37,7 @@ impl Replay {
     /// # Errors
     /// The replay does not exist, or the control plane is unreachable or rejects the request.
     pub async fn describe(control: &mut Control, name: &str) -> Result<Self, Error> {
-        let request = control.request(wire::DescribeReplayRequest { name: name.to_owned(), with_labels: false });
+        let request = control.request(wire::DescribeReplayRequest { name: name.to_owned(), ..Default::default() });
         Ok(control.client().describe_replay(request).await?.into_inner().into())
     }
 
@@ -93,6 +94,11 @@ impl Replay {
     /// the same name.
     pub fn baseline<'a>(&self, all: &'a [Self]) -> Option<&'a Self> {
         all.iter().find(|other| other.spec.baseline == self.spec.name && other.state.number > self.state.number)
+    }
+
+    /// The plan of a pipeline replay, if this client can read it.
+    pub fn plan(&self) -> Option<Plan> {
+        Plan::of(self).ok().flatten()
     }
 
     /// `NAME@NUMBER`, as recorded in the provenance of its results.
@@ -168,6 +174,9 @@ impl Replay {
 
     /// The total number of jobs that it delivers, if known. With a filter or a sample this is an upper bound.
     pub fn job_count(&self) -> Option<u64> {
+        if self.spec.is_pipeline() {
+            return self.plan().map(|plan| plan.shape.job_count);
+        }
         let count = |range: &wire::ReplayRange| match self.finished_part(range.partition) {
             Some(part) => Some(part.jobs),
             None => {
@@ -185,14 +194,32 @@ impl Replay {
         effects.then(|| format!("replay {name} repeats the side effects of up to {count} jobs of {source}"))
     }
 
+    /// What an unfinished pipeline replay lacks: a client that runs it, or workers.
+    pub(super) fn pipeline_waits_for(&self) -> Option<String> {
+        let now_ms = crate::millis(std::time::UNIX_EPOCH.elapsed().unwrap_or_default());
+        match &self.state.driver {
+            Some(driver) if now_ms.saturating_sub(driver.time_ms) < wire::ReplayDriver::LEASE_MS => {
+                (!driver.waits_for.is_empty()).then(|| driver.waits_for.clone())
+            }
+            _ => Some(format!("no client is running it; run `arqon replay status {} --wait`", self.spec.name)),
+        }
+    }
+
     /// Whether a live worker may accept its jobs.
     pub fn has_workers(&self) -> bool {
+        if self.spec.is_pipeline() {
+            return self.pipeline_waits_for().is_none();
+        }
         !self.operators.is_empty() && self.worker_count != Some(0)
     }
 
     /// The number of jobs delivered, and the completed fraction (0 to 1) of its range or of its job limit, whichever is
     /// larger.
     pub fn completion(&self) -> (u64, f64) {
+        if self.spec.is_pipeline() {
+            let jobs = self.state.driver.as_ref().map_or(0, |driver| driver.jobs);
+            return (jobs, self.job_count().map_or(0.0, |count| (jobs as f64 / count.max(1) as f64).min(1.0)));
+        }
         let (mut jobs, mut completed, mut all) = (0, 0.0, 0.0);
         for range in &self.spec.ranges {
             let size = (range.end - range.first) as f64;

@@ -9,6 +9,7 @@ use arqon_sdk::Client;
 
 use super::inputs::Inputs;
 use super::original::{OriginalResults, OriginalsInfo};
+use super::pipeline::{Findings, PipelineComparison, Plan};
 use super::results::{Replayed, Side, add_replayed};
 use super::{Replay, list_operators, publish_times};
 use crate::{Control, Error, Progress, ProgressFn, format_time, read_text};
@@ -69,14 +70,30 @@ pub struct Diff {
     pub(super) operators: Vec<OperatorStatus>,
     /// The version that ran the baseline.
     pub(super) baseline: Option<String>,
-
-    jobs: Jobs,
+    pub(super) pipeline: Option<Box<Findings>>,
+    pub(super) jobs: Jobs,
 }
 
 impl Diff {
     /// The versions that produced the original results.
     pub fn old_versions(&self) -> BTreeSet<String> {
         self.originals_info.versions()
+    }
+
+    /// The ID and version of each operator that produced original results of `topic`.
+    pub(super) fn producers(&self, topic: &str) -> &BTreeSet<(String, String)> {
+        let step = self.pipeline.as_ref().and_then(|pipeline| pipeline.steps.get(topic));
+        step.map_or(&self.originals_info.producers, |step| &step.producers)
+    }
+
+    /// Why a pipeline replay that passes is no evidence for its step `topic`.
+    pub(crate) fn lack_of_evidence(&self, topic: &str, min_jobs: Option<u64>) -> Option<String> {
+        let count = self.pipeline.as_ref()?.steps.get(topic).map_or(0, |step| step.evidence_count);
+        let required = min_jobs.unwrap_or(0).max(1);
+        (count < required).then(|| {
+            let name = &self.replay.spec.name;
+            format!("{count} successful jobs of the replay {name} ran {topic} on the new version, but --min-jobs is {required}")
+        })
     }
 
     /// Calls `visit` with each compared job, its input and its largest difference, by partition and offset.
@@ -88,7 +105,7 @@ impl Diff {
         client: &Client,
         mut visit: impl FnMut(JobDifference) -> Result<(), E>,
     ) -> Result<(), E> {
-        let mut inputs = Inputs::new(client, &self.replay.spec.source);
+        let mut inputs = Inputs::new(client, &self.replay.spec.source, self.pipeline.as_deref());
         for job in &mut self.jobs {
             let mut job = job.map_err(Error::failed)?;
             inputs.fill(&mut job).await?;
@@ -113,7 +130,7 @@ pub async fn diff(
     let mut diff = compare(client, control, name, options, false, &[], progress).await?;
     let mut shown: Vec<_> = diff.summary.shown_jobs().collect();
     shown.sort_by_key(|shown| shown.job);
-    let mut inputs = Inputs::new(client, &diff.replay.spec.source);
+    let mut inputs = Inputs::new(client, &diff.replay.spec.source, diff.pipeline.as_deref());
     for job in shown {
         inputs.fill(job).await?;
     }
@@ -136,11 +153,17 @@ pub(super) async fn compare(
         comparison.keep_pairs().map_err(Error::failed)?;
     }
     let replay = Replay::describe(control, name).await?;
+    let operators = list_operators(control).await?;
+    if let Some(plan) = Plan::of(&replay)? {
+        let pipeline = PipelineComparison { client, replay, options, operators, is_for_promotion, rolled_back };
+        let compared = Box::pin(pipeline.run(plan, comparison)).await?;
+        compared.about.warnings.iter().for_each(|warning| progress(Progress::Warning(warning.clone())));
+        return Ok(compared);
+    }
     let all = Replay::list(control, progress).await?;
     let baseline = replay.baseline(&all);
     let [first, last] = publish_times(client, &replay.spec).await?;
     let originals = OriginalResults::new(client, &replay, first).await?;
-    let operators = list_operators(control).await?;
     let producers = originals.producers(options.group.as_deref(), &operators).await?;
     let mut warnings = Vec::new();
     if producers.groups.len() > 1 {
@@ -157,6 +180,9 @@ pub(super) async fn compare(
     let replayed = add_replayed(client, &replay, Side::New, &mut comparison).await?;
     if let Some(baseline) = baseline {
         add_replayed(client, baseline, Side::Baseline, &mut comparison).await?;
+        let inputs = Inputs::new(client, &replay.spec.source, None);
+        let jobs = Vec::from_iter(replayed.jobs.iter().copied());
+        warnings.extend(inputs.add_to(&mut comparison, jobs, options.score.as_ref()).await?);
     }
     let baseline_version = baseline.map(|baseline| baseline.spec.version.clone());
     let originals_info = originals
@@ -173,7 +199,7 @@ pub(super) async fn compare(
     let pairs = comparison.take_pairs();
     let (mut summary, jobs) = comparison.finish_with_jobs().map_err(Error::failed)?;
     if let Some((scoring, pairs)) = options.score.as_ref().zip(pairs) {
-        summary.set_score(scoring.run(client, &replay.spec.source, pairs).await?);
+        summary.set_score(scoring.run(Inputs::new(client, &replay.spec.source, None), pairs).await?);
     }
     let incomplete = incomplete(&replay);
     for (kind, reason) in [(ReasonKind::Incomplete, &incomplete), (ReasonKind::Skipped, &skipped.reason)] {
@@ -203,6 +229,7 @@ pub(super) async fn compare(
         until: time(last),
         incomplete: incomplete.or(skipped.reason),
         warnings,
+        steps: Vec::new(),
     };
     Ok(Diff {
         replay,
@@ -214,12 +241,13 @@ pub(super) async fn compare(
         groups: producers.groups,
         operators,
         baseline: baseline_version,
+        pipeline: None,
         jobs,
     })
 }
 
 /// Why the comparison does not cover the whole replay, and what to do.
-fn incomplete(replay: &Replay) -> Option<String> {
+pub(super) fn incomplete(replay: &Replay) -> Option<String> {
     if replay.has_trimmed_jobs() {
         return Some(
             "the replay is incomplete: retention removed some of its jobs; replay more recent ones".to_owned(),

@@ -11,6 +11,9 @@ use super::diff::compare;
 use super::{Diff, PromoteOptions};
 use crate::{Control, Error, ErrorKind};
 
+/// They are absent if a version's run times are unknown.
+const RUN_TIME_FIGURES: [&str; 3] = ["run_time_ratio", "run_time_total_ratio", "run_time_p95_ms"];
+
 /// Why a comparison does not allow a promotion.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Blocked {
@@ -57,7 +60,7 @@ pub async fn preview_promotion(
     }
 }
 
-fn check(Diff { replay, summary, .. }: &Diff, options: &PromoteOptions) -> Result<Option<Blocked>, Error> {
+fn check(Diff { replay, summary, pipeline, .. }: &Diff, options: &PromoteOptions) -> Result<Option<Blocked>, Error> {
     if !replay.has_ended() {
         return Ok(Some("its replay is not done".to_owned().into()));
     }
@@ -65,7 +68,10 @@ fn check(Diff { replay, summary, .. }: &Diff, options: &PromoteOptions) -> Resul
         return Ok(Some("its replay is incomplete: retention removed some of its jobs".to_owned().into()));
     }
     let is_cancelled = replay.state.phase() == ReplayPhase::Cancelled;
-    Gate { condition: options.condition.as_deref(), min_jobs: options.min_jobs, is_cancelled }.check(summary)
+    let gate = Gate { condition: options.condition.as_deref(), min_jobs: options.min_jobs, is_cancelled };
+    let uses_ratio = RUN_TIME_FIGURES.iter().any(|figure| figure.ends_with("ratio") && gate.mentions(figure));
+    let bias = pipeline.as_ref().and_then(|pipeline| pipeline.run_time_bias()).filter(|_| uses_ratio);
+    Ok(gate.check(summary)?.or(bias.map(|bias| format!("{bias}, or limit data.run_time_p95_ms").into())))
 }
 
 /// The requirements that a comparison must meet.
@@ -85,6 +91,12 @@ impl Gate<'_> {
         }
         if let Some(condition) = self.condition {
             let figures = summary.figures();
+            let is_unknown = |figure: &&str| self.mentions(figure) && figures.iter().all(|(name, _)| name != figure);
+            if let Some(figure) = RUN_TIME_FIGURES.into_iter().find(is_unknown) {
+                let reason =
+                    format!("{figure} is unknown, because the results have no run times; replay more recent jobs");
+                return Ok(Some(reason.into()));
+            }
             if !is_true(condition, &figures)? {
                 let named = figures.iter().filter(|(name, _)| condition.contains(*name));
                 let shown: Vec<_> = named.map(|(name, figure)| format!("{name} is {figure}")).collect();
@@ -107,9 +119,10 @@ impl Gate<'_> {
         let is_scored = score.as_ref().is_some_and(|score| score.check().is_some());
         let scored = score.as_ref().and_then(|score| score.overall).map_or(0, |overall| overall.jobs);
         if succeeded < required {
+            let unjudged = if counts.unjudged > 0 { format!(", {} unjudged", counts.unjudged) } else { String::new() };
             Some(format!(
                 "{succeeded} of {all} jobs succeeded in both versions, but --min-jobs is {required} \
-                 ({newly_failing} newly failing, {both_failed} failed in both, {missing} missing)"
+                 ({newly_failing} newly failing, {both_failed} failed in both, {missing} missing{unjudged})"
             ))
         } else if succeeded - counts.unchecked < required && !is_scored && !self.mentions("unchecked") {
             Some(format!(
@@ -130,12 +143,13 @@ impl Gate<'_> {
 
     /// Whether the condition, which is true, accepts the reasons of this kind.
     fn accepts(&self, kind: ReasonKind, summary: &Summary) -> bool {
-        // A condition replaces "no result may differ", unless it is there to accept a lack of evidence.
-        let is_about_evidence = ["undecided", "skipped", "unreadable"].iter().any(|figure| self.mentions(figure));
+        // A condition replaces "no result may differ", unless it is there to limit something else.
+        let others = ["undecided", "skipped", "unreadable", "unjudged", "failed_groups", "new_errors"];
+        let has_other_purpose = others.iter().chain(&RUN_TIME_FIGURES).any(|figure| self.mentions(figure));
         match kind {
             ReasonKind::Incomplete => self.is_cancelled,
             _ if self.condition.is_none() => false,
-            ReasonKind::Changed if !is_about_evidence => true,
+            ReasonKind::Changed if !has_other_purpose => true,
             // A cancelled replay has not run the rest of its jobs.
             ReasonKind::Missing if self.is_cancelled => true,
             _ => figures_of(kind, summary).is_some_and(|figures| figures.iter().all(|figure| self.limits(figure))),
@@ -197,6 +211,9 @@ fn figures_of(kind: ReasonKind, Summary { verdict, counts, .. }: &Summary) -> Op
         ReasonKind::Unchecked => vec!["unchecked"],
         ReasonKind::Skipped => vec!["skipped"],
         ReasonKind::Unreadable => vec!["unreadable"],
+        ReasonKind::Unjudged => vec!["unjudged"],
+        ReasonKind::Subgroup => vec!["failed_groups"],
+        ReasonKind::NewError => vec!["new_errors"],
         ReasonKind::NothingCompared | ReasonKind::Incomplete | ReasonKind::ScoreWorse | ReasonKind::ScoreUncertain => {
             return None;
         }
@@ -245,6 +262,8 @@ mod tests {
         let undecided = Counts { undecided: 2, ..changed };
         for (counts, noisy, unrelated, explicit) in [
             (changed, Some(("label", Fail)), "data.newly_failing == 0", "data.changed <= 2"),
+            (changed, None, "data.unjudged == 0", "data.changed <= 2"),
+            (changed, None, "data.new_errors == 0", "data.changed <= 2"),
             (changed, None, "data.undecided <= 2", "data.changed <= 2"),
             (undecided, Some(("label", Inconclusive)), "true", "data.undecided <= 2"),
             (undecided, Some(("text", Unjudgeable)), "data.unchecked == 0", "data.undecided <= 2"),
@@ -296,6 +315,7 @@ mod tests {
             (Counts { equal: 1, only_new: 99, only_new_failing: 99, ..none }, None, None, Some("no original result")),
             (Counts { changed: 1, both_failed: 99, ..none }, Some("data.changed_rate < 0.05"), None, Some("is 1")),
             (Counts { equal: 99, changed: 1, ..none }, None, None, Some("1 of 100 jobs have different results")),
+            (Counts { equal: 100, ..none }, Some("data.run_time_ratio < 2"), None, Some("run_time_ratio is unknown")),
             (unchecked, None, None, Some("nothing was compared in 99")),
             (unchecked, Some("data.changed == 0 && data.unchecked >= 0"), None, None),
         ] {

@@ -1,34 +1,48 @@
 //! Reads the jobs of a replay, for the ids and inputs in its report.
 
-use arqon_compare::{Job, JobDifference};
+use arqon_compare::{Class, Comparison, Job, JobDifference};
 use arqon_proto::JOB_ID_HEADER;
 use arqon_proto::wire::ErrorCode;
 use arqon_sdk::{Client, Consumer, ConsumerOptions, Event, From};
 
+use super::Scoring;
+use super::pipeline::Findings;
 use super::results::payload_of;
 use crate::Error;
 
 /// The most events that are read past to reach the next job. Beyond that, a new consumer starts at the job.
 const SKIP_COUNT_MAX: u64 = 200;
 
-/// Looks jobs up in ascending order.
+/// A job. Only a pipeline replay knows more than its event.
+#[derive(Default)]
+pub(super) struct Input {
+    pub event: Event,
+    pub expected: Option<serde_json::Value>,
+    /// It has no recorded result.
+    pub is_imported: bool,
+    pub diverged_at: Option<String>,
+}
+
+/// Looks jobs up in ascending order, in their topic or in a pipeline replay's journal.
 pub(super) struct Inputs<'a> {
     client: &'a Client,
-    topic: &'a str,
+    pub topic: &'a str,
+    pub pipeline: Option<&'a Findings>,
     /// The consumer of a partition, and the last event that it returned: `None` at the end.
     open: Option<(u32, Consumer, Option<Event>)>,
 }
 
 impl<'a> Inputs<'a> {
-    pub(super) fn new(client: &'a Client, topic: &'a str) -> Self {
-        Self { client, topic, open: None }
+    pub(super) fn new(client: &'a Client, topic: &'a str, pipeline: Option<&'a Findings>) -> Self {
+        Self { client, topic, pipeline, open: None }
     }
 
     /// Sets the job's reference and, unless retention has removed the job, its id and input.
     pub(super) async fn fill(&mut self, job: &mut JobDifference) -> Result<(), Error> {
         job.reference = Some(format!("{}/{}", self.topic, job.job));
-        if let Some(event) = self.load(job.job).await? {
+        if let Some(Input { event, diverged_at, .. }) = self.load(job.job).await? {
             job.id = event.headers.get(JOB_ID_HEADER).cloned();
+            job.diverged_at = diverged_at.filter(|_| !matches!(job.kind, Class::Equal | Class::BothFailed));
             if event.payload_reference().is_none() {
                 job.set_input(&payload_of(&event));
             }
@@ -36,20 +50,49 @@ impl<'a> Inputs<'a> {
         Ok(())
     }
 
-    /// The job, unless retention has removed it. A large payload stays a reference only if it has been removed.
-    pub(super) async fn load(&mut self, job: Job) -> Result<Option<Event>, Error> {
-        let event = match self.read(job).await {
-            Err(error) if error.code() == Some(ErrorCode::OffsetOutOfRange) => {
-                self.open = None;
-                None
-            }
-            read => read?.cloned(),
-        };
-        let Some(event) = event else { return Ok(None) };
-        match self.client.resolve_payload(event.clone()).await {
-            Err(error) if error.code() == Some(ErrorCode::TargetNotFound) => Ok(Some(event)),
-            resolved => Ok(Some(resolved?)),
+    /// Gives `comparison` the inputs by whose fields it groups `jobs`. Returns a warning if some are gone.
+    pub(super) async fn add_to(
+        mut self,
+        comparison: &mut Comparison,
+        mut jobs: Vec<Job>,
+        scoring: Option<&Scoring>,
+    ) -> Result<Option<String>, Error> {
+        jobs.sort_unstable();
+        let mut gone_count = 0_u64;
+        for job in jobs {
+            let Some(input) = self.load(job).await?.filter(|input| input.event.payload_reference().is_none()) else {
+                gone_count += 1;
+                continue;
+            };
+            let named = scoring.and_then(|scoring| scoring.group(&input, format!("{}/{job}", self.topic)));
+            let named = named.as_ref().map(|(field, value)| (*field, value.as_str()));
+            comparison.put_input(job, &payload_of(&input.event), named);
         }
+        Ok((gone_count > 0)
+            .then(|| format!("retention has removed {gone_count} inputs, so their groups were not tested")))
+    }
+
+    /// The job, unless retention has removed it. A large payload stays a reference only if it has been removed.
+    pub(super) async fn load(&mut self, job: Job) -> Result<Option<Input>, Error> {
+        let mut input = match self.pipeline {
+            Some(pipeline) => pipeline.input(job)?,
+            None => match self.read(job).await.map(|event| event.cloned()) {
+                Ok(Some(event)) => Input { event, ..Input::default() },
+                Err(error) if error.code() != Some(ErrorCode::OffsetOutOfRange) => return Err(error.into()),
+                Ok(None) => return Ok(None),
+                Err(_) => {
+                    self.open = None;
+                    return Ok(None);
+                }
+            },
+        };
+        if input.event.payload_reference().is_some() {
+            match self.client.resolve_payload(input.event.clone()).await {
+                Err(error) if error.code() == Some(ErrorCode::TargetNotFound) => {}
+                resolved => input.event = resolved?,
+            }
+        }
+        Ok(Some(input))
     }
 
     async fn read(&mut self, Job { partition, offset }: Job) -> Result<Option<&Event>, arqon_sdk::Error> {

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Replay;
 use super::diff::Diff;
+use super::pipeline::{Findings, Plan};
 use super::results::with_artifact_names;
 use crate::Error;
 
@@ -60,6 +61,9 @@ pub struct Manifest {
     /// The verdict of the comparison, including any reasons that `condition` accepted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verdict: Option<Verdict>,
+    /// The plan of a pipeline replay, which has its selection of jobs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pipeline: Option<serde_json::Value>,
     pub outcome: Counts,
     /// The digest of the jobs, in partition and offset order.
     pub inputs: String,
@@ -84,7 +88,10 @@ impl Manifest {
     pub async fn of(client: &Client, compared: &Diff) -> Result<Self, Error> {
         let Diff { replay, options, summary, originals_info, baseline, .. } = compared;
         let spec = &replay.spec;
-        let (inputs, outputs) = digests(client, replay).await?;
+        let (inputs, outputs) = match &compared.pipeline {
+            Some(findings) => pipeline_digests(findings)?,
+            None => digests(client, replay).await?,
+        };
         let range =
             |range: &wire::ReplayRange| Range { partition: range.partition, first: range.first, end: range.end };
         Ok(Self {
@@ -103,7 +110,8 @@ impl Manifest {
             rules: options.rules.clone(),
             condition: None,
             score: summary.score.as_ref().map(Score::without_jobs),
-            verdict: Some(summary.verdict.clone()),
+            verdict: Some(summary.verdict.without_jobs()),
+            pipeline: Plan::of(replay)?.map(|plan| serde_json::json!(plan)),
             outcome: summary.counts,
             inputs,
             outputs,
@@ -115,7 +123,7 @@ impl Manifest {
     /// # Errors
     /// The topic cannot be written.
     pub async fn record(&self, client: &Client, replay: &Replay) -> Result<String, Error> {
-        let topic = replay.spec.results.trim_end_matches(".results");
+        let topic = replay.spec.results.rsplit_once('.').map_or("", |(manifests, _)| manifests);
         let text = serde_json::to_string(self).map_err(Error::failed)?;
         let producer = client.producer(topic, ProducerOptions::default()).await?;
         let event = NewEvent::new(text).schema(SCHEMA).key(self.replay.clone());
@@ -126,8 +134,15 @@ impl Manifest {
     /// The request that starts this replay again.
     ///
     /// # Errors
-    /// `operator` is not `NAME@VERSION`.
+    /// `operator` is not `NAME@VERSION`, or it was a pipeline replay.
     pub fn request(&self) -> Result<wire::StartReplayRequest, Error> {
+        if self.pipeline.is_some() {
+            return Err(Error::failed(format!(
+                "{} is a pipeline replay, which a manifest cannot repeat; run `arqon replay start` with --pipeline or \
+                 --circuit, or keep its jobs with `arqon eval save`",
+                self.replay
+            )));
+        }
         let (operator_type, version) = super::split_operator(&self.operator)?;
         let range =
             |range: &Range| wire::ReplayRange { partition: range.partition, first: range.first, end: range.end };
@@ -149,15 +164,6 @@ impl Manifest {
 
 /// The digest of the jobs that have a result, and the digest of those results.
 async fn digests(client: &Client, replay: &Replay) -> Result<(String, String), Error> {
-    let digest = |event: &Event| {
-        let (schema, (payload, artifacts)) = (&event.schema, with_artifact_names(event, |_, digest| digest.to_owned()));
-        let mut hash = Context::new(&SHA256);
-        hash.update(&(schema.len() as u64).to_le_bytes());
-        hash.update(schema.as_bytes());
-        hash.update(&payload);
-        hash.update(artifacts.as_bytes());
-        hash.finish()
-    };
     let (id, spec) = (replay.id(), &replay.spec);
     let mut outputs = BTreeMap::new();
     let options = ConsumerOptions { stop_at_end: true, ..Default::default() };
@@ -182,16 +188,38 @@ async fn digests(client: &Client, replay: &Replay) -> Result<(String, String), E
             }
         }
     }
-    let all = |digests: BTreeMap<Job, ring::digest::Digest>| {
-        let mut hash = Context::new(&SHA256);
-        for (job, digest) in digests {
-            hash.update(&job.partition.to_le_bytes());
-            hash.update(&job.offset.to_le_bytes());
-            hash.update(digest.as_ref());
-        }
-        digest_text(hash.finish())
-    };
-    Ok((all(inputs), all(outputs)))
+    Ok((combined(inputs), combined(outputs)))
+}
+
+/// The digest of the jobs in a journal, and that of their final results.
+fn pipeline_digests(findings: &Findings) -> Result<(String, String), Error> {
+    let mut inputs = Vec::new();
+    let mut outputs = Vec::new();
+    for job in findings.jobs() {
+        inputs.push((job, digest(&findings.input(job)?.event)));
+        outputs.extend(findings.new_results(job)?.iter().map(|result| (job, digest(result))));
+    }
+    Ok((combined(inputs), combined(outputs)))
+}
+
+fn digest(event: &Event) -> ring::digest::Digest {
+    let (payload, artifacts) = with_artifact_names(event, |_, digest| digest.to_owned());
+    let mut hash = Context::new(&SHA256);
+    hash.update(&(event.schema.len() as u64).to_le_bytes());
+    hash.update(event.schema.as_bytes());
+    hash.update(&payload);
+    hash.update(artifacts.as_bytes());
+    hash.finish()
+}
+
+fn combined(digests: impl IntoIterator<Item = (Job, ring::digest::Digest)>) -> String {
+    let mut hash = Context::new(&SHA256);
+    for (job, digest) in digests {
+        hash.update(&job.partition.to_le_bytes());
+        hash.update(&job.offset.to_le_bytes());
+        hash.update(digest.as_ref());
+    }
+    digest_text(hash.finish())
 }
 
 pub(super) fn digest_text(digest: ring::digest::Digest) -> String {

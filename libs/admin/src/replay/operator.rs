@@ -67,6 +67,9 @@ pub fn waiting_reason(replay: &Replay, known: &[OperatorStatus]) -> Option<Strin
     if replay.has_ended() {
         return None;
     }
+    if replay.spec.is_pipeline() {
+        return replay.pipeline_waits_for();
+    }
     if replay.operators.is_empty() {
         return Some(format!("no worker of {operator} is running{}", listed(known)));
     }

@@ -13,9 +13,12 @@ use super::canary::{self, CanaryOptions, last_canary};
 use super::diff::compare;
 use super::gate::promotion_blocker;
 use super::retire::{Retirement, unmet_needs};
-use super::{Diff, DiffOptions, Manifest, Replay};
+use super::{Diff, DiffOptions, Manifest, Replay, list_operators};
 use crate::lifecycle::list_versions;
 use crate::{Control, Error, Progress, ProgressFn};
+
+const PIPELINE_REFUSAL: &str = "a pipeline replay promotes a queue only if it replays history, and exactly one queue has \
+    a new version; use `arqon app promote`, or replay one new version at a time";
 
 /// What to retire, and what the comparison must show.
 #[derive(Clone, Debug, Default)]
@@ -84,20 +87,25 @@ pub async fn promote(
     }
     let operator = target.operator();
     let blocked = |reason: String| Error::failed(format!("cannot promote {operator}: {reason}"));
+    let replay = promoted_replay(control, name).await?;
+    if replay.spec.is_pipeline() {
+        return Err(blocked(PIPELINE_REFUSAL.to_owned()));
+    }
     let compared = check_replay(client, control, name, &options, &[], progress).await?.map_err(blocked)?;
-    let earlier = list_promotions(control, &compared.replay.spec.source).await?.promotions;
-    let mut promotion = wire::Promotion { retires: options.retire, ..promotion_for(&compared.replay) };
-    let (producers, known) = (&compared.originals_info.producers, &compared.operators[..]);
+    compared.lack_of_evidence(&target.topic, options.min_jobs).map_or(Ok(()), |reason| Err(blocked(reason)))?;
+    let earlier = list_promotions(control, &replay.spec.source).await?.promotions;
+    let mut promotion = wire::Promotion { retires: options.retire, ..promotion_for(&replay) };
+    let (producers, known) = (compared.producers(&target.topic), &compared.operators[..]);
     let last = earlier.iter().rfind(|other| other.operator_type == promotion.operator_type);
 
     if options.canary.is_some() && promotion.retires.is_empty() {
-        promotion.retires = replaced_versions(&compared, &earlier);
+        promotion.retires = replaced_versions(&compared, &promotion, &earlier);
     }
     let retirement = Retirement { promotion: &promotion, producers, known, earlier: &earlier };
     let warning = retirement.check().map_err(blocked)?;
     promotion.retired_operators = retirement.other_operators();
     // A recorded manifest implies a promotion, so none is recorded if there is no worker or the promotion is a repeat.
-    if compared.replay.operators.is_empty() {
+    if replay.operators.is_empty() {
         return Err(blocked(
             "none of its workers is running, so jobs would not be processed; start one first".to_owned(),
         ));
@@ -141,12 +149,15 @@ pub(crate) async fn check_replay(
 }
 
 /// The last promoted version, and those that produced original results and are not retired yet.
-pub(crate) fn replaced_versions(compared: &Diff, earlier: &[wire::Promotion]) -> Vec<String> {
-    let wire::ReplaySpec { operator_type, version: new, .. } = &compared.replay.spec;
+pub(crate) fn replaced_versions(
+    compared: &Diff,
+    promotion: &wire::Promotion,
+    earlier: &[wire::Promotion],
+) -> Vec<String> {
+    let wire::Promotion { topic, operator_type, version: new, .. } = promotion;
     let last = earlier.iter().rfind(|other| other.operator_type == *operator_type);
     let produced = compared
-        .originals_info
-        .producers
+        .producers(topic)
         .iter()
         .filter(|(id, version)| {
             !version.is_empty() && wire::Promotion::admit(earlier, operator_type, id, version, true)
@@ -211,6 +222,7 @@ fn not_compared_warning(compared: &Diff) -> Option<String> {
         (counts.missing, "have no new result"),
         (counts.unchecked, "have only ignored values"),
         (counts.skipped, "were skipped"),
+        (counts.unjudged, "are unjudged"),
         (counts.unreadable, "are unreadable"),
     ];
     let parts: Vec<_> =
@@ -225,6 +237,26 @@ fn verdict_warnings(verdict: &Verdict) -> impl Iterator<Item = String> {
     let ignored: Vec<_> = ignored.map(|one| &one.path).take(10).collect();
     let ignored = (!ignored.is_empty()).then(|| format!("ignored as timestamps or UUIDs: {ignored:?}"));
     [accepted, ignored, verdict.could_have_missed.clone().filter(|_| !verdict.paths.is_empty())].into_iter().flatten()
+}
+
+/// The replay `name`. A pipeline replay with one new version is returned as a replay of that version's queue.
+async fn promoted_replay(control: &mut Control, name: &str) -> Result<Replay, Error> {
+    let mut replay = Replay::describe(control, name).await?;
+    if let Some(plan) = replay.plan().filter(|plan| plan.selection.is_some())
+        && let [topic] = plan.changed_queues()[..]
+        && let Some((operator, version)) = plan.runs_on(topic)
+    {
+        let spec = &mut replay.spec;
+        spec.pipeline.clear();
+        [spec.source, spec.operator_type, spec.version] = [topic, operator, version].map(str::to_owned);
+        let is_worker = |it: &wire::OperatorRegistration| it.is_named(operator) && it.version == version;
+        let known = list_operators(control).await?;
+        if !known.is_empty() {
+            replay.operators = known;
+        }
+        replay.operators.retain(|it| it.live && it.registration.as_ref().is_some_and(is_worker));
+    }
+    Ok(replay)
 }
 
 fn promotion_for(replay: &Replay) -> wire::Promotion {
@@ -242,7 +274,7 @@ fn promotion_for(replay: &Replay) -> wire::Promotion {
 
 /// The promotion for the operator and topic of the replay `name`, even if that replay has been deleted.
 pub(super) async fn find_promotion(control: &mut Control, name: &str) -> Result<wire::Promotion, Error> {
-    let missing = match Replay::describe(control, name).await {
+    let missing = match promoted_replay(control, name).await {
         Ok(replay) => return Ok(promotion_for(&replay)),
         Err(missing) if missing.code() == "TARGET_NOT_FOUND" => missing,
         Err(error) => return Err(error),

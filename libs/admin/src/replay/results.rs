@@ -13,7 +13,7 @@ use super::contents::load;
 use crate::{CLOCK_SKEW_MS, Error};
 
 /// Headers of a result that is a raw array, as the Python SDK sets them.
-const DTYPE_HEADER: &str = "arqonbus-dtype";
+pub(super) const DTYPE_HEADER: &str = "arqonbus-dtype";
 const SHAPE_HEADER: &str = "arqonbus-shape";
 
 /// The side of a comparison that a replay's results belong to.

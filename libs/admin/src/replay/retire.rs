@@ -17,7 +17,11 @@ pub(super) async fn unmet_needs(
     promotion: &Promotion,
     earlier: &[Promotion],
 ) -> Result<Option<String>, Error> {
-    let request = control.request(wire::DescribeReplayRequest { name: replay_name.to_owned(), with_labels: true });
+    let request = control.request(wire::DescribeReplayRequest {
+        name: replay_name.to_owned(),
+        with_labels: true,
+        labels_of: promotion.topic.clone(),
+    });
     let wire::Replay { needs, labels, .. } = control.client().describe_replay(request).await?.into_inner();
     let later = [earlier, std::slice::from_ref(promotion)].concat();
     let serves = |worker: &WorkerLabels, promotions: &[Promotion]| {

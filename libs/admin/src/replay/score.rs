@@ -1,20 +1,26 @@
 //! Scores the old and the new result of each job.
 
+mod cells;
 mod expected;
 mod expression;
+mod retype;
+mod table;
 
 use std::fmt::Debug;
 use std::path::Path;
 use std::sync::Arc;
 
 use arqon_compare::{Outcome, Pairs, Score, ScoreSettings, ScoredJob, Scores};
-use arqon_sdk::{Client, Event};
+use arqon_sdk::Event;
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 
-use self::expected::{Expected, respell};
+pub(crate) use self::expected::Expected;
+use self::expected::respell;
 use self::expression::ExpressionScorer;
-use super::inputs::Inputs;
+use self::retype::retyped;
+pub(crate) use self::table::read_table;
+use super::inputs::{Input, Inputs};
 use super::results::payload_of;
 use crate::Error;
 
@@ -42,6 +48,8 @@ pub struct Scoring {
     settings: ScoreSettings,
     scorer: Arc<dyn Scorer>,
     expected: Option<Arc<Expected>>,
+    /// Whether the scorer reads `expected`. Unknown for a command or function.
+    uses_expected: Option<bool>,
 }
 
 impl Scoring {
@@ -54,55 +62,126 @@ impl Scoring {
         scorer: Option<Arc<dyn Scorer>>,
         expected: Option<&Path>,
     ) -> Result<Self, Error> {
+        if scorer.is_none() {
+            ExpressionScorer::compile(&settings.scorer, expected.is_some())?;
+        }
+        Self::for_set(settings, scorer, expected)
+    }
+
+    /// As [`Self::new`], for an evaluation set. Without a file, the expected values are those of its cases.
+    ///
+    /// # Errors
+    /// As [`Self::new`].
+    pub fn for_set(
+        settings: ScoreSettings,
+        scorer: Option<Arc<dyn Scorer>>,
+        expected: Option<&Path>,
+    ) -> Result<Self, Error> {
         if let Some(margin) = settings.not_worse_by.filter(|margin| !(0.0..f64::INFINITY).contains(margin)) {
             return Err(Error::invalid_argument(format!("--not-worse-by is {margin}, expected a number from 0")));
         }
+        let uses_expected = scorer.is_none().then(|| ExpressionScorer::compile(&settings.scorer, false).is_err());
         let scorer = match scorer {
             Some(scorer) => scorer,
-            None => Arc::new(ExpressionScorer::compile(&settings.scorer, expected.is_some())?),
+            None => Arc::new(ExpressionScorer::compile(&settings.scorer, true)?),
         };
-        Ok(Self { settings, scorer, expected: expected.map(Expected::read).transpose()?.map(Arc::new) })
+        Ok(Self { settings, scorer, expected: expected.map(Expected::read).transpose()?.map(Arc::new), uses_expected })
     }
 
-    /// Scores `pairs`, whose jobs are in `topic`.
-    pub(super) async fn run(&self, client: &Client, topic: &str, pairs: Pairs) -> Result<Score, Error> {
+    /// The field of the breakdown, and the job's value of it.
+    pub(super) fn group(&self, input: &Input, reference: String) -> Option<(&str, String)> {
+        let field = self.settings.by.as_deref()?;
+        Some((field, group_of(&self.sample(input, reference).ok()?, field)?))
+    }
+
+    /// The `id`, `input` and `expected` of a job.
+    fn sample(&self, Input { event, expected, .. }: &Input, reference: String) -> Result<Value, String> {
+        let value = payload_of(event).to_json()?;
+        let ids = ids_of(event, &value, reference);
+        let row = match &self.expected {
+            Some(file) => ids.iter().find_map(|id| file.row(id)),
+            None => expected.clone(),
+        };
+        let mut sample = json!({ "id": ids[0], "expected": row });
+        sample["input"] = value;
+        Ok(sample)
+    }
+
+    /// Scores `pairs`, whose jobs are in `inputs`.
+    pub(super) async fn run(&self, mut inputs: Inputs<'_>, pairs: Pairs) -> Result<Score, Error> {
         let mut all = Scores::new(self.settings.clone(), self.expected.as_ref().map(|file| file.digest.clone()));
-        let (mut inputs, mut timeout_count) = (Inputs::new(client, topic), 0);
+        let is_labelled = inputs.pipeline.is_some_and(|pipeline| pipeline.is_labelled);
+        let needs_expected = self.expected.is_some() || self.uses_expected.unwrap_or(is_labelled);
+        let mut timeout_count = 0;
         for pair in pairs {
             let (job, results) = pair.map_err(Error::failed)?;
-            let Some(event) = inputs.load(job).await?.filter(|event| event.payload_reference().is_none()) else {
+            let Some(found) = inputs.load(job).await?.filter(|found| found.event.payload_reference().is_none()) else {
                 all.add_unjudged(job, "retention has removed its input");
                 continue;
             };
-            let input = payload_of(&event);
-            let value = match input.to_json() {
-                Ok(value) => value,
+            let input = payload_of(&found.event);
+            let mut sample = match self.sample(&found, format!("{}/{job}", inputs.topic)) {
+                Ok(sample) => sample,
                 Err(problem) => {
                     all.add_unjudged(job, &format!("input: {problem}"));
                     continue;
                 }
             };
-            let ids = ids_of(&event, &value, format!("{topic}/{job}"));
-            let row = self.expected.as_ref().and_then(|file| ids.iter().find_map(|id| file.row(id)));
-            if self.expected.is_some() && row.is_none() {
+            let group = self.settings.by.as_ref().and_then(|field| group_of(&sample, field));
+            // An imported case has no old result to score.
+            let scored = [usize::from(found.is_imported), 1].map(|side| results[side].clone());
+            let mut other_types = None;
+            if !sample["expected"].is_null() {
+                let values = scored.each_ref().map(|result| result.to_json().unwrap_or_default());
+                // Without an old result, only the expected value says which type is right.
+                other_types = retyped(&sample["expected"], &values).filter(|_| !found.is_imported);
+                let values = Value::from(Vec::from(values));
+                respell(&mut sample["expected"], &values);
+                other_types.iter_mut().for_each(|row| respell(row, &values));
+            } else if needs_expected {
                 all.add_unlabelled();
                 continue;
             }
-            let mut sample = json!({ "id": ids[0], "expected": row });
-            sample["input"] = value;
-            let group = self.settings.by.as_ref().and_then(|field| group_of(&sample, field));
-            if self.expected.is_some() {
-                respell(&mut sample["expected"], &results.iter().filter_map(|result| result.to_json().ok()).collect());
-            }
-            match self.score_both(sample, &results, &mut timeout_count).await {
+            let scores = self.score_either(sample, other_types, &scored, &mut timeout_count).await;
+            match scores.and_then(|both| if found.is_imported { self.against_best(both[1]) } else { Ok(both) }) {
                 Ok(scores) => {
-                    let (id, group) = (event.job_id(), group.as_deref());
+                    let (id, group) = (found.event.job_id(), group.as_deref());
                     all.add(ScoredJob { job, id, input: &input, group, results: &results, scores });
                 }
                 Err(error) => all.add_unjudged(job, &error),
             }
         }
         Ok(all.finish())
+    }
+
+    /// The scores of an imported case. On another scale, a poor result could beat its expected value.
+    fn against_best(&self, score: f64) -> Result<[f64; 2], String> {
+        let best = f64::from(!self.settings.lower_is_better);
+        let excess = if self.settings.lower_is_better { best - score } else { score - best };
+        if excess > f64::from(f32::EPSILON) {
+            return Err(format!(
+                "the score is {score}, but in an imported set the best score must be {best}; rescale it"
+            ));
+        }
+        Ok([best, score])
+    }
+
+    /// Scores with the expected values in `other_types` too. A wrong type makes `==` false for both versions, but a
+    /// scorer may also convert the value itself, so only the scores show which types it needs.
+    async fn score_either(
+        &self,
+        mut sample: Value,
+        other_types: Option<Value>,
+        results: &[Outcome; 2],
+        timeout_count: &mut u32,
+    ) -> Result<[f64; 2], String> {
+        let Some(expected) = other_types else { return self.score_both(sample, results, timeout_count).await };
+        let given = self.score_both(sample.clone(), results, timeout_count).await?;
+        sample["expected"] = expected;
+        let other = self.score_both(sample, results, timeout_count).await.unwrap_or(given);
+        let gain = (other[0] + other[1]) - (given[0] + given[1]);
+        let is_better = if self.settings.lower_is_better { gain < 0.0 } else { gain > 0.0 };
+        Ok(if is_better || (given[0] == given[1] && other[0] != other[1]) { other } else { given })
     }
 
     /// Identical results are scored once.
@@ -134,7 +213,7 @@ impl Scoring {
 }
 
 /// The names by which a file may refer to a job, in order of precedence.
-fn ids_of(event: &Event, input: &Value, reference: String) -> Vec<String> {
+pub(crate) fn ids_of(event: &Event, input: &Value, reference: String) -> Vec<String> {
     let given = event.job_id().map(str::to_owned).into_iter().chain(text_of(&input["job_id"]));
     given.chain([reference, uuid::Uuid::from_bytes(event.id).to_string()]).collect()
 }

@@ -6,6 +6,7 @@ use arqon_proto::wire::{self, ReplayPhase};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
+use super::pipeline::Plan;
 use super::{Replay, until_done, waiting_reason};
 use crate::{Connector, Error, ProgressFn};
 
@@ -31,7 +32,8 @@ pub async fn status(
         let replays: Vec<_> = [first].into_iter().chain(baseline).collect();
         return Ok((until_done(connect, &replays, progress).await?.remove(0), None));
     }
-    if first.state.phase() != ReplayPhase::Running || !first.has_workers() {
+    // A pipeline replay's driver reports too rarely for a sample.
+    if first.spec.is_pipeline() || first.state.phase() != ReplayPhase::Running || !first.has_workers() {
         return Ok((first, None));
     }
     let began = Instant::now();
@@ -97,7 +99,7 @@ pub fn document(replay: &Replay) -> Value {
     let (jobs, done) = replay.completion();
     let ranges = replay.spec.ranges.iter();
     let ranges = ranges.map(|range| json!({ "partition": range.partition, "first": range.first, "end": range.end }));
-    json!({
+    let mut document = json!({
         "name": replay.spec.name,
         "id": replay.id(),
         "phase": replay.phase(),
@@ -118,7 +120,24 @@ pub fn document(replay: &Replay) -> Value {
         "ended_ms": replay.state.ended_ms,
         "live_operators": replay.worker_count.map_or(replay.operators.len(), |count| count as usize),
         "workers": replay.worker_count,
-    })
+    });
+    if let Some(plan) = replay.plan() {
+        document["steps"] = steps_document(&plan);
+        if let Some(selection) = plan.selection {
+            let ranges = selection.ranges.iter();
+            document["ranges"] = ranges
+                .map(|(partition, first, end)| json!({ "partition": partition, "first": first, "end": end }))
+                .collect();
+            document["filter"] = json!(selection.filter);
+            document["sample"] = json!(selection.sample.map_or(1.0, |sample| f64::from(sample) / 1e6));
+        }
+    }
+    document
+}
+
+/// The steps of a pipeline replay as JSON.
+pub fn steps_document(plan: &Plan) -> Value {
+    plan.steps.iter().map(|(topic, action)| json!({ "topic": topic, "action": action.to_string() })).collect()
 }
 
 /// A promotion as JSON.

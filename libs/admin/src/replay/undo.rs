@@ -53,7 +53,7 @@ fn queue_state(Promotion { topic, retires, .. }: &Promotion, served_by: Option<&
 
 async fn serving_versions(control: &mut Control, name: &str, undone: &Promotion) -> Option<Vec<String>> {
     let wire::ListPromotionsResponse { promotions, canaries } = list_promotions(control, &undone.topic).await.ok()?;
-    let workers = workers(control, name).await?;
+    let workers = workers(control, name, &undone.topic).await?;
     let serves = |WorkerLabels { operator_type, operator_id, version, live, .. }: &WorkerLabels, at_first: bool| {
         let is_replaced = undone.retired_operators.iter().any(|it| it.operator_id == *operator_id);
         let mut aborted = canaries.iter().filter(|it| it.is_aborted()).map(wire::Canary::promotion);
@@ -68,8 +68,12 @@ async fn serving_versions(control: &mut Control, name: &str, undone: &Promotion)
 }
 
 /// The workers of the replay's queue. `None` if the replay was deleted or a partition has no leader.
-async fn workers(control: &mut Control, name: &str) -> Option<Vec<WorkerLabels>> {
-    let request = control.request(wire::DescribeReplayRequest { name: name.to_owned(), with_labels: true });
+async fn workers(control: &mut Control, name: &str, topic: &str) -> Option<Vec<WorkerLabels>> {
+    let request = control.request(wire::DescribeReplayRequest {
+        name: name.to_owned(),
+        with_labels: true,
+        labels_of: topic.to_owned(),
+    });
     Some(control.client().describe_replay(request).await.ok()?.into_inner().labels)
 }
 

@@ -10,6 +10,7 @@ use std::{
 };
 
 use arqon_admin::circuit::{self, Refire, Source, circuit_document};
+use arqon_admin::replay::pipeline::{self, PipelineOptions, PlanOptions, Selection};
 use arqon_admin::replay::{
     self, CanaryOptions, DiffOptions, PromoteOptions, Replay, ScoreSettings, Scorer, Scoring, StartOptions,
 };
@@ -45,6 +46,10 @@ pub enum Request {
         name: String,
     },
     StartReplay(Box<Start>),
+    StartPipeline {
+        jobs: Box<Start>,
+        steps: Box<Steps>,
+    },
     ReplayStatus {
         name: String,
         wait: bool,
@@ -142,6 +147,37 @@ pub struct Start {
     allow_effects: bool,
 }
 
+#[derive(Deserialize)]
+pub struct Steps {
+    app: Option<(String, String)>,
+    circuit: Option<String>,
+    operators: Vec<String>,
+    recorded: Vec<String>,
+    group: Option<String>,
+    seed: u64,
+}
+
+impl Steps {
+    async fn start(
+        self,
+        cluster: &dyn Connector,
+        jobs: StartOptions,
+        progress: ProgressFn<'_>,
+    ) -> Result<Replay, Error> {
+        let Self { app, circuit, operators, recorded, group, seed } = self;
+        let StartOptions { source, from, to, name, filter, sample, rate, limit_jobs, baseline, .. } = jobs;
+        let rate = match rate {
+            replay::Rate::Max => 0,
+            replay::Rate::PerSecond(rate) => rate,
+            replay::Rate::Original => return Err(Error::invalid_argument("rate: a pipeline needs a number or `max`")),
+        };
+        let selection = Selection { source, filter, sample, seed, limit_jobs, group, ..Default::default() };
+        let steps = PlanOptions { app, operators, recorded, baseline: baseline.is_some() };
+        let plan = PipelineOptions { selection, circuit, from, to, steps }.plan(cluster).await?;
+        pipeline::start(cluster, &plan, &name, rate, progress).await
+    }
+}
+
 impl Request {
     pub async fn run(
         self,
@@ -201,6 +237,9 @@ impl Request {
             Self::StartReplay(start) => {
                 let (request, baseline) = start.options()?.resolve(cluster).await?;
                 replay::document(&replay::start::<Error>(cluster, request, baseline, |_| Ok(()), progress).await?[0])
+            }
+            Self::StartPipeline { jobs, steps } => {
+                replay::document(&steps.start(cluster, jobs.options()?, progress).await?)
             }
             Self::ReplayStatus { name, wait } => {
                 let (replay, current) = replay::status(cluster, &name, wait, progress).await?;

@@ -33,7 +33,7 @@ pub(super) async fn replay(shared: Arc<Shared>, mut random: StdRng) {
         }
         let mut deadline = None;
         loop {
-            let request = wire::DescribeReplayRequest { name: name.clone(), with_labels: false };
+            let request = wire::DescribeReplayRequest { name: name.clone(), ..Default::default() };
             let reported = shared
                 .call(&mut random, request, async |mut control, request| control.describe_replay(request).await)
                 .await;
@@ -80,7 +80,7 @@ async fn start(shared: &Shared, random: &mut StdRng, name: &str) -> Option<wire:
         let known = match started {
             // An earlier request succeeded, but its response was lost.
             Err(status) if status.code() == Code::AlreadyExists => {
-                let request = wire::DescribeReplayRequest { name: name.to_owned(), with_labels: false };
+                let request = wire::DescribeReplayRequest { name: name.to_owned(), ..Default::default() };
                 shared.call(random, request, async |mut control, request| control.describe_replay(request).await).await
             }
             other => other,
