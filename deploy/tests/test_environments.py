@@ -156,6 +156,7 @@ def test_network_policies_allow_only_these_connections(rendered, stage):
 
 def test_workflows_and_scripts_pass_lint():
     run("actionlint", cwd=REPOSITORY)
+    run("actionlint", "examples/search/workflow.yml", cwd=REPOSITORY)
     run("shellcheck", "--external-sources", *SCRIPTS.iterdir(), cwd=REPOSITORY)
 
 
