@@ -153,6 +153,19 @@ pub struct Jobs<F = File> {
     pub(crate) statuses: Statuses,
 }
 
+impl<F: Read + Write + Seek> Jobs<F> {
+    /// The class of each remaining job. It does not advance the iterator.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn classes(&mut self) -> io::Result<Vec<(Job, Class)>> {
+        let remaining = self.remaining.clone();
+        let classes = self.by_ref().map(|row| row.map(|row| (row.job, row.kind))).collect();
+        self.remaining = remaining;
+        classes
+    }
+}
+
 impl<F: Read + Write + Seek> Iterator for Jobs<F> {
     type Item = io::Result<JobDifference>;
 

@@ -67,6 +67,9 @@ pub struct JobDifference {
     pub old_score: Option<f64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new_score: Option<f64>,
+    /// In a pipeline replay: the topic of the first step that had the recorded input and gave another output.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub diverged_at: Option<String>,
 }
 
 impl JobDifference {
@@ -88,6 +91,7 @@ impl JobDifference {
             changed_paths: 0,
             old_score: None,
             new_score: None,
+            diverged_at: None,
         }
     }
 

@@ -219,7 +219,7 @@ async fn original_rate(connect: &dyn Connector, args: &StartOptions) -> Result<u
     Ok((count as f64 / seconds).ceil().clamp(1.0, f64::from(u32::MAX)) as u32)
 }
 
-async fn offset(
+pub(super) async fn offset(
     client: &Client,
     topic: &str,
     partition: u32,

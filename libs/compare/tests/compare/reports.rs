@@ -78,6 +78,7 @@ fn summary_of(text: &[String; 4]) -> (Summary, About) {
         until: two.clone(),
         incomplete: Some(three.clone()),
         warnings: vec![four.clone()],
+        steps: Vec::new(),
     };
     let rules = format!("[[rule]]\nschema = {}", serde_json::json!(format!("unused {}", one.replace('\u{9b}', ""))));
     let mut summary = compared(&rules, &jobs);
