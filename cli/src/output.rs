@@ -92,6 +92,11 @@ pub fn is_closed(failure: &Failure) -> bool {
     failure.to_string() == OUTPUT_CLOSED
 }
 
+/// Continues after a closed pipe, whose exit code 0 must not replace a verdict that is still to come.
+pub(crate) fn ignore_closed(printed: Result<(), Failure>) -> Result<(), Failure> {
+    printed.or_else(|failure| if is_closed(&failure) { Ok(()) } else { Err(failure) })
+}
+
 /// Reports how many jobs of a bulk action may have fired. `otherwise` is what becomes of them without `--refire`.
 pub(crate) fn warn_of_fired(count: u64, refire: bool, otherwise: &str) {
     let jobs = counted(count, "job");

@@ -98,6 +98,18 @@ fn a_baseline_counts_only_if_its_version_produced_the_original_results() {
     let same = again("");
     assert!(same.status.success() && String::from_utf8(same.stdout).unwrap().contains("jobs and results match"));
     assert_eq!(again(" --operator genesis@1").status.code(), Some(3));
+    for line in [
+        "replay diff wrong",
+        "replay diff wrong --json",
+        "replay diff wrong --json-lines",
+        "replay promote wrong --retire 1",
+        "replay run genesis.replays/0/0 --wait --operator genesis@1",
+    ] {
+        let (reader, writer) = std::io::pipe().unwrap();
+        drop(reader);
+        let closed = arqon(line).stdout(writer).output().unwrap();
+        assert!(matches!(closed.status.code(), Some(1 | 3)), "a closed output hides the verdict of `{line}`");
+    }
     cluster.stop();
 }
 

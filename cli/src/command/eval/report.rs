@@ -44,8 +44,7 @@ impl ReportArgs {
         } else {
             output::line(terminal(summary, about, std::io::stdout().is_terminal()).trim_end())
         };
-        // This failure has the exit code 0, which must not replace that of the verdict.
-        printed.or_else(|failure| if output::is_closed(&failure) { Ok(()) } else { Err(failure) })
+        output::ignore_closed(printed)
     }
 }
 

@@ -75,11 +75,11 @@ pub async fn diff(args: DiffArgs) -> Result<(), Failure> {
     }
     if format.json_lines {
         let print = |job| output::line(serde_json::to_string(&job).map_err(Failure::failed)?);
-        compared.for_each_job(&client, print).await?;
+        output::ignore_closed(compared.for_each_job(&client, print).await)?;
     }
     let (summary, about) = (&compared.summary, &compared.about);
     if format.json {
-        output::json(&json!({ "about": about, "summary": summary }))?;
+        output::ignore_closed(output::json(&json!({ "about": about, "summary": summary })))?;
     } else if !format.json_lines {
         let text = match (format.junit, format.markdown, format.html) {
             (true, ..) => junit(summary, about),
@@ -87,7 +87,7 @@ pub async fn diff(args: DiffArgs) -> Result<(), Failure> {
             (_, _, true) => html(summary, about),
             _ => terminal(summary, about, std::io::stdout().is_terminal()),
         };
-        output::line(text.trim_end())?;
+        output::ignore_closed(output::line(text.trim_end()))?;
     }
     exit_for(&summary.verdict)
 }

@@ -86,14 +86,15 @@ pub async fn run(args: RunArgs) -> Result<(), Failure> {
     let (same_inputs, same_outputs) = (now.inputs == manifest.inputs, now.outputs == manifest.outputs);
     if args.json {
         warn_about_rules(&compared);
-        output::json(&json!({
+        output::ignore_closed(output::json(&json!({
             "manifest": now,
             "same_inputs": same_inputs,
             "same_outputs": same_outputs,
             "rule_warnings": compared.summary.rule_warnings,
-        }))?;
+        })))?;
     } else {
-        output::line(terminal(&compared.summary, &compared.about, std::io::stdout().is_terminal()).trim_end())?;
+        let report = terminal(&compared.summary, &compared.about, std::io::stdout().is_terminal());
+        output::ignore_closed(output::line(report.trim_end()))?;
     }
     let earlier = &manifest.replay;
     match (same_inputs, same_outputs) {

@@ -177,7 +177,7 @@ pub(super) fn print_started(replay: &Replay, json: bool) -> Result<(), Failure> 
     if json {
         let mut document = document(replay);
         document["trimmed_partitions"] = replay.trimmed.clone().into();
-        return output::json(&document);
+        return output::ignore_closed(output::json(&document));
     }
     let is_selective = !replay.has_ended() && (!replay.spec.filter.is_empty() || replay.spec.sample > 0);
     let (some, count) = match replay.job_count() {
@@ -186,12 +186,12 @@ pub(super) fn print_started(replay: &Replay, json: bool) -> Result<(), Failure> 
         // Offsets include duplicates, and a scheduled job has several.
         None => ("up to ", replay.spec.ranges.iter().map(|range| range.end - range.first).sum()),
     };
-    output::line(format_args!(
+    output::ignore_closed(output::line(format_args!(
         "replay {} started: {some}{count} jobs from {} on {}",
         replay.spec.name,
         replay.spec.source,
         replay.operator()
-    ))
+    )))
 }
 
 #[cfg(test)]
