@@ -5,6 +5,7 @@ mod filter;
 mod list;
 mod logs;
 mod pipeline;
+pub(super) mod replayed;
 mod results;
 mod retry;
 mod show;

@@ -1,9 +1,9 @@
 //! `arqon job results`.
 
-use arqon_sdk::{ConsumerOptions, JobOutcome, Start};
+use arqon_sdk::{Client, ConsumerOptions, JobOutcome, JoinedOutcomes, Start};
 use serde_json::json;
 
-use super::{JobArgs, position};
+use super::{JobArgs, position, replayed};
 use crate::command::consume::{event_document, print_result};
 use crate::connect::Connect;
 use crate::{Failure, output};
@@ -28,14 +28,7 @@ pub struct ResultsArgs {
 /// # Errors
 /// The job is not a follow-up or is no longer retained, or the cluster is unreachable or rejects the request.
 pub async fn results(args: ResultsArgs) -> Result<(), Failure> {
-    let (client, job) = args.job.open(&args.connect).await?;
-    let (topic, partition, offset) = job.location();
-    let (from, partitions) = (Start::Offset(offset), Some(vec![partition]));
-    let options = ConsumerOptions { from, partitions, stop_at_end: true, ..Default::default() };
-    let mut jobs = client.consumer(topic, options).await?.with_payload_references();
-    let follow_up = jobs.next().await?.filter(|event| event.offset == offset);
-    let follow_up = follow_up.ok_or_else(|| Failure::failed(format!("there is no job {}", position(&job))))?;
-    let mut outcomes = client.joined_outcomes(&follow_up)?;
+    let (_client, mut outcomes) = open(&args).await?;
     while let Some(mut joined) = outcomes.next().await? {
         let mut step = joined.job.clone();
         if let Some(own) = joined.outcome.take_if(|_| args.pipeline) {
@@ -68,4 +61,22 @@ pub async fn results(args: ResultsArgs) -> Result<(), Failure> {
         output::json(&document)?;
     }
     Ok(())
+}
+
+/// The outcomes, and the client that reads them.
+async fn open(args: &ResultsArgs) -> Result<(Client, JoinedOutcomes), Failure> {
+    if let Some(follow_up) = replayed::find(&args.job)? {
+        let client = args.connect.client().await?;
+        let outcomes = client.joined_outcomes(&follow_up)?.as_seen_by(&follow_up);
+        return Ok((client, outcomes));
+    }
+    let (client, job) = args.job.open(&args.connect).await?;
+    let (topic, partition, offset) = job.location();
+    let (from, partitions) = (Start::Offset(offset), Some(vec![partition]));
+    let options = ConsumerOptions { from, partitions, stop_at_end: true, ..Default::default() };
+    let mut jobs = client.consumer(topic, options).await?.with_payload_references();
+    let follow_up = jobs.next().await?.filter(|event| event.offset == offset);
+    let follow_up = follow_up.ok_or_else(|| Failure::failed(format!("there is no job {}", position(&job))))?;
+    let outcomes = client.joined_outcomes(&follow_up)?;
+    Ok((client, outcomes))
 }

@@ -20,6 +20,7 @@ use super::result_artifacts::ResultArtifacts;
 use super::stderr::Stderr;
 use super::watchdog::Supervision;
 use super::{REQUEUE_TIMEOUT, WorkArgs, lines, operator, rig};
+use crate::command::job::replayed;
 
 /// How long a job waits after a quota has refused a request of its command.
 const QUOTA_DELAY: Duration = Duration::from_secs(5);
@@ -287,6 +288,9 @@ pub(super) async fn run_command(
             }
         };
     }
+    let follow_ups =
+        replayed::write(jobs).map_err(|error| Failed::Command(format!("cannot write a temporary file: {error}")))?;
+    command.envs(follow_ups.as_ref().map(|file| (replayed::VARIABLE, file.path())));
     let mut batch_input = Vec::new();
     let (input, output_size_max) = if args.batch.is_some() {
         command.env("ARQON_BATCH_SIZE", jobs.len().to_string());
