@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Literal, Unpack
 
 from . import scores
 from ._admin import Admin
+from ._replay_driver import Tick, drive
 from .connection import logger
 from .errors import AccessDenied, BusError, Invalid, TimedOut
 from .event import Seconds, millis, seconds
@@ -153,7 +154,7 @@ class Replays:
     ) -> str:
         """Creates a replay that follows the jobs of the topic `source` to their final results, and returns its name.
 
-        It advances only during `wait`. It follows handovers, joins and the edges of `circuit`. Steps run on the version
+        Call `wait` to run it. It follows handovers, joins and the edges of `circuit`. Steps run on the version
         of `app` (`APP@VERSION`) or of `operators` (`[QUEUE=]NAME@VERSION`), and otherwise on their recorded versions.
         The steps in `recorded` are not run. `group` chooses among several groups' results, and `seed` the sample.
         The other arguments are as for `start`.
@@ -183,13 +184,13 @@ class Replays:
     def wait(self, name: str, *, timeout: Seconds | None = None, progress: Progress = True) -> dict[str, Any]:
         """Waits for a replay and its baseline, and returns the final status. Raises `BusError` if it is cancelled.
 
-        After Ctrl-C or `TimedOut`, the replay continues; a pipeline replay does so at the next `wait`.
-        `progress` is as for `BusClient.map`, such as `tqdm`.
+        After Ctrl-C or `TimedOut`, the replay continues. A pipeline replay runs in this client, so Ctrl-C or closing
+        the client suspends it until the next `wait`. `progress` is as for `BusClient.map`, such as `tqdm`.
         """
         deadline = None if timeout is None else time.monotonic() + seconds(timeout)
         first = self.status(name)
         total = first["jobs_total"]
-        remedy = "call wait() again to continue it" if "steps" in first else "it is still running"
+        remedy = "it continues while this client is open" if "steps" in first else "it is still running"
         bar = progress(total=total, desc=name) if callable(progress) else None
         line = ProgressLine(name, total, progress is True)
 
@@ -209,21 +210,26 @@ class Replays:
                     show(self.status(name))
 
         try:
-            while True:
-                try:
-                    status = dict(self._admin.run("replay_status", name=name, wait=True, tick=tick))
-                except AccessDenied as denied:
-                    if denied.code != "AUTHENTICATION_FAILED":
-                        raise
-                    # The token expired. This raises too, unless the token file or function has a new one.
-                    self.status(name)
-                else:
-                    show(status)
-                    return status
+            if "steps" in first:
+                status = drive(self._admin._connection, first["id"], lambda check: self._finish(name, check), tick)
+            else:
+                status = self._finish(name, tick)
+            show(status)
+            return status
         finally:
             line.clear()
             if bar is not None:
                 bar.close()
+
+    def _finish(self, name: str, tick: Tick) -> dict[str, Any]:
+        while True:
+            try:
+                return dict(self._admin.run("replay_status", name=name, wait=True, tick=tick))
+            except AccessDenied as denied:
+                if denied.code != "AUTHENTICATION_FAILED":
+                    raise
+                # The token expired. This raises too, unless the token file or function has a new one.
+                self.status(name)
 
     def cancel(self, name: str) -> dict[str, Any]:
         """Cancels a replay and returns its status. Its results so far are kept."""
