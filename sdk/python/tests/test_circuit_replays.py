@@ -1,5 +1,7 @@
 """Replays of circuits, and which recorded events they take as cases."""
 
+import subprocess
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from itertools import count
@@ -7,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from arqonbus import App, BusClient, Invalid, JobFailed, JobMessage
+from arqonbus import App, BusClient, Invalid, JobFailed, JobMessage, TimedOut
 from arqonbus.circuits import Circuits
 from arqonbus.replays import Diff
 from arqonbus.testing import LocalBus
@@ -240,3 +242,67 @@ def test_a_seed_selects_the_same_sample_of_all_partitions(circuit: Circuit) -> N
     first = sample(1)
     assert first == sample(1) != sample(2)
     assert {partition for partition, _ in first} == {0, 1}
+
+
+def test_a_replay_continues_after_a_wait_times_out(circuit: Circuit, bus: BusClient) -> None:
+    circuit.apply(leave=("a.results", "out", {}))
+    circuit.serve("a@1", lambda n: n)
+    circuit.publish("a.jobs", range(1))
+    circuit.wait_for("out", 1)
+    name = bus.replays.start_pipeline(circuit["a.jobs"], operators=f"{circuit['a.jobs']}={circuit['a@2']}")
+    before = set(threading.enumerate())
+    for _ in range(2):
+        with pytest.raises(TimedOut):
+            bus.replays.wait(name, timeout=0, progress=False)
+    [driver] = [thread for thread in set(threading.enumerate()) - before if thread.name == "arqonbus-replay"]
+    circuit.serve("a@2", lambda n: n)
+    driver.join(WAIT)
+    assert bus.replays.wait(name, timeout=0, progress=False)["phase"] == "done"
+
+
+def test_the_report_names_an_edge_that_was_edited(circuit: Circuit) -> None:
+    circuit.apply(leave=("a.results", "out", {"map": '{"n": data.n}'}))
+    circuit.serve("a@1", lambda n: n)
+    circuit.publish("a.jobs", range(3))
+    circuit.wait_for("out", 3)
+    circuit.serve("a@2", lambda n: -n)
+    assert "edge leave" not in repr(circuit.replay("a@2", source=circuit["a.jobs"]))
+    circuit.apply(leave=("a.results", "out", {"map": '{"n": data.n * 2}'}))
+    report = repr(circuit.replay("a@2", source=circuit["a.jobs"]))
+    assert "edge leave no longer derives the recorded output of 2 jobs" in report
+
+
+@pytest.mark.parametrize("job", ["/$ARQON_JOB_PARTITION/$ARQON_JOB_OFFSET", ' --id "$ARQON_JOB_SUBMITTED_ID"'])
+def test_a_command_reads_the_replayed_members_of_its_join(circuit: Circuit, bus: BusClient, job: str) -> None:
+    app = App()
+    app.bus = bus
+
+    @app.task(name=circuit["a"])
+    def member(n: int) -> Any: ...
+
+    @app.task(name=circuit["total"])
+    def total(parts: list[Any]) -> Any: ...
+
+    @app.task(name=circuit["split"], version="1")
+    def split(n: int) -> Any:
+        return total.join([member.call(n)])
+
+    for queue in ("a.jobs", "split.jobs", "total.jobs"):
+        bus.create_topic(circuit[queue])
+    local = circuit.local_bus
+    flags = ["--group=g", f"--operator={circuit['total@1']}", "--replays=also", "--replay-safe", "--pass-token"]
+    script = f"'{local.program}' job results $ARQON_JOB_TOPIC{job}"
+    command = [local.program, "work", circuit["total.jobs"], *flags, "--exec", script]
+    worker = circuit.stack.enter_context(subprocess.Popen(command, env=local.environment))
+    circuit.stack.callback(worker.kill)
+    circuit.serve("a@1", lambda n: n)
+    app.start(circuit["split"], replays="also")
+    circuit.stack.callback(app.stop)
+    circuit.publish("split.jobs", range(2))
+    for topic in ("split.results", "total.results"):
+        circuit.wait_for(topic, 2)
+
+    circuit.serve("a@2", lambda n: -n)
+    name = bus.replays.start_pipeline(circuit["split.jobs"], operators=circuit["a@2"])
+    bus.replays.wait(name, timeout=WAIT, progress=False)
+    assert found(bus.replays.diff(name)) == {"equal": 1, "changed": 1}

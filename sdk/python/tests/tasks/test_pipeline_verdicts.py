@@ -36,12 +36,12 @@ class Letters:
         self.split, self.size, self.total = (f"{self.name}-{task}.jobs" for task in ("split", "size", "total"))
         self.replays = Replays(bus)
 
-    def deploy(self, version, *, words=str.split, length=len, add=sum, is_app=True, labels=()):
+    def deploy(self, version, *, words=str.split, length=len, add=sum, is_app=True, labels=(), is_size_safe=True):
         app = App(self.name, version=version) if is_app else App()
         app.bus = self.bus
         options = {} if is_app else {"version": version}
 
-        @app.task(name=f"{self.name}-size", **options)
+        @app.task(name=f"{self.name}-size", replay_safe=is_size_safe, **options)
         def size(word: str) -> int:
             return length(word)
 
@@ -192,3 +192,16 @@ def test_a_new_version_that_no_compared_job_ran_cannot_be_accepted(letters):
     diff = letters.replays.diff(name)
     assert (diff.verdict, diff.counts["equal"]) == ("inconclusive", 1)
     assert "no job ran on a new version" in repr(diff)
+
+
+def test_dropped_or_repeated_side_effects_do_not_pass(letters):
+    options = {"add": lambda sizes: 0, "is_size_safe": False}
+    letters.deploy("1", **options)
+    changes = {
+        "dropped": (lambda text: text.split()[:2], "inconclusive"),
+        "repeated": (lambda text: text.split() * 2, "inconclusive"),
+        "reordered": (lambda text: text.split()[::-1], "pass"),
+    }
+    for version, (words, verdict) in changes.items():
+        letters.deploy(version, words=words, **options)
+        assert letters.replays.diff(letters.replay(version)).verdict == verdict, version

@@ -178,6 +178,8 @@ struct Tally {
     unaffected_count: usize,
     /// Recorded jobs that have expected values.
     labelled_count: usize,
+    /// By edge: the jobs whose recorded output it no longer derives.
+    edited_counts: BTreeMap<String, usize>,
     inputs_warning: Option<String>,
     success_count: u64,
     first_ms: Option<u64>,
@@ -237,6 +239,9 @@ impl PipelineComparison<'_> {
             tokio::task::yield_now().await;
             for job in chunk {
                 let trial = findings.trials.get(*job)?;
+                for edge in &trial.edited_edges {
+                    *tally.edited_counts.entry(edge.clone()).or_default() += 1;
+                }
                 if let Some(reason) = &trial.unjudged {
                     comparison.put_unjudged(*job, reason);
                 } else if trial.old.is_none() && trial.expected_json.is_none() {
@@ -329,6 +334,13 @@ impl PipelineComparison<'_> {
         let mut warnings: Vec<_> = caveats.map(|(count, what)| format!("{} {what}", counted(count, "job"))).collect();
         if findings.plan.selection.is_some() && !findings.untested_queues().is_empty() {
             warnings.push(format!("no compared job ran the new version of {}", findings.untested_queues().join(", ")));
+        }
+        for (edge, count) in &tally.edited_counts {
+            warnings.push(format!(
+                "edge {edge} no longer derives the recorded output of {}, so differences may come from an edit of \
+                 the circuit and not from the new version; select jobs from after the edit with --from",
+                counted(*count, "job")
+            ));
         }
         warnings.extend(tally.inputs_warning.clone());
         warnings.extend(findings.run_time_bias().map(str::to_owned));

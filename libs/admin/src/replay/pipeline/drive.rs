@@ -149,7 +149,8 @@ async fn run_case(open: OpenCase<'_>, case: Case) -> Result<Trial, Error> {
         true => Some(walk(&open, &case.recorded, Side::Baseline).await?),
         false => None,
     };
-    Ok(Trial::new(&open.runner.plan, &case, &new, baseline.as_ref()))
+    let edited_edges = open.runner.edges.edited_since(&case.recorded, &open.runner.plan.shape);
+    Ok(Trial { edited_edges, ..Trial::new(&open.runner.plan, &case, &new, baseline.as_ref()) })
 }
 
 /// The right to drive a replay.

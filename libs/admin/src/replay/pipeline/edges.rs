@@ -11,7 +11,7 @@ use arqon_sdk::{Event, TOMBSTONE_HEADER};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use super::{Edge, Shape, Via};
+use super::{Edge, Shape, Trace, Via, is_same};
 use crate::{Error, expression_input, stored_headers};
 
 const TRACEPARENT: &str = "traceparent";
@@ -49,6 +49,23 @@ impl Edges {
             let failed = Event { topic: self.failed_topic.as_str().into(), ..event.clone() };
             rules.iter().map(|rule| (Via::FailedEdge(rule.definition.edge.clone()), failed.clone())).collect()
         })
+    }
+
+    /// The edges that no longer derive their recorded output from their recorded input.
+    pub(super) fn edited_since(&self, recorded: &Trace, shape: &Shape) -> Vec<String> {
+        let mut edited = BTreeSet::new();
+        for step in &recorded.steps {
+            let (Via::Edge(name) | Via::FailedEdge(name)) = &step.via else { continue };
+            let Some(parent) = step.parent.and_then(|index| recorded.steps.get(index)) else { continue };
+            let Some(edge) = shape.edges.iter().find(|edge| edge.name == *name) else { continue };
+            let source = parent.result.as_ref().filter(|_| *edge.from != *parent.input.topic).unwrap_or(&parent.input);
+            let has_failed = matches!(step.via, Via::FailedEdge(_));
+            let outputs = self.apply(&edge.from, source);
+            if !outputs.iter().any(|(via, output)| *via == step.via && (has_failed || is_same(output, &step.input))) {
+                edited.insert(name.clone());
+            }
+        }
+        Vec::from_iter(edited)
     }
 
     fn derive(&self, rules: &[Rule], topic: &str, event: &Event) -> Result<Vec<(Via, Event)>, DecodeError> {

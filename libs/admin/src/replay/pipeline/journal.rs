@@ -27,6 +27,7 @@ const PENDING_SIZE_MAX: usize = 1 << 20;
 /// Appends the trials of one driver.
 pub(super) struct Journal {
     producer: Producer,
+    topic: String,
     driver: u64,
     write_count: u64,
     pending: VecDeque<(Bytes, Vec<Delivery>)>,
@@ -44,7 +45,8 @@ impl Journal {
         .await?;
         let options = ProducerOptions { partition: Some(0), linger: Duration::from_millis(5), ..Default::default() };
         let producer = client.producer(&replay.spec.results, options).await?;
-        Ok((Self { producer, driver, write_count: 0, pending: VecDeque::new(), pending_size: 0 }, jobs))
+        let topic = replay.spec.results.clone();
+        Ok((Self { producer, topic, driver, write_count: 0, pending: VecDeque::new(), pending_size: 0 }, jobs))
     }
 
     /// The trial is known to be stored only after [`Self::flush`].
@@ -80,11 +82,23 @@ impl Journal {
             match futures_util::future::try_join_all(deliveries).await {
                 Ok(_) => {}
                 Err(error) if error.is_transient() => self.send(trial).await?,
-                Err(error) => return Err(Error::from(error).at("cannot write the replay's journal")),
+                Err(error) => return Err(write_failed(Error::from(error), &self.topic)),
             }
         }
         Ok(())
     }
+}
+
+fn write_failed(error: Error, topic: &str) -> Error {
+    let error = error.at("cannot write the replay's journal");
+    if error.code() != "POLICY_BLOCKED" {
+        return error;
+    }
+    let prefix = topic.trim_end_matches(|it: char| it.is_ascii_digit());
+    error.with_advice(&format!(
+        "a policy binding such as '*' also covers the journal {topic}, whose records are not JSON; narrow that \
+         binding, or bind a policy that allows every event to '{prefix}*'"
+    ))
 }
 
 /// A local copy of a journal, in a temporary file.
@@ -174,6 +188,13 @@ impl Parts {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_policy_that_blocks_the_journal_is_named_with_the_remedy() {
+        let message = |code: &str| write_failed(Error::failed("no").with_code(code), "a.replays.17").to_string();
+        assert!(message("POLICY_BLOCKED").ends_with("bind a policy that allows every event to 'a.replays.*'"));
+        assert!(!message("QUOTA_EXCEEDED").contains("policy"));
+    }
 
     #[test]
     fn only_the_consecutive_parts_of_one_write_form_a_trial() {

@@ -43,9 +43,10 @@ impl Trial {
         }
         let row = self.expected().unwrap_or_default();
         let only = row.as_object().filter(|fields| fields.len() == 1).and_then(|fields| fields.get("expected"));
-        let payload = only.unwrap_or(&row).to_string().into();
-        let new = self.outcome(client, self.new.as_ref()).await?;
-        Ok(new.map(|new| Outcome { payload, failure: None, run_us: None, ..new }))
+        let mut expected = only.unwrap_or(&row).clone();
+        let Some(new) = self.outcome(client, self.new.as_ref()).await? else { return Ok(None) };
+        encode_like(&mut expected, &serde_json::from_slice::<Value>(&new.payload).unwrap_or_default());
+        Ok(Some(Outcome { payload: expected.to_string().into(), failure: None, run_us: None, ..new }))
     }
 
     /// The outcome of one of its runs. `None` if that is absent or unreadable.
@@ -108,6 +109,25 @@ impl Trial {
     }
 }
 
+/// Encodes each expected list like the array or Series at its path in `result`, so that only their values can differ.
+fn encode_like(expected: &mut Value, result: &Value) {
+    match expected {
+        Value::Object(fields) => fields.iter_mut().for_each(|(name, field)| encode_like(field, &result[name.as_str()])),
+        Value::Array(items) if result.is_array() => {
+            items.iter_mut().enumerate().for_each(|(index, item)| encode_like(item, &result[index]));
+        }
+        Value::Array(_) => {
+            let path = if result.get("$array").is_some() { "/data" } else { "/$series/data" };
+            let mut encoded = result.clone();
+            if let Some(data) = encoded.pointer_mut(path) {
+                *data = expected.take();
+                *expected = encoded;
+            }
+        }
+        _ => {}
+    }
+}
+
 fn json_text(outcome: &Outcome) -> String {
     let text = str::from_utf8(&outcome.payload).ok().filter(|_| outcome.layout.is_none());
     match text.filter(|text| serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok()) {
@@ -122,6 +142,22 @@ fn json_text(outcome: &Outcome) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_expected_list_equals_an_encoded_array_with_the_same_values() {
+        let array = json!({ "$array": "int8", "shape": [2], "data": [1, 2] });
+        for (mut expected, result, is_equal) in [
+            (json!({ "v": [[1, 2]] }), json!({ "v": [array] }), true),
+            (json!([1, 2]), json!({ "$series": { "data": [1, 2] }, "index": {} }), true),
+            (array.clone(), array.clone(), true),
+            (json!([1, 3]), array.clone(), false),
+            (json!([1]), array, false),
+            (json!([1, 2]), json!({ "data": [1, 2] }), false),
+        ] {
+            encode_like(&mut expected, &result);
+            assert_eq!(expected == result, is_equal, "{expected} {result}");
+        }
+    }
 
     #[test]
     fn a_branch_that_fails_in_both_versions_does_not_hide_the_others() {

@@ -14,6 +14,10 @@ use self::workers::Workers;
 use crate::replay::Replay;
 use crate::{Connector, Error};
 
+/// The reasons not to run a step that has side effects. Plans and sets store them.
+pub(super) const EXCLUSIVE: &str = "exclusive";
+pub(super) const NOT_REPLAY_SAFE: &str = "not replay_safe";
+
 /// Which events of the source are cases.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Selection {
@@ -151,7 +155,7 @@ impl Plan {
             for topic in added {
                 match client.describe_topic(&topic).await {
                     Ok(found) => {
-                        let not_run = found.exclusive.then(|| "exclusive".to_owned());
+                        let not_run = found.exclusive.then(|| EXCLUSIVE.to_owned());
                         let queue = Queue { results_topic: found.results_topic, not_run, ..Queue::default() };
                         shape.queues.insert(topic, queue);
                     }
@@ -182,10 +186,16 @@ impl Plan {
         })
     }
 
-    /// A line for each queue, such as `bowlnet.jobs: runs on bowlnet@2`.
+    /// A line for each queue, such as `bowlnet.jobs: runs on bowlnet@2`, and for each edge that is not followed.
     #[must_use]
     pub fn lines(&self) -> Vec<String> {
-        self.steps.iter().map(|(topic, action)| format!("{topic}: {action}")).collect()
+        let mut lines: Vec<_> = self.steps.iter().map(|(topic, action)| format!("{topic}: {action}")).collect();
+        for Edge { name, from, .. } in &self.shape.edges {
+            if from.ends_with(".dead") && *from != self.shape.source {
+                lines.push(format!("{from}: edge {name} is not followed, because a replay writes no dead letters"));
+            }
+        }
+        lines
     }
 
     /// A sentence for each version without a worker that accepts replays of its queue, as far as the token may know.
@@ -233,5 +243,19 @@ impl fmt::Display for Action {
             Self::Run { operator, version, .. } => write!(formatter, "runs on {operator}@{version}"),
             Self::Recorded { reason } => write!(formatter, "recorded results ({reason})"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_edge_from_dead_letters_is_listed_as_not_followed() {
+        let mut plan = Plan::default();
+        plan.shape.edges.push(Edge { name: "rescue".into(), from: "a.jobs.dead".into(), ..Edge::default() });
+        assert!(plan.lines()[0].starts_with("a.jobs.dead: edge rescue is not followed"));
+        plan.shape.source = "a.jobs.dead".into();
+        assert!(plan.lines().is_empty());
     }
 }

@@ -1,10 +1,11 @@
 //! What the journal keeps of a finished case: its final results, and where the new run left the recorded one.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use arqon_compare::Job;
 use arqon_proto::wire;
 
+use super::plan::{EXCLUSIVE, NOT_REPLAY_SAFE};
 use super::{Action, Case, Plan, Step, Trace, Via, is_same};
 
 /// A finished case. The tags are a stored format.
@@ -40,6 +41,9 @@ pub(super) struct Trial {
     /// The old run time includes submitting the steps that were handed over to, which a replayed step does not do.
     #[prost(bool, tag = "12")]
     pub is_old_time_inflated: bool,
+    /// The edges that no longer derive their recorded output.
+    #[prost(string, repeated, tag = "13")]
+    pub edited_edges: Vec<String>,
 }
 
 /// The end of one run through the pipeline.
@@ -100,6 +104,13 @@ impl Trial {
         let old = Tree::new(plan, &case.recorded);
         let baseline = baseline.filter(|trace| trace.unjudged.is_none()).map(|trace| Tree::new(plan, trace));
         let recorded = old.run(is_planned);
+        // A failure or another branch already counts against the new version.
+        if trial.new.as_ref().is_some_and(|run| run.ends_like(&recorded))
+            && let Some(topic) = old.changed_effects(&new)
+        {
+            let reason = format!("calls of {topic} were dropped or repeated, and it has side effects");
+            return Self { new: None, ran: Vec::new(), unjudged: Some(reason), ..trial };
+        }
         // Without an old run time, the comparison uses the baseline's.
         let run_us = recorded.run_us.filter(|_| !plan.has_baseline);
         trial.is_old_time_inflated = run_us.is_some() && old.steps.iter().any(|step| step.via == Via::Handover);
@@ -119,6 +130,14 @@ impl Trial {
 
     pub(super) fn expected(&self) -> Option<serde_json::Value> {
         serde_json::from_str(self.expected_json.as_ref()?).ok()
+    }
+}
+
+impl Run {
+    /// Whether both have the same branches, and the same ones have failed.
+    fn ends_like(&self, other: &Self) -> bool {
+        let [one, two] = [self, other].map(|run| run.finals.iter().map(|it| (&it.edge, it.failure.is_some())));
+        one.eq(two)
     }
 }
 
@@ -188,6 +207,24 @@ impl<'a> Tree<'a> {
         }
         let timed = self.steps.iter().filter(|step| is_timed(step));
         Run { finals, run_us: timed.map(|step| cause_of(step)?.run_us).sum() }
+    }
+
+    /// A queue with side effects that gets an input more or less often in `new`. No final result need show that.
+    fn changed_effects(&self, new: &Self) -> Option<&'a str> {
+        let not_run: HashSet<_> = new.steps.iter().filter(|it| !it.has_run).map(|it| &*it.input.topic).collect();
+        let has_effects = |step: &&Step| match self.plan.steps.get(&*step.input.topic) {
+            Some(Action::Recorded { reason }) => reason == EXCLUSIVE || reason == NOT_REPLAY_SAFE,
+            // Its worker has refused it.
+            Some(Action::Run { .. }) => not_run.contains(&*step.input.topic),
+            None => false,
+        };
+        let mut surplus = BTreeMap::<_, i64>::new();
+        for (steps, count) in [(self.steps, -1), (new.steps, 1)] {
+            for step in steps.iter().filter(has_effects) {
+                *surplus.entry((&*step.input.topic, step.input_hash())).or_default() += count;
+            }
+        }
+        surplus.into_iter().find(|(_, count)| *count != 0).map(|((topic, _), _)| topic)
     }
 
     /// The steps that have the same input in `other`, and another output. Earlier steps come first.

@@ -16,7 +16,7 @@ use uuid::Uuid;
 
 use super::call::Handover;
 use super::case::{STEP_COUNT_MAX, TRACE_SIZE_MAX};
-use super::plan::Side;
+use super::plan::{NOT_REPLAY_SAFE, Side};
 use super::runner::OpenCase;
 use super::{Action, Step, Trace, Via};
 use crate::Error;
@@ -289,7 +289,7 @@ impl Walk<'_> {
                     visit.step.has_run = true;
                     return Ok(());
                 }
-                "not replay_safe"
+                NOT_REPLAY_SAFE
             }
             (None, Some(Action::Recorded { reason })) => reason.as_str(),
             (None, Some(Action::Run { .. })) => "it has no baseline",
@@ -300,7 +300,11 @@ impl Walk<'_> {
             (None, None) => return Ok(()),
         };
         let Some(index) = self.recorded.with_input_of(visit) else {
-            return Err(Stop::Unjudged(format!("the input of {topic} changed, and {topic} is not run ({reason})")));
+            let cause = match self.recorded.steps.iter().any(|step| step.result.is_some()) {
+                true => format!("the input of {topic} changed"),
+                false => "the job has no recorded results".to_owned(),
+            };
+            return Err(Stop::Unjudged(format!("{cause}, and {topic} is not run ({reason})")));
         };
         visit.counterpart = Some(index);
         visit.step.result = self.recorded.steps[index].result.clone();

@@ -9,6 +9,7 @@ use futures_util::TryStreamExt;
 
 use super::history;
 use crate::replay::list_operators;
+use crate::replay::pipeline::plan::{EXCLUSIVE, NOT_REPLAY_SAFE};
 use crate::replay::pipeline::{Edge, Edges, Queue, Selection, Shape};
 use crate::{Connector, Error, circuit};
 
@@ -95,7 +96,7 @@ impl Shape {
         let queue = Queue {
             results_topic: topic.results_topic.clone(),
             operator: declared.map(|edge| edge.operator.clone()).unwrap_or_default(),
-            not_run: topic.exclusive.then(|| "exclusive".to_owned()),
+            not_run: topic.exclusive.then(|| EXCLUSIVE.to_owned()),
             ..Queue::default()
         };
         self.queues.insert(topic.topic.clone(), queue);
@@ -169,7 +170,7 @@ fn set_operator(queue: &mut Queue, cause: &wire::Cause, operators: &[wire::Opera
     if let Some((_, registration)) = closest {
         queue.operator.clone_from(&registration.operator_type);
         if registration.version == queue.version && is_unsafe(registration) {
-            queue.not_run.get_or_insert_with(|| "not replay_safe".to_owned());
+            queue.not_run.get_or_insert_with(|| NOT_REPLAY_SAFE.to_owned());
         }
     } else if queue.operator.is_empty() {
         queue.operator.clone_from(&cause.operator_id);

@@ -314,7 +314,7 @@ impl Tracer {
             } else if let Some(output) = self.output_in(&failed_topic, &edge, [event, first]).await? {
                 tree.push(Some(parent), Via::FailedEdge(edge.name), output)?;
             } else {
-                let causes = "the edge is newer, paused or behind, or the output is no longer retained";
+                let causes = "the edge is newer, edited, paused or behind, or the output is no longer retained";
                 return Err(Gap::Missing(format!("edge {} has no recorded output ({causes})", edge.name)));
             }
         }

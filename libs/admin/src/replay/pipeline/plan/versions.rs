@@ -9,11 +9,9 @@ use arqon_proto::provenance::REPLAY_UNSAFE_CAPABILITY;
 use arqon_proto::wire::OperatorRegistration;
 
 use super::workers::Workers;
-use super::{Action, Operator, PlanOptions, Queue, Shape};
+use super::{Action, NOT_REPLAY_SAFE, Operator, PlanOptions, Queue, Shape};
 use crate::Error;
 use crate::replay::resolve_operator;
-
-const NOT_REPLAY_SAFE: &str = "not replay_safe";
 
 /// The candidates, by queue.
 #[derive(Default)]
