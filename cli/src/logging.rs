@@ -57,8 +57,11 @@ pub fn start(args: LogArgs, configured: &str, configured_json: bool) {
     // openraft logs every election, and logs harmless conditions as errors, such as a request that must go to another
     // node. raft/ logs the events that matter.
     let openraft = if matches!(level, "debug" | "trace") { "warn" } else { "off" };
-    let filter = EnvFilter::try_from_default_env()
-        .unwrap_or_else(|_| EnvFilter::new(format!("{level},openraft={openraft},h2=warn,hyper=warn,tower=warn")));
+    // A worker of `arqon eval run` is not meant to get live jobs.
+    let quiet = if std::env::var_os("ARQON_EVAL").is_some() { ",arqon_sdk::worker::admission=off" } else { "" };
+    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| {
+        EnvFilter::new(format!("{level},openraft={openraft},h2=warn,hyper=warn,tower=warn{quiet}"))
+    });
     let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(Repeats::default());
     // Reporting a failed write would panic once the terminal is closed.
     let logs = logs.with_ansi(std::io::stderr().is_terminal()).log_internal_errors(false);

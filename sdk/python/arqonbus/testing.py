@@ -7,6 +7,7 @@ They need the `arqon` binary: see `arqonbus.local.find_program`.
 """
 
 import json
+import logging
 import os
 import subprocess
 import sys
@@ -95,6 +96,9 @@ def evaluate(
     with ExitStack() as stack:
         report = Path(stack.enter_context(tempfile.TemporaryDirectory()), "report.md")
         report = report if markdown is None else Path(markdown)
+        logger = logging.getLogger("arqonbus")
+        logger.addFilter(_applies_to_evaluations)
+        stack.callback(logger.removeFilter, _applies_to_evaluations)
         local = stack.enter_context(LocalBus())
         for version in [app] if baseline is None else [app, baseline]:
             stack.enter_context(_connected(version, local))
@@ -122,6 +126,10 @@ def evaluate(
         return Evaluation(
             summary["verdict"]["decision"], summary, document["about"]["steps"], report.read_text("utf-8")
         )
+
+
+def _applies_to_evaluations(record: logging.LogRecord) -> bool:
+    return "is not promoted, so it takes only replays" not in record.getMessage()
 
 
 def _check_apps(app: App, baseline: App | None, replays: Replays | None) -> None:

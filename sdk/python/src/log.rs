@@ -101,6 +101,10 @@ impl Subscriber for Collector {
 
     fn event(&self, event: &Event<'_>) {
         let metadata = event.metadata();
+        // A worker of `arqon eval run` is not meant to get live jobs.
+        if metadata.target() == "arqon_sdk::worker::admission" && std::env::var_os("ARQON_EVAL").is_some() {
+            return;
+        }
         let is_retried = RETRYING.contains(&metadata.target()) && metadata.fields().field("error").is_some();
         let level = match *metadata.level() {
             Level::ERROR => ERROR,

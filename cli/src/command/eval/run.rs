@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use arqon_admin::eval::Set;
-use arqon_admin::replay::pipeline::{Plan, PlanOptions};
+use arqon_admin::replay::pipeline::{Action, Plan, PlanOptions};
 use arqon_admin::replay::{self, Diff, DiffOptions, PromoteOptions, list_operators, parse_filter, promotion_blocker};
 use arqon_admin::{Connector, Progress, format_duration};
 use arqon_compare::{Decision, PathStatus, ReasonKind};
@@ -21,6 +21,7 @@ use crate::command::replay::{ScoreArgs, exit_for};
 use crate::progress::warn;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
 /// A worker registers its steps one by one, and the set may not know them all. So the plan must stay the same for
 /// this many polls.
 const STABLE_POLL_COUNT: u32 = 5;
@@ -90,7 +91,8 @@ async fn supervise(args: &RunArgs, set: &Set, options: DiffOptions) -> Result<Di
     let mut workers = Workers::start(&args.workers, &bus)?;
     let replayed = async {
         let plan = wait_for_workers(args, set, &bus).await?;
-        Ok::<_, Failure>(set.run(&bus, &plan, &warn).await?)
+        let app = app_of(&plan, &live_operators(&bus).await?);
+        Ok::<_, Failure>((set.run(&bus, &plan, &warn).await?, app))
     };
     let bus_exited = async {
         match &mut temporary {
@@ -104,8 +106,13 @@ async fn supervise(args: &RunArgs, set: &Set, options: DiffOptions) -> Result<Di
         failure = bus_exited => Err(failure.at("the temporary bus")),
     };
     workers.stop().await;
-    let name = replay?.spec.name.clone();
-    let mut diff = replay::diff(&client, &mut bus.control().await?, &name, options, &warn).await?;
+    let (replay, app) = replay?;
+    let mut diff = replay::diff(&client, &mut bus.control().await?, &replay.spec.name, options, &warn).await?;
+    if let Some(app) = app {
+        for versions in [&mut diff.about.old_version, &mut diff.about.new_version] {
+            *versions = versions.replace(&format!("{}@", replay.spec.operator_type), &format!("{app}@"));
+        }
+    }
     if args.target.is_temporary() {
         diff.about.replay = args.directory.display().to_string();
     }
@@ -114,6 +121,7 @@ async fn supervise(args: &RunArgs, set: &Set, options: DiffOptions) -> Result<Di
 
 async fn wait_for_workers(args: &RunArgs, set: &Set, bus: &Bus) -> Result<Plan, Failure> {
     let started = Instant::now();
+    let mut notice_at = started + NOTICE_INTERVAL;
     let mut previous = None;
     let mut stable_count = 0;
     loop {
@@ -130,17 +138,37 @@ async fn wait_for_workers(args: &RunArgs, set: &Set, bus: &Bus) -> Result<Plan, 
                 let timeout = format_duration(args.worker_timeout);
                 return Err(failure.at(format_args!("not ready after {timeout} (--worker-timeout)")).with_code(1));
             }
-            Err(_) => previous = None,
+            Err(failure) => {
+                previous = None;
+                if notice_at <= Instant::now() {
+                    warn(Progress::Notice(format!("waiting for the workers: {failure}")));
+                    notice_at = Instant::now() + NOTICE_INTERVAL;
+                }
+            }
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
+async fn live_operators(bus: &Bus) -> Result<Vec<OperatorRegistration>, Failure> {
+    let known = list_operators(&mut bus.control().await?).await?;
+    Ok(known.into_iter().filter(|status| status.live).filter_map(|status| status.registration).collect())
+}
+
+/// The app's name, if one version of one app runs all steps.
+fn app_of(plan: &Plan, live: &[OperatorRegistration]) -> Option<String> {
+    let mut apps = BTreeSet::new();
+    for action in plan.steps.values() {
+        let Action::Run { operator, version, .. } = action else { continue };
+        let mut named = live.iter().filter(|it| it.operator_type == *operator || it.operator_id == *operator);
+        apps.insert((named.find(|it| it.version == *version)?.app.clone(), version));
+    }
+    apps.pop_first().map(|(app, _)| app).filter(|app| apps.is_empty() && !app.is_empty())
+}
+
 /// The plan, if every step that it runs has a worker.
 async fn ready_plan(args: &RunArgs, set: &Set, bus: &Bus) -> Result<Plan, Failure> {
-    let known = list_operators(&mut bus.control().await?).await?;
-    let live: Vec<_> =
-        known.into_iter().filter(|status| status.live).filter_map(|status| status.registration).collect();
+    let live = live_operators(bus).await?;
     let registered = command_count(live.iter());
     if registered < args.workers.len() {
         return Err(Failure::failed(format!(

@@ -64,6 +64,8 @@ impl Worker {
         command.env("ARQON_SERVER", &bus.servers).env("ARQONBUS_URL", &bus.servers);
         command.env("ARQON_TOKEN", &bus.token).env("ARQONBUS_TOKEN", &bus.token);
         command.env_remove("ARQON_TOKEN_FILE").env_remove("ARQON_CA").env_remove("ARQON_CONTROL");
+        // Silences the worker's warning that its version is not promoted.
+        command.env("ARQON_EVAL", "1");
         Ok(Self { script: script.to_owned(), child: command.spawn()?, watchdog })
     }
 }

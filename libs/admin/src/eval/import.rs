@@ -154,8 +154,8 @@ impl ImportOptions {
         let mut required = |name: &str| -> Result<Value, String> {
             take(row, name)?.ok_or_else(|| {
                 format!(
-                    "the row has no value for {name:?}, only for {:?}; add it, or name the column of expected values \
-                     with --expected-column",
+                    "the row has no value for {name:?}, only for {:?}; add one other than null, or name the column of \
+                     expected values with --expected-column",
                     Vec::from_iter(row.keys())
                 )
             })

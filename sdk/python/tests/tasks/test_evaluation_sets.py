@@ -28,8 +28,8 @@ DOCUMENTS = ["a b\nc\n", "größer\r\nd e f\n", ""]
 WORKER = f"{shlex.quote(sys.executable)} -m arqonbus worker"
 
 
-def pipeline(separator=None, *, is_total_safe=True):
-    app = App()
+def pipeline(separator=None, *, is_total_safe=True, name=None):
+    app = App(name, version="2") if name else App()
 
     @app.task
     def count(words: list[str]) -> int:
@@ -50,6 +50,7 @@ def pipeline(separator=None, *, is_total_safe=True):
 
 unchanged = pipeline()
 broken = pipeline(",")
+named = pipeline(name="words")
 
 
 def arqon(*arguments, env=None, **options):
@@ -123,6 +124,21 @@ def test_save_selects_labels_and_never_overwrites(save, tmp_path):
     assert "is not a step" in save(tmp_path / "c", "--to=1", "--recorded=totl").stderr
     assert save(tmp_path / "c", "--to=3", "--filter=false").returncode != 0
     assert sorted(os.listdir(tmp_path)) == ["a", "b", "labels.csv"]
+
+
+@pytest.mark.parametrize(("seed", "jobs"), [(1, ["0/0", "0/1"]), (2, ["0/0"])])
+def test_the_seed_decides_which_jobs_a_sample_has(save, tmp_path, seed, jobs):
+    saved = save(tmp_path / "set", "--to=3", "--sample=50%", f"--seed={seed}")
+    assert saved.returncode == 0, saved.stderr
+    assert [case["job"] for case in cases(tmp_path / "set")] == jobs
+
+
+def test_a_run_names_the_app_and_does_not_advise_a_promotion(caplog):
+    done = run(VERSION_1, "named", "--json")
+    assert done.returncode == 0, done.stderr
+    assert json.loads(done.stdout)["about"]["new_version"] == "words@2"
+    evaluate(VERSION_1, named, replays="only").assert_passed()
+    assert "words@2 is not promoted" not in done.stderr + caplog.text
 
 
 def test_a_regression_exits_with_3_and_is_in_all_reports_even_if_the_output_is_closed(tmp_path):

@@ -26,6 +26,7 @@ fn rows(text: &str) -> Result<Vec<Row>, (u64, String)> {
     let headers = DELIMITERS.into_iter().rev().filter_map(|it| Some((it, records(text, it).next()?)));
     let (delimiter, header) =
         headers.max_by_key(|(_, header)| header.len()).ok_or((1, "the file is empty".to_owned()))?;
+    check_header(text, &header).map_err(|problem| (line_of(text, &header), problem.to_owned()))?;
     let mut names = HashSet::new();
     if let Some(name) = header.iter().find(|name| !name.is_empty() && !names.insert(*name)) {
         return Err((line_of(text, &header), format!("the header has the column {name:?} twice")));
@@ -42,6 +43,18 @@ fn rows(text: &str) -> Result<Vec<Row>, (u64, String)> {
         row.map(|row| (line, row)).map_err(|problem| (line, problem))
     });
     rows.collect()
+}
+
+/// Refuses the lines that spreadsheets put above the header.
+fn check_header(text: &str, header: &StringRecord) -> Result<(), &'static str> {
+    if header.get(0).is_some_and(|cell| cell.to_ascii_lowercase().starts_with("sep=")) {
+        return Err("the file starts with a `sep=` line; delete it, the separator is detected automatically");
+    }
+    let width = |record: &StringRecord| record.iter().filter(|cell| !cell.is_empty()).count();
+    if width(header) <= 1 && DELIMITERS.into_iter().any(|it| records(text, it).any(|record| width(&record) > 1)) {
+        return Err("the first row looks like a title, not a header; delete the rows above the column names");
+    }
+    Ok(())
 }
 
 /// The text of a UTF-8 or UTF-16 file, with Unix line ends.
@@ -147,6 +160,9 @@ mod tests {
     fn an_ambiguous_table_is_refused_with_its_line() {
         for (text, line, problem) in [
             ("", 1, "empty"),
+            ("sep=;\na;b\n1;2", 1, "`sep=` line"),
+            ("Reviews\na;b\n1;2", 1, "title"),
+            ("Reviews,\n,\na,b\n1,2", 1, "title"),
             ("a,a\n1,", 1, "twice"),
             ("a,b\n1,2\n\n3", 4, "1 cells"),
             ("a,b\n1,2,3", 2, "3 cells"),
