@@ -226,7 +226,8 @@ impl MetadataState {
         }
         self.create_replay_topics(&mut spec, &source, &request_id)?;
         let number = self.take_replay_number();
-        let (name, ranges) = (key(&spec), spec.ranges.iter());
+        let name = key(&spec);
+        let ranges = spec.ranges.iter();
         // Partitions without jobs are done from the start.
         let empty = ranges.filter(|range| range.first >= range.end);
         let parts =

@@ -72,7 +72,8 @@ async fn open(args: &ResultsArgs) -> Result<(Client, JoinedOutcomes), Failure> {
     }
     let (client, job) = args.job.open(&args.connect).await?;
     let (topic, partition, offset) = job.location();
-    let (from, partitions) = (Start::Offset(offset), Some(vec![partition]));
+    let from = Start::Offset(offset);
+    let partitions = Some(vec![partition]);
     let options = ConsumerOptions { from, partitions, stop_at_end: true, ..Default::default() };
     let mut jobs = client.consumer(topic, options).await?.with_payload_references();
     let follow_up = jobs.next().await?.filter(|event| event.offset == offset);

@@ -95,7 +95,8 @@ pub async fn promote(
     compared.lack_of_evidence(&target.topic, options.min_jobs).map_or(Ok(()), |reason| Err(blocked(reason)))?;
     let earlier = list_promotions(control, &replay.spec.source).await?.promotions;
     let mut promotion = wire::Promotion { retires: options.retire, ..promotion_for(&replay) };
-    let (producers, known) = (compared.producers(&target.topic), &compared.operators[..]);
+    let producers = compared.producers(&target.topic);
+    let known = &compared.operators[..];
     let last = earlier.iter().rfind(|other| other.operator_type == promotion.operator_type);
 
     if options.canary.is_some() && promotion.retires.is_empty() {

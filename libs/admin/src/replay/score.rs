@@ -145,7 +145,8 @@ impl Scoring {
             let scores = self.score_either(sample, other_types, &scored, &mut timeout_count).await;
             match scores.and_then(|both| if found.is_imported { self.against_best(both[1]) } else { Ok(both) }) {
                 Ok(scores) => {
-                    let (id, group) = (found.event.job_id(), group.as_deref());
+                    let id = found.event.job_id();
+                    let group = group.as_deref();
                     all.add(ScoredJob { job, id, input: &input, group, results: &results, scores });
                 }
                 Err(error) => all.add_unjudged(job, &error),
