@@ -50,7 +50,8 @@ const LINGER_DEFAULT: Duration = Duration::from_millis(100);
     These environment variables are set: ARQON_JOB_ID, ARQON_JOB_TOPIC, ARQON_JOB_PARTITION,\n\
     ARQON_JOB_OFFSET, ARQON_JOB_ATTEMPT, ARQON_JOB_KEY, ARQON_JOB_SCHEMA, ARQON_JOB_ARTIFACTS,\n\
     ARQON_JOB_SUBMITTED_ID (from `publish --job-id`), ARQON_JOB_REPLAY (empty for a live job) and\n\
-    ARQON_JOB_EFFECTS (0 in a replay or load test without effects, otherwise 1). TRACEPARENT has the job's trace context, if any.\n\n\
+    ARQON_JOB_EFFECTS (0 in a replay or load test without effects, otherwise 1). TRACEPARENT has the job's trace context, if any.\n\
+    In a pipeline replay, a join's follow-up also gets ARQON_JOB_REPLAY_FILE, which `arqon job results` needs.\n\n\
     To fail a job without retries, print {\"error\": \"TEXT\"} and exit with 0, or use --retry-on.\n\n\
     Standard error is also stored as the job's log (`arqon job logs`). A line there of the form\n\
     `ARQON_PROGRESS DONE[/TOTAL] [MESSAGE]` reports progress instead (`arqon job show`).\n\n\

@@ -330,5 +330,9 @@ pub(super) async fn run_command(
     result = args.instrument.iter().fold(result, NewEvent::instrument);
     result = args.commit.iter().fold(result, NewEvent::commit);
     let result = artifacts.attach_to(result).map_err(Failed::Command)?;
-    Ok(payloads.into_iter().map(|payload| NewEvent { payload: payload.into(), ..result.clone() }).collect())
+    let results = payloads.into_iter().map(|payload| NewEvent { payload: payload.into(), ..result.clone() }).collect();
+    Ok(match follow_ups {
+        Some(file) => replayed::mark_unread(&file, jobs, results),
+        None => results,
+    })
 }

@@ -37,3 +37,4 @@ pub use history::history;
 pub use options::PipelineOptions;
 pub use plan::{Action, Edge, Plan, PlanOptions, Queue, Selection, Shape};
 pub use start::start;
+pub use walk::MEMBERS_UNREAD_HEADER;

@@ -21,6 +21,8 @@ use super::runner::OpenCase;
 use super::{Action, Step, Trace, Via};
 use crate::Error;
 
+/// On the result of a replayed follow-up that did not read its replayed members. It may have read the live ones.
+pub const MEMBERS_UNREAD_HEADER: &str = "arqonbus-members-unread";
 /// How many members of one join run at a time.
 const BRANCH_COUNT_MAX: usize = 64;
 /// How deeply joins and edges may nest.
@@ -284,6 +286,13 @@ impl Walk<'_> {
         let reason = match (plan.operator_at(&topic, self.side), plan.steps.get(&*topic)) {
             (Some(operator), _) => {
                 let result = self.case.run(&visit.step, operator).await.map_err(|error| Stop::of(error, &topic))?;
+                let is_unchanged = |index: usize| self.recorded.steps[index].has_input_of(&visit.step);
+                if result.headers.contains_key(MEMBERS_UNREAD_HEADER) && !visit.counterpart.is_some_and(is_unchanged) {
+                    return Err(Stop::Unjudged(format!(
+                        "the command of {topic} did not read its replayed members; it must run `arqon job results` with \
+                         write access to $ARQON_JOB_REPLAY_FILE"
+                    )));
+                }
                 if !is_refusal(&result) {
                     visit.step.result = Some(result);
                     visit.step.has_run = true;
