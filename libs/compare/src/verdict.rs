@@ -93,6 +93,8 @@ pub enum ReasonKind {
     Subgroup,
     /// The old version's intermittent failures do not explain a kind of error.
     NewError,
+    /// Results vary, and the inputs by which the jobs are grouped are gone.
+    UntestedGroups,
 }
 
 impl ReasonKind {
@@ -116,6 +118,7 @@ impl ReasonKind {
             | Self::Unreadable
             | Self::Unjudged
             | Self::Incomplete
+            | Self::UntestedGroups
             | Self::ScoreUncertain => Decision::Inconclusive,
         }
     }

@@ -272,8 +272,17 @@ def test_the_report_names_an_edge_that_was_edited(circuit: Circuit) -> None:
     assert "edge leave no longer derives the recorded output of 2 jobs" in report
 
 
-@pytest.mark.parametrize("job", ["/$ARQON_JOB_PARTITION/$ARQON_JOB_OFFSET", ' --id "$ARQON_JOB_SUBMITTED_ID"'])
-def test_a_command_reads_the_replayed_members_of_its_join(circuit: Circuit, bus: BusClient, job: str) -> None:
+@pytest.mark.parametrize(
+    ("prefix", "job", "kind"),
+    [
+        ("", "/$ARQON_JOB_PARTITION/$ARQON_JOB_OFFSET", "changed"),
+        ("", ' --id "$ARQON_JOB_SUBMITTED_ID"', "changed"),
+        ("env -u ARQON_JOB_REPLAY_FILE", ' --id "$ARQON_JOB_SUBMITTED_ID"', "unjudged"),
+    ],
+)
+def test_a_command_must_read_the_replayed_members_of_its_join(
+    circuit: Circuit, bus: BusClient, prefix: str, job: str, kind: str
+) -> None:
     app = App()
     app.bus = bus
 
@@ -291,7 +300,7 @@ def test_a_command_reads_the_replayed_members_of_its_join(circuit: Circuit, bus:
         bus.create_topic(circuit[queue])
     local = circuit.local_bus
     flags = ["--group=g", f"--operator={circuit['total@1']}", "--replays=also", "--replay-safe", "--pass-token"]
-    script = f"'{local.program}' job results $ARQON_JOB_TOPIC{job}"
+    script = f"{prefix} '{local.program}' job results $ARQON_JOB_TOPIC{job}"
     command = [local.program, "work", circuit["total.jobs"], *flags, "--exec", script]
     worker = circuit.stack.enter_context(subprocess.Popen(command, env=local.environment))
     circuit.stack.callback(worker.kill)
@@ -305,4 +314,27 @@ def test_a_command_reads_the_replayed_members_of_its_join(circuit: Circuit, bus:
     circuit.serve("a@2", lambda n: -n)
     name = bus.replays.start_pipeline(circuit["split.jobs"], operators=circuit["a@2"])
     bus.replays.wait(name, timeout=WAIT, progress=False)
-    assert found(bus.replays.diff(name)) == {"equal": 1, "changed": 1}
+    assert found(bus.replays.diff(name)) == {"equal": 1, kind: 1}
+
+
+def test_a_noisy_replay_holds_its_inputs_and_cannot_pass_without_them(circuit: Circuit, bus: BusClient) -> None:
+    def run(*arguments: str) -> str:
+        local = circuit.local_bus
+        return subprocess.check_output([local.program, *arguments], env=local.environment, text=True)
+
+    queue = circuit["a.jobs"]
+    run("topic", "create", queue, "--partitions=1", "--retention=1h")
+    runs = count()
+    for operator in ("a@1", "a@2"):
+        circuit.serve(operator, lambda n: n + next(runs) / 1_000)
+    circuit.publish("a.jobs", range(20))
+    circuit.wait_for("a.results", 20)
+    name = bus.replays.start(queue, operator=circuit["a@2"], baseline="1")
+    bus.replays.wait(name, timeout=WAIT, progress=False)
+    assert name in run("topic", "describe", queue)
+    assert "untested_groups" not in str(bus.replays.diff(name).summary["verdict"])
+
+    run("topic", "trim", queue, "--partition=0", "--before=20")
+    diff = bus.replays.diff(name)
+    assert diff.verdict != "pass"
+    assert "removed the inputs of 20 of the jobs" in str(diff.summary["verdict"])

@@ -21,7 +21,7 @@ pub struct Replays {
     pub next_number: u64,
     /// Those that have not ended.
     pub running: Vec<Arc<wire::ReplayState>>,
-    /// On a results topic: the replays, including ended ones, whose original or new results it stores.
+    /// The replays, including ended ones, whose comparison reads this topic.
     pub compared: Vec<Arc<wire::ReplayState>>,
     /// Promoted operator versions, oldest first.
     pub promotions: Vec<wire::Promotion>,

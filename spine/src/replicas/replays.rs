@@ -1,6 +1,9 @@
 //! Derives from the metadata which replays, promotions, canaries, apps and operator stops apply to each jobs topic.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
 use arqon_proto::{TopicClass, wire};
 
@@ -19,6 +22,8 @@ pub(super) fn replays_by_topic(state: &MetadataState) -> HashMap<u64, Arc<Replay
             by_topic.entry(topic.id).or_default().running.push(replay.clone());
         }
     }
+    let specs = state.all_replays().map(|replay| replay_spec(replay));
+    let with_baseline: HashSet<_> = specs.map(|spec| (&spec.tenant, &spec.baseline)).collect();
     for replay in state.all_replays() {
         let spec = replay_spec(replay);
         // A pipeline replay is compared from its journal.
@@ -26,7 +31,10 @@ pub(super) fn replays_by_topic(state: &MetadataState) -> HashMap<u64, Arc<Replay
             continue;
         }
         let Some(jobs) = state.topic(&spec.tenant, &spec.source) else { continue };
-        for name in [&jobs.config.results_topic, &spec.results] {
+        // With a baseline, the comparison groups the jobs by their inputs.
+        let has_baseline = !spec.baseline.is_empty() || with_baseline.contains(&(&spec.tenant, &spec.name));
+        let inputs = has_baseline.then_some(&spec.source);
+        for name in [&jobs.config.results_topic, &spec.results].into_iter().chain(inputs) {
             if let Some(topic) = state.topic(&spec.tenant, name) {
                 by_topic.entry(topic.id).or_default().compared.push(replay.clone());
             }

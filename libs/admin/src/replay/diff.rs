@@ -7,7 +7,7 @@ use arqon_compare::{About, Comparison, JobDifference, Jobs, ReasonKind, Rules, S
 use arqon_proto::wire::{OperatorStatus, ReplayPhase};
 use arqon_sdk::Client;
 
-use super::inputs::Inputs;
+use super::inputs::{ExpiredInputs, Inputs};
 use super::original::{OriginalResults, OriginalsInfo};
 use super::pipeline::{Findings, PipelineComparison, Plan};
 use super::results::{Replayed, Side, add_replayed};
@@ -178,11 +178,12 @@ pub(super) async fn compare(
         warnings.push(format!("{ambiguous} (by default, the first result of each job is used)"));
     }
     let replayed = add_replayed(client, &replay, Side::New, &mut comparison).await?;
+    let mut expired = ExpiredInputs::default();
     if let Some(baseline) = baseline {
         add_replayed(client, baseline, Side::Baseline, &mut comparison).await?;
         let inputs = Inputs::new(client, &replay.spec.source, None);
         let jobs = Vec::from_iter(replayed.jobs.iter().copied());
-        warnings.extend(inputs.add_to(&mut comparison, jobs, options.score.as_ref()).await?);
+        expired = inputs.add_to(&mut comparison, jobs, options.score.as_ref()).await?;
     }
     let baseline_version = baseline.map(|baseline| baseline.spec.version.clone());
     let originals_info = originals
@@ -197,7 +198,8 @@ pub(super) async fn compare(
     comparison.add_skipped(skipped.count);
     warnings.extend(skipped.reason.clone());
     let pairs = comparison.take_pairs();
-    let (mut summary, jobs) = comparison.finish_with_jobs().map_err(Error::failed)?;
+    let (mut summary, mut jobs) = comparison.finish_with_jobs().map_err(Error::failed)?;
+    expired.add_reason(&mut summary, &mut jobs)?;
     if let Some((scoring, pairs)) = options.score.as_ref().zip(pairs) {
         summary.set_score(scoring.run(Inputs::new(client, &replay.spec.source, None), pairs).await?);
     }

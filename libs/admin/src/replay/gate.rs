@@ -60,7 +60,7 @@ pub async fn preview_promotion(
     }
 }
 
-fn check(Diff { replay, summary, pipeline, .. }: &Diff, options: &PromoteOptions) -> Result<Option<Blocked>, Error> {
+fn check(Diff { replay, summary, .. }: &Diff, options: &PromoteOptions) -> Result<Option<Blocked>, Error> {
     if !replay.has_ended() {
         return Ok(Some("its replay is not done".to_owned().into()));
     }
@@ -69,9 +69,7 @@ fn check(Diff { replay, summary, pipeline, .. }: &Diff, options: &PromoteOptions
     }
     let is_cancelled = replay.state.phase() == ReplayPhase::Cancelled;
     let gate = Gate { condition: options.condition.as_deref(), min_jobs: options.min_jobs, is_cancelled };
-    let uses_ratio = RUN_TIME_FIGURES.iter().any(|figure| figure.ends_with("ratio") && gate.mentions(figure));
-    let bias = pipeline.as_ref().and_then(|pipeline| pipeline.run_time_bias()).filter(|_| uses_ratio);
-    Ok(gate.check(summary)?.or(bias.map(|bias| format!("{bias}, or limit data.run_time_p95_ms").into())))
+    gate.check(summary)
 }
 
 /// The requirements that a comparison must meet.
@@ -214,7 +212,11 @@ fn figures_of(kind: ReasonKind, Summary { verdict, counts, .. }: &Summary) -> Op
         ReasonKind::Unjudged => vec!["unjudged"],
         ReasonKind::Subgroup => vec!["failed_groups"],
         ReasonKind::NewError => vec!["new_errors"],
-        ReasonKind::NothingCompared | ReasonKind::Incomplete | ReasonKind::ScoreWorse | ReasonKind::ScoreUncertain => {
+        ReasonKind::NothingCompared
+        | ReasonKind::Incomplete
+        | ReasonKind::ScoreWorse
+        | ReasonKind::ScoreUncertain
+        | ReasonKind::UntestedGroups => {
             return None;
         }
     })

@@ -1,6 +1,8 @@
 //! Reads the jobs of a replay, for the ids and inputs in its report.
 
-use arqon_compare::{Class, Comparison, Job, JobDifference};
+use std::collections::HashSet;
+
+use arqon_compare::{Class, Comparison, Job, JobDifference, Jobs, ReasonKind, Summary};
 use arqon_proto::JOB_ID_HEADER;
 use arqon_proto::wire::ErrorCode;
 use arqon_sdk::{Client, Consumer, ConsumerOptions, Event, From};
@@ -21,6 +23,31 @@ pub(super) struct Input {
     /// It has no recorded result.
     pub is_imported: bool,
     pub diverged_at: Option<String>,
+}
+
+/// The jobs that belong to no group, because retention has removed their inputs.
+#[derive(Default)]
+pub(super) struct ExpiredInputs(HashSet<Job>);
+
+impl ExpiredInputs {
+    /// Makes the verdict inconclusive if noise could hide a regression in a group of these jobs.
+    pub(super) fn add_reason(&self, summary: &mut Summary, jobs: &mut Jobs) -> Result<(), Error> {
+        if self.0.is_empty() || summary.verdict.paths.is_empty() {
+            return Ok(());
+        }
+        let classes = jobs.classes().map_err(Error::failed)?;
+        let compared =
+            classes.iter().filter(|(_, it)| matches!(it, Class::Equal | Class::Changed | Class::NewlyFailing));
+        let count = compared.filter(|(job, _)| self.0.contains(job)).count();
+        if count > 0 {
+            let reason = format!(
+                "retention has removed the inputs of {count} of the jobs, so their groups were not tested; replay newer \
+                 jobs, and compare them within an hour"
+            );
+            summary.verdict.add(ReasonKind::UntestedGroups, reason);
+        }
+        Ok(())
+    }
 }
 
 /// Looks jobs up in ascending order, in their topic or in a pipeline replay's journal.
@@ -50,26 +77,25 @@ impl<'a> Inputs<'a> {
         Ok(())
     }
 
-    /// Gives `comparison` the inputs by whose fields it groups `jobs`. Returns a warning if some are gone.
+    /// Gives `comparison` the inputs by whose fields it groups `jobs`.
     pub(super) async fn add_to(
         mut self,
         comparison: &mut Comparison,
         mut jobs: Vec<Job>,
         scoring: Option<&Scoring>,
-    ) -> Result<Option<String>, Error> {
+    ) -> Result<ExpiredInputs, Error> {
         jobs.sort_unstable();
-        let mut gone_count = 0_u64;
+        let mut expired = HashSet::new();
         for job in jobs {
             let Some(input) = self.load(job).await?.filter(|input| input.event.payload_reference().is_none()) else {
-                gone_count += 1;
+                expired.insert(job);
                 continue;
             };
             let named = scoring.and_then(|scoring| scoring.group(&input, format!("{}/{job}", self.topic)));
             let named = named.as_ref().map(|(field, value)| (*field, value.as_str()));
             comparison.put_input(job, &payload_of(&input.event), named);
         }
-        Ok((gone_count > 0)
-            .then(|| format!("retention has removed {gone_count} inputs, so their groups were not tested")))
+        Ok(ExpiredInputs(expired))
     }
 
     /// The job, unless retention has removed it. A large payload stays a reference only if it has been removed.

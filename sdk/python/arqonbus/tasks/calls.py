@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import time
 from base64 import b64encode
 from collections import Counter
 from collections.abc import Generator, Iterator, Sequence
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
 R_co = TypeVar("R_co", covariant=True)
 
 HANDOVER_HEADER = "arqonbus-handover"
+HANDOVER_TIME_HEADER = "arqonbus-handover-us"
 RETRY_OF_HEADER = "arqonbus-retry-of"
 MEMBERS_HEADER = "arqonbus-members"
 """On the follow-up of a join: the digest of its calls, in their order."""
@@ -232,7 +234,11 @@ class Call(Generic[R_co]):
         step |= {"input": json.loads(self.payload)} if is_shown else {"input_digest": _digest(self.payload)}
         if self.members is not None:
             step["joined"] = {"count": len(self.members), "digest": self._members_digest()}
-        headers = {HANDOVER_HEADER: self._as_step_of(job)._start_step(job)} if job.has_effects else {}
+        headers: dict[str, str] = {}
+        if job.has_effects:
+            started_ns = time.monotonic_ns()
+            headers[HANDOVER_HEADER] = self._as_step_of(job)._start_step(job)
+            headers[HANDOVER_TIME_HEADER] = str((time.monotonic_ns() - started_ns) // 1_000)
         reference: dict[str, Any] = {"handover": step}
         if not job.has_effects and REPLAY_STEP_HEADER in job.event.headers:
             reference["call"] = self._described()

@@ -159,8 +159,8 @@ def test_one_later_step_is_promoted_if_its_run_time_and_labels_allow(letters):
     # Load can only lengthen the sleep.
     with pytest.raises(BusError, match="is false: run_time_p95_ms is"):
         letters.replays.promote(name, retire="1", condition="data.run_time_p95_ms < 40")
-    with pytest.raises(BusError, match="the ratio is too low"):
-        letters.replays.promote(name, retire="1", condition="data.run_time_ratio > 0")
+    with pytest.raises(BusError, match="is false: run_time_ratio is"):
+        letters.replays.promote(name, retire="1", condition="data.run_time_ratio == 0")
     with pytest.raises(BusError, match=f"some jobs of {letters.size} need gpu"):
         letters.replays.promote(name, retire="1")
 

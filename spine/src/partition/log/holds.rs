@@ -16,7 +16,7 @@ use crate::{
     partition::{Replica, replay::Replay},
 };
 
-/// How long after its end a replay holds the original and the new results, so that they can be compared.
+/// How long after its end a replay holds the results and inputs that its comparison reads.
 const COMPARISON_PERIOD_MS: u64 = 60 * 60 * 1000;
 
 /// A backup that makes no request for this long has been abandoned.
@@ -248,7 +248,7 @@ impl Holds {
         replays.iter().filter_map(hold).collect()
     }
 
-    /// The replays that hold the results in this partition against age retention.
+    /// The replays that hold the results or inputs in this partition against age retention.
     fn result_holds(&self) -> Vec<Arc<wire::ReplayState>> {
         let now_ms = self.replica.services.retention_time_ms();
         let mut replays = self.replica.replays.borrow().compared.clone();
@@ -274,12 +274,16 @@ impl Holds {
         };
         let is_reported = |hold: &Hold| hold.kind != HoldKind::Unworked || hold.floor.0 < committed;
         let all_holds = self.non_replay_holds().into_iter().filter(is_reported);
-        let replays = self.replay_holds().into_iter();
+        let results = self.result_holds();
+        let mut replays = self.replay_holds();
+        // Each replay is listed once, with its lowest floor.
+        replays.retain(|(replay, _)| results.iter().all(|other| other.number != replay.state.number));
         let replays = replays
+            .into_iter()
             .map(|(replay, floor)| status("replay", replay.spec().name.clone(), floor.max(self.replica.log_start())));
-        let results = self.result_holds().into_iter();
-        let results =
-            results.map(|replay| status("replay", replay_spec(&replay).name.clone(), self.replica.log_start()));
+        let results = results
+            .into_iter()
+            .map(|replay| status("replay", replay_spec(&replay).name.clone(), self.replica.log_start()));
         let join = self.joins.name().map(|(kind, name)| status(kind, name, self.replica.log_start()));
         let replays = replays.chain(results).chain(join);
         let restore = self.replica.settings().is_held_by_restore.then(|| self.replica.log_start());

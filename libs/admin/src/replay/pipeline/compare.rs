@@ -10,7 +10,7 @@ use super::journal::Trials;
 use super::trial::{Final, StepProducer, Trial};
 use super::{Action, Plan};
 use crate::replay::diff::incomplete;
-use crate::replay::inputs::{Input, Inputs};
+use crate::replay::inputs::{ExpiredInputs, Input, Inputs};
 use crate::replay::original::OriginalsInfo;
 use crate::replay::{Diff, DiffOptions, Replay};
 use crate::{Error, counted, format_time};
@@ -26,7 +26,6 @@ pub(in crate::replay) struct Findings {
     pub steps: BTreeMap<String, StepFindings>,
     /// Whether any case has expected values.
     pub is_labelled: bool,
-    is_old_time_inflated: bool,
 }
 
 #[derive(Default)]
@@ -71,14 +70,6 @@ impl Findings {
         Ok(self.trials.get(job)?.new.unwrap_or_default().finals.iter().map(Final::to_event).collect())
     }
 
-    /// Why the ratio of the run times favours the new version, if it does.
-    pub(in crate::replay) fn run_time_bias(&self) -> Option<&'static str> {
-        self.is_old_time_inflated.then_some(
-            "the old run times include submitting the next steps, so the ratio is too low; for a fair one, replay with \
-             --baseline",
-        )
-    }
-
     /// Whether the replayed version of `topic` produced none of the trial's recorded results.
     fn is_new_in(&self, trial: &Trial, topic: &str) -> bool {
         let version = self.plan.runs_on(topic).map(|(_, version)| version);
@@ -94,7 +85,6 @@ impl Findings {
     fn count_steps(&mut self, jobs: &mut Jobs) -> Result<(), Error> {
         for (job, class) in jobs.classes().map_err(Error::failed)? {
             let trial = self.trials.get(job)?;
-            self.is_old_time_inflated |= trial.is_old_time_inflated;
             for topic in &trial.ran {
                 let is_evidence = matches!(class, Class::Equal | Class::Changed) && self.is_new_in(&trial, topic);
                 let step = self.steps.entry(topic.clone()).or_default();
@@ -180,7 +170,7 @@ struct Tally {
     labelled_count: usize,
     /// By edge: the jobs whose recorded output it no longer derives.
     edited_counts: BTreeMap<String, usize>,
-    inputs_warning: Option<String>,
+    expired: ExpiredInputs,
     success_count: u64,
     first_ms: Option<u64>,
     last_ms: Option<u64>,
@@ -196,12 +186,13 @@ impl PipelineComparison<'_> {
         }
         let trials = Trials::download(self.client, &self.replay).await?;
         let steps = plan.steps.keys().map(|topic| (topic.clone(), StepFindings::default())).collect();
-        let mut findings = Findings { plan, trials, steps, is_labelled: false, is_old_time_inflated: false };
+        let mut findings = Findings { plan, trials, steps, is_labelled: false };
         let mut tally = self.add_all(&findings, &mut comparison).await?;
         findings.is_labelled = tally.labelled_count > 0;
         let pairs = comparison.take_pairs();
         let (mut summary, mut jobs) = comparison.finish_with_jobs().map_err(Error::failed)?;
         findings.count_steps(&mut jobs)?;
+        tally.expired.add_reason(&mut summary, &mut jobs)?;
         tally.originals.producers = findings.named_producers(&self.replay);
         if let Some((scoring, pairs)) = self.options.score.as_ref().zip(pairs) {
             let inputs = Inputs::new(self.client, &self.replay.spec.source, Some(&findings));
@@ -254,7 +245,7 @@ impl PipelineComparison<'_> {
         }
         if findings.plan.has_baseline {
             let inputs = Inputs::new(self.client, &self.replay.spec.source, Some(findings));
-            tally.inputs_warning = inputs.add_to(comparison, compared.clone(), self.options.score.as_ref()).await?;
+            tally.expired = inputs.add_to(comparison, compared.clone(), self.options.score.as_ref()).await?;
         }
         for chunk in compared.chunks(YIELD_JOB_COUNT) {
             tokio::task::yield_now().await;
@@ -342,8 +333,6 @@ impl PipelineComparison<'_> {
                 counted(*count, "job")
             ));
         }
-        warnings.extend(tally.inputs_warning.clone());
-        warnings.extend(findings.run_time_bias().map(str::to_owned));
         let spec = &self.replay.spec;
         let old: Vec<_> =
             originals.versions().iter().map(|version| format!("{}@{version}", spec.operator_type)).collect();

@@ -3,10 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use arqon_compare::Job;
+use arqon_proto::provenance::HANDOVER_HEADER;
 use arqon_proto::wire;
 
 use super::plan::{EXCLUSIVE, NOT_REPLAY_SAFE};
 use super::{Action, Case, Plan, Step, Trace, Via, is_same};
+
+/// On the result of a live handover: the microseconds spent on submitting the next steps.
+const HANDOVER_TIME_HEADER: &str = "arqonbus-handover-us";
 
 /// A finished case. The tags are a stored format.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -38,9 +42,6 @@ pub(super) struct Trial {
     /// If set, the trial has no runs.
     #[prost(string, optional, tag = "11")]
     pub unjudged: Option<String>,
-    /// The old run time includes submitting the steps that were handed over to, which a replayed step does not do.
-    #[prost(bool, tag = "12")]
-    pub is_old_time_inflated: bool,
     /// The edges that no longer derive their recorded output.
     #[prost(string, repeated, tag = "13")]
     pub edited_edges: Vec<String>,
@@ -113,7 +114,6 @@ impl Trial {
         }
         // Without an old run time, the comparison uses the baseline's.
         let run_us = recorded.run_us.filter(|_| !plan.has_baseline);
-        trial.is_old_time_inflated = run_us.is_some() && old.steps.iter().any(|step| step.via == Via::Handover);
         trial.old = Some(Run { run_us, ..recorded });
         trial.baseline = baseline.as_ref().map(|tree| tree.run(|step| step.has_run));
         let producers: BTreeSet<_> = old.steps.iter().filter(|step| is_planned(step)).map(producer_of).collect();
@@ -143,6 +143,16 @@ impl Run {
 
 fn cause_of(step: &Step) -> Option<&wire::Cause> {
     step.result.as_ref()?.cause.as_deref()
+}
+
+/// The run time without submitting the next steps, which a replayed step does not do. An older SDK does not report that.
+fn run_us_of(step: &Step) -> Option<u64> {
+    let headers = &step.result.as_ref()?.headers;
+    let submitting_us = match headers.contains_key(HANDOVER_HEADER) {
+        true => headers.get(HANDOVER_TIME_HEADER)?.parse().ok()?,
+        false => 0,
+    };
+    cause_of(step)?.run_us?.checked_sub(submitting_us)
 }
 
 fn producer_of(step: &Step) -> StepProducer {
@@ -206,7 +216,7 @@ impl<'a> Tree<'a> {
             }
         }
         let timed = self.steps.iter().filter(|step| is_timed(step));
-        Run { finals, run_us: timed.map(|step| cause_of(step)?.run_us).sum() }
+        Run { finals, run_us: timed.map(run_us_of).sum() }
     }
 
     /// A queue with side effects that gets an input more or less often in `new`. No final result need show that.
