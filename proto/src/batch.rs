@@ -24,18 +24,20 @@
 //!    80  8  Raft term
 //!    88  8  Raft index
 //!    96  8  chain: value of the entry before this one        (local to a replica)
-//!   104 20  reserved, 0
+//!   104  8  highest timestamp that a producer set, signed
+//!   112  1  timestamps: 0 unknown, 1 the producers', 2 those or the batch time, 3 the batch time
+//!   113 11  reserved, 0
 //!   124  4  CRC-32 of bytes 0..124                           (local to a replica)
 //! ```
 //!
 //! A client fills the fields up to the sequence and leaves time, offset, term, index and
-//! chain at 0. The leader fills time, the store the rest; the records are never re-hashed.
+//! chain at 0. The leader fills time and timestamps, the store the rest; the records are never re-hashed.
 
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::planted::{self, Bug};
-use crate::{DecodeError, GroupId, Offset, RaftIndex, Term, limits};
+use crate::{BatchTimestamps, DecodeError, GroupId, Offset, RaftIndex, Term, limits};
 
 /// Size of the header in bytes.
 pub const BATCH_HEADER_SIZE: usize = 128;
@@ -104,6 +106,8 @@ pub struct Header {
     pub index: RaftIndex,
     /// Chain value of the entry before this one on this replica.
     pub chain: u64,
+    /// Set by the leader, from format 18.
+    pub timestamps: BatchTimestamps,
 }
 
 impl Header {
@@ -127,6 +131,7 @@ impl Header {
             term: Term(0),
             index: RaftIndex(0),
             chain: 0,
+            timestamps: BatchTimestamps::Unknown,
         }
     }
 
@@ -175,6 +180,9 @@ impl Header {
         out[80..88].copy_from_slice(&self.term.0.to_le_bytes());
         out[88..96].copy_from_slice(&self.index.0.to_le_bytes());
         out[96..104].copy_from_slice(&self.chain.to_le_bytes());
+        let (timestamps_kind, highest_ms) = self.timestamps.encode();
+        out[104..112].copy_from_slice(&highest_ms.to_le_bytes());
+        out[112] = timestamps_kind;
         let crc = crc32fast::hash(&out[..124]);
         out[124..].copy_from_slice(&crc.to_le_bytes());
         out
@@ -250,6 +258,7 @@ impl Header {
             term: Term(u64_at(80)),
             index: RaftIndex(u64_at(88)),
             chain: u64_at(96),
+            timestamps: BatchTimestamps::decode(b[112], u64_at(104) as i64),
         })
     }
 
@@ -322,9 +331,11 @@ impl Batch {
     #[must_use]
     pub fn concat<'a>(parts: impl IntoIterator<Item = &'a Self>) -> Self {
         let (mut header, mut records, mut crc) = (Header::new(BatchKind::Data), Vec::new(), crc32fast::Hasher::new());
+        header.timestamps = BatchTimestamps::EMPTY;
         for part in parts {
             assert_eq!(part.header.compression, Compression::None, "compressed records cannot be concatenated");
             header.record_count += part.header.record_count;
+            header.timestamps.merge(part.header.timestamps);
             records.push(&part.records[..]);
             // Derived from the producers' checksums, so that they still protect the records end to end.
             crc.combine(&crc32fast::Hasher::new_with_initial_len(part.header.records_crc, part.records.len() as u64));

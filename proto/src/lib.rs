@@ -5,6 +5,7 @@
 //!   batch.rs             header | stamps | records (the unit of wire, Raft and disk)
 //!   batch_slice.rs       slices a batch for a worker that leases only some of its jobs
 //!   stamp.rs             per-record provenance (written by the Spine)
+//!   timestamps.rs        the timestamps that Kafka clients see
 //!   frame.rs             length | header size | Frame | body (client and peer transport)
 //!   frame_buffer.rs      splits a byte stream into frames
 //!   gather.rs            buffers outgoing frames
@@ -26,6 +27,7 @@
 //!   limits.rs            all limits of the protocol, the log and the broker
 //!   ids.rs               typed identifiers and positions
 //!   partitioner.rs       the hashes that map a key to a partition
+//!   kafka.rs             a topic's settings as Kafka clients see them
 //!   name.rs              names of topics, tenants, groups and schemas
 //!   error.rs             decoding errors, and the names of wire error codes
 //!   tls.rs               TLS settings from PEM bytes
@@ -56,9 +58,12 @@ mod format;
 mod frame;
 mod frame_buffer;
 mod gather;
+pub mod headers;
 mod ids;
 mod job;
 mod join;
+#[cfg(feature = "control")]
+pub mod kafka;
 mod labels;
 #[cfg(feature = "server")]
 mod lease;
@@ -81,11 +86,13 @@ pub mod quantity;
 #[cfg(feature = "control")]
 mod quota;
 mod record;
+mod record_limit;
 #[cfg(feature = "control")]
 mod replay;
 mod settings;
 mod stamp;
 mod stop;
+mod timestamps;
 #[cfg(feature = "tls")]
 mod tls;
 #[cfg(feature = "server")]
@@ -136,14 +143,16 @@ pub use policy::{
 pub use quota::QuotaKind;
 pub use record::{
     BatchBuilder, EncodedRecord, EventType, ProducerStamp, Record, RecordCursor, RecordParts, RecordRef,
-    check_each_record, check_records, records,
+    check_each_record, check_each_record_within, check_records, records,
 };
+pub use record_limit::RecordLimit;
 pub use settings::{UNCONFIRMED_HEADER, changes_settings};
 pub use stamp::{
     StampIndex, StampView, cause_offsets, decode_job_stamps, decode_stamps, encode_job_stamps, encode_stamps,
     may_have_causes,
 };
 pub use stop::{ALL_RIGS, check_stop_name};
+pub use timestamps::{BatchTimestamps, NO_TIMESTAMP};
 #[cfg(feature = "tls")]
 pub use tls::{TlsError, TlsIdentity, TlsValidity, tls_client, tls_server};
 #[cfg(feature = "server")]

@@ -56,7 +56,7 @@ mod tests;
 
 use self::log::{BackupSteps, Compactor, Uploader};
 use self::{
-    log::{Submitter, result_search},
+    log::{Submitter, records, result_search, time_search::TimeSearch},
     queue::Joins,
 };
 use arqon_proto::Session;
@@ -85,6 +85,7 @@ pub(crate) use self::{
     consumers::kafka::{GroupCaller, GroupView, KafkaGroups},
     depths::QueueDepth,
     log::has_only_tombstones,
+    log::time_search::{SearchPermits, TimeTarget},
     metrics::{RUN_TIME_BOUNDS_MS, VersionCounters, VersionLabels},
     pipelines::{Follower, Ownership, Trail},
     queue::{Clearance, HeldLeases, JobQuery, PollKind, WorkReply, job_of},
@@ -116,6 +117,7 @@ struct Parts {
     submissions: SubmitQueue,
     writer: Writer,
     reader: Reader,
+    time_search: TimeSearch,
     retention: Arc<Retention>,
     uploader: Arc<Uploader>,
     compactor: Arc<Compactor>,
@@ -181,6 +183,7 @@ impl Parts {
         Self {
             writer: Writer::new(replica.clone(), submissions.clone(), policies.clone()),
             reader: Reader::new(replica.clone()),
+            time_search: TimeSearch::new(replica.clone()),
             dead_letters: DeadLetterAdmin::new(replica.clone(), submissions.clone()),
             edge_sink: EdgeSink::new(replica.clone(), submissions.clone(), policies),
             backup: BackupSteps::new(replica.clone(), retention.clone(), uploader.clone()),
@@ -355,6 +358,11 @@ impl Partition {
         self.parts.writer.submit(Submitter::Client(session), request, batch)
     }
 
+    /// The topic's current maximum message size; 0 if it has none.
+    pub(crate) fn message_size_max(&self) -> u32 {
+        self.replica().settings().message_size_max
+    }
+
     /// Whether a batch repeats an earlier one, and so cannot be written.
     pub(crate) fn is_repeated(&self, batch: &Batch) -> bool {
         self.replica().machine.lock().state.is_repeated(&batch.header)
@@ -363,6 +371,18 @@ impl Partition {
     /// The sequence after a producer's last applied batch in `epoch`.
     pub(crate) fn next_sequence(&self, producer: &[u8; 16], epoch: u32) -> u64 {
         self.replica().machine.lock().state.next_sequence(producer, epoch)
+    }
+
+    /// Whether a batch has exactly the sequences of one of its producer's last batches.
+    pub(crate) fn has_recent_sequences(&self, batch: &Batch) -> bool {
+        self.replica().machine.lock().state.offset_of_sequences(&batch.header).is_some()
+    }
+
+    /// Lets a producer that the partition has forgotten continue at this sequence, during the current term.
+    pub(crate) fn resume_producer(&self, producer: arqon_proto::ProducerStamp) {
+        if let Some(term) = self.replica().leading_term() {
+            self.replica().with_in_flight(term, |_, in_flight| in_flight.resume(producer));
+        }
     }
 
     /// The first retained offset.
@@ -402,6 +422,24 @@ impl Partition {
     /// Like [`Self::list_offsets`], for a request from another node.
     pub async fn find_offset(&self, request: &wire::FindOffsetRequest) -> Result<u64, Error> {
         Ok(self.list_offsets(request.list.clone().unwrap_or_default()).await?.offset)
+    }
+
+    /// Looks up a record by its Kafka timestamp, and returns its offset and timestamp.
+    pub(crate) async fn find_timestamp(
+        &self,
+        target: TimeTarget,
+        permits: &SearchPermits,
+    ) -> Result<Option<(u64, i64)>, Error> {
+        self.parts.time_search.find(target, permits).await
+    }
+
+    /// The timestamp of a recently applied record, if it was stored under `LogAppendTime`.
+    pub(crate) fn log_append_time_ms(&self, offset: u64) -> Option<i64> {
+        let replica = self.replica();
+        records::without_waiting(replica, records::read_batch_containing(replica, offset))
+            .ok()?
+            .header
+            .log_append_time_ms()
     }
 
     /// Deletes the segments before an offset or a time, and returns the new log start.

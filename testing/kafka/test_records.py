@@ -60,10 +60,9 @@ def test_both_protocols_put_a_key_into_the_same_partition(kafka, bus, name):
         assert bus.publish(name, key=report.key()).partition == report.partition()
 
 
-def test_offsets_are_found_by_position_and_time(kafka, bus, topic):
-    kafka.write(topic, b"a", b"b", b"c")
-    kafka.write(topic, b"d")
-    last_ms = stored(bus, topic)[-1].time_ms
+def test_offsets_are_found_by_position_and_time(kafka, topic):
+    kafka.write(topic, b"a", b"b", b"c", timestamp=5)
+    last_ms = kafka.write(topic, b"d")[0].timestamp()[1]
     specs = OffsetSpec.earliest(), OffsetSpec.latest(), *map(OffsetSpec.for_timestamp, (1, last_ms, last_ms + 1))
     assert [kafka.offset(topic, spec) for spec in specs] == [0, 4, 0, 3, -1]
     assert values(kafka.read(topic, 3, offset=1)) == [b"b", b"c", b"d"]

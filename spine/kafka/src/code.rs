@@ -34,6 +34,7 @@ pub enum Code {
     InvalidCommitOffsetSize = 28,
     TopicAuthorizationFailed = 29,
     GroupAuthorizationFailed = 30,
+    InvalidTimestamp = 32,
     UnsupportedSaslMechanism = 33,
     UnsupportedVersion = 35,
     TopicAlreadyExists = 36,

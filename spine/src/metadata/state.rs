@@ -7,6 +7,7 @@ mod alter;
 mod archive;
 mod compaction;
 mod format;
+mod kafka;
 mod lease_claims;
 mod node_settings;
 mod queue_placement;
@@ -19,6 +20,7 @@ mod zones;
 
 use std::{collections::BTreeMap, sync::Arc};
 
+pub(crate) use kafka::KAFKA_SETTINGS_CONFLICT;
 pub(crate) use node_settings::{REQUIRE_APPROVAL, requires_approval};
 pub(crate) use queue_placement::QueuePartition;
 pub use topic_identity::ExpectedTopic;
@@ -61,6 +63,8 @@ pub struct Topic {
     pub keeps_unworked: bool,
     /// Whether retention is also an upper bound.
     pub strict_retention: bool,
+    /// Whether Kafka timestamps have a default limit. Producers of a topic from before format 18 may rely on having none.
+    pub limits_timestamps: bool,
     /// The partition count at creation; 0 if the topic was created before this was recorded.
     pub first_partition_count: u32,
     /// For jobs topics: limits and other delivery settings.
@@ -81,6 +85,12 @@ impl Topic {
         Bytes::from([self.id.to_be_bytes(), random].concat())
     }
 
+    /// The default of Kafka's `message.timestamp.after.max.ms`. It allows any plausible date, but not microseconds.
+    pub(crate) fn timestamp_after_ms_default(&self) -> i64 {
+        const THOUSAND_YEARS_MS: i64 = 1_000 * 365 * 24 * 3_600_000;
+        if self.limits_timestamps { THOUSAND_YEARS_MS } else { i64::MAX }
+    }
+
     /// The queue's settings, if any is set.
     pub(crate) fn queue_settings(&self) -> Option<wire::QueueSettings> {
         (self.queue != wire::QueueSettings::default()).then_some(self.queue)
@@ -94,6 +104,7 @@ impl Topic {
             request_id: self.request_id.clone(),
             keeps_unworked: self.keeps_unworked,
             strict_retention: self.strict_retention,
+            limits_timestamps: self.limits_timestamps,
             first_partition_count: self.first_partition_count,
             queue: self.queue_settings(),
             schedules: self.schedules.to_vec(),
@@ -110,6 +121,7 @@ impl Topic {
             is_identified: identified_from > 0 && topic.topic_id >= identified_from,
             keeps_unworked: topic.keeps_unworked,
             strict_retention: topic.strict_retention,
+            limits_timestamps: topic.limits_timestamps,
             first_partition_count: topic.first_partition_count,
             queue: topic.queue.unwrap_or_default(),
             schedules: Arc::new(topic.schedules),
@@ -143,6 +155,8 @@ pub struct MetadataState {
     operator_stops: Vec<wire::OperatorStop>,
     /// By tenant and name.
     schema_digests: Arc<Vec<wire::SchemaDigest>>,
+    /// By tenant.
+    reserved_topics: BTreeMap<String, Arc<wire::ReservedTopics>>,
     archive: Option<wire::ClusterArchive>,
     restore_hold: Option<wire::RestoreHold>,
     /// 0 until the format is first raised.
@@ -222,6 +236,7 @@ impl MetadataState {
             Some(Command::UnsafeRecovery(command)) => self.recover_unsafely(command).map(|()| None),
             Some(Command::PreferLeader(command)) => self.prefer_leader(&command).map(|()| None),
             Some(Command::AlterTopic(command)) => self.alter_topic(&command).map(Some),
+            Some(Command::ReserveTopics(command)) => self.reserve_topics(command).map(|()| None),
             Some(Command::RaiseFormat(command)) => self.raise_format(command.format).map(|()| None),
             Some(Command::ApplyCircuit(command)) => self.apply_circuit(command).map(|()| None),
             Some(Command::DeleteCircuit(command)) => self.delete_circuit(&command).map(|()| None),
@@ -328,6 +343,7 @@ impl MetadataState {
             self.place(companion, &command.request_id);
         }
         let topic = self.place(config, &command.request_id);
+        self.update_reserved_topics(&topic.config.tenant, &[]);
         Ok(self.place_queue(topic, first_group))
     }
 
@@ -356,6 +372,8 @@ impl MetadataState {
             self.require_feature(Feature::Archive)?;
         }
         self.check_compression(&config)?;
+        self.check_kafka_settings(&config)?;
+        self.check_message_size(&config)?;
         if config.keep_key_order {
             self.check_key_order(class.name())?;
         }
@@ -427,6 +445,8 @@ impl MetadataState {
                     attempts_max: 0,
                     exclusive: false,
                     results_topic: String::new(),
+                    message_size_max: 0,
+                    kafka_settings: Vec::new(),
                     ..jobs.clone()
                 });
                 if TopicClass::of(&missing[missing.len() - 1].name) != class {
@@ -528,6 +548,7 @@ impl MetadataState {
             partitions,
             is_identified: self.identified_from > 0,
             strict_retention: self.format() >= Feature::StrictRetention.format() && config.tenant != SYSTEM_TENANT,
+            limits_timestamps: self.format() >= Feature::Timestamps.format() && config.tenant != SYSTEM_TENANT,
             keeps_unworked: self.format() >= Feature::UnworkedJobs.format() && config.class == TopicClass::Jobs.name(),
             first_partition_count: if self.format() >= Feature::PartitionLayouts.format() {
                 config.partitions
@@ -586,6 +607,7 @@ impl MetadataState {
             revocations: self.identity.revocations.to_vec(),
             operator_stops: self.operator_stops.clone(),
             schema_digests: self.schema_digests.to_vec(),
+            reserved_topics: self.reserved_topics.values().map(|it| (**it).clone()).collect(),
             quotas: self.quotas.encode(),
             operator_versions: self.operator_versions.encode(),
             archive: self.archive.clone(),
@@ -622,6 +644,7 @@ impl MetadataState {
             identity: Identity::new(state.issuer_keys, state.revocations),
             operator_stops: state.operator_stops,
             schema_digests: Arc::new(state.schema_digests),
+            reserved_topics: state.reserved_topics.into_iter().map(|it| (it.tenant.clone(), Arc::new(it))).collect(),
             quotas: Quotas::new(state.quotas),
             operator_versions: OperatorVersions::new(state.operator_versions),
             archive: state.archive,

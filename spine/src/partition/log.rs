@@ -19,6 +19,7 @@
 //!   result_search.rs   finds results for listings of jobs
 //!   result_waiters.rs  wakes the long polls that await a result
 //!   sweep_index.rs     finds the jobs of a named sweep or map
+//!   time_search.rs     finds records by their Kafka timestamps
 //!   compaction.rs    keeps the last record of each key
 //!   scan.rs            reads backwards in steps
 //! ```
@@ -53,6 +54,7 @@ pub(super) mod stamps;
 mod submit;
 mod submitted;
 pub(super) mod sweep_index;
+pub(super) mod time_search;
 mod uploader;
 
 pub use self::compaction::NodeCompaction;

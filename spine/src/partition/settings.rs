@@ -82,6 +82,9 @@ pub(crate) struct Settings {
     pub local_retention_ms: u64,
     pub local_retention_bytes: u64,
     pub compression: u32,
+    pub message_size_max: u32,
+    /// Kafka's `message.timestamp.type` is `LogAppendTime`.
+    pub is_append_time: bool,
     pub compaction: Option<wire::Compaction>,
     pub archive_id: u64,
     pub attempts_max: u32,
@@ -117,6 +120,8 @@ impl From<&PartitionSpec> for Settings {
             local_retention_ms: topic.local_retention_ms,
             local_retention_bytes: topic.local_retention_bytes,
             compression: topic.compression,
+            message_size_max: topic.message_size_max,
+            is_append_time: topic.kafka_timestamps().is_append_time,
             compaction: topic.compaction,
             archive_id: facts.archive_id,
             attempts_max,

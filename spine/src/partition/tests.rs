@@ -21,3 +21,4 @@ mod replays;
 mod retention;
 mod rigs;
 mod schemas;
+mod timestamps;

@@ -732,3 +732,20 @@ fn format_18_pins_match_their_fixture() {
     let pinned = |version: &str| Vec::from_iter(state.jobs().pinned_to(pin_of("search", version)).unwrap().iter());
     assert_eq!(["1", "2"].map(pinned), [vec![0, 3], vec![2]]);
 }
+
+/// Two records are from before the upgrade.
+#[test]
+fn format_18_time_index_matches_its_fixture() {
+    let timed = |highest_ms| {
+        let mut batch = data(0, 0, 0, 3, 0);
+        batch.header.records_size = 600_000;
+        batch.header.timestamps = arqon_proto::BatchTimestamps::Created { highest_ms, has_batch_time: false };
+        batch
+    };
+    let upgrade = commands("", vec![Command::RaiseFormat(arqon_proto::wire::RaiseFormatCommand { format: 18 })]);
+    let written = after([data(0, 0, 0, 2, 0), upgrade, timed(9), timed(7), timed(5)]).checkpoint();
+    let bytes = state_fixture("partition-state-v18-time-index.bin", &written);
+    assert_eq!(bytes, written);
+    let state = PartitionState::restore(&bytes).unwrap();
+    assert_eq!(Vec::from_iter(state.time_index().bounds(0..11)), [(0..2, i64::MAX), (2..8, 9), (8..11, 5)]);
+}

@@ -16,6 +16,7 @@
 //!   artifacts.rs   age of the artifacts that jobs and results reference
 //!   archive.rs     the entries that are in the object store
 //!   compaction.rs  the entries that hold the surviving records of a compacted topic
+//!   time_index.rs  bounds on the Kafka timestamps in ranges of offsets
 //!   rig.rs         exclusive queues: who has the hardware, fired jobs, the budget
 //!   rig_history.rs exclusive queues: which jobs have had a pulse, and which no group gets again
 //!   order.rs       jobs that wait for earlier jobs with the same key
@@ -58,6 +59,7 @@ mod rig;
 mod rig_history;
 #[cfg(test)]
 mod tests;
+mod time_index;
 
 use arqon_proto::planted::{self, Bug};
 use arqon_proto::{
@@ -82,6 +84,7 @@ pub use queue::{Lease, LeaseOwner, Pending, Queue, REPLAY_GROUP, push_range, ran
 pub use ranges::Ranges;
 use report_zones::ReportZones;
 pub use rig::Rig;
+pub use time_index::TimeIndex;
 
 use artifacts::Artifacts;
 use compaction::Compacted;
@@ -193,6 +196,7 @@ pub struct PartitionState {
     report_zones: ReportZones,
     archived: Option<Archived>,
     compacted: Option<Compacted>,
+    time_index: TimeIndex,
     /// 0 until the format is first raised.
     format: u32,
 }
@@ -245,6 +249,9 @@ impl PartitionState {
             let floor = self.edges.iter().map(|(_, edge)| edge.cursor()).min().unwrap_or(u64::MAX);
             let compacted = self.compacted.get_or_insert_with(|| Compacted::begin(header));
             command.into_iter().for_each(|command| compacted.apply(command, header, floor));
+            if compacted.view().base.index == header.index.0 {
+                self.time_index.resize(&compacted.view().base.parts);
+            }
         }
         self.advance_log_start(record.log_start);
         if let Some(command) = record.archive.take().and_then(|archive| archive.command) {
@@ -272,6 +279,7 @@ impl PartitionState {
             self.layouts.push(wire::Layout { partition_count: record.partition_count, offset });
         }
         let kept = self.compacted().map_or(self.log_start.map_or(0, |start| start.offset), |view| view.start);
+        self.time_index.trim(kept);
         self.edges.apply(&record, kept, header.base_offset.0, self.format);
         self.derived.close(&record.closed_edges);
         let mut command = record.jobs.take().unwrap_or_default();
@@ -362,6 +370,13 @@ impl PartitionState {
         }
         self.producers.expire(header.time_ms);
         self.compacted.iter_mut().for_each(|compacted| compacted.record_data(header));
+        if let Some(highest_ms) = header.highest_timestamp_ms() {
+            self.time_index.insert(
+                header.base_offset.0..header.next_offset().0,
+                highest_ms,
+                header.batch_size() as u64,
+            );
+        }
         if batch.stamps.is_empty() || batch.control().is_some() {
             return Bytes::new();
         }
@@ -470,6 +485,11 @@ impl PartitionState {
         self.last_time_ms
     }
 
+    /// Bounds on the Kafka timestamps of the records that were stored from format 18 on.
+    pub fn time_index(&self) -> &TimeIndex {
+        &self.time_index
+    }
+
     /// What the archive holds, if the partition is archived.
     pub fn archived(&self) -> Option<&Archived> {
         self.archived.as_ref()
@@ -571,6 +591,7 @@ impl PartitionState {
             report_zones: self.report_zones.encode(),
             archive: self.archived.as_ref().map(Archived::encode),
             compaction: self.compacted.as_ref().map(Compacted::encode),
+            time_index: self.time_index.0.clone(),
         };
         let mut out = state.encode_to_vec();
         if !planted::has(Bug::SequencesNotInCheckpoint) {
@@ -605,6 +626,7 @@ impl PartitionState {
             rig_history: state.rig_history.map(RigHistory::decode).transpose()?,
             archived: state.archive.map(Archived::decode),
             compacted: state.compaction.map(Compacted::decode),
+            time_index: TimeIndex(state.time_index),
             format: state.format,
         })
     }

@@ -6,8 +6,8 @@ use arqon_proto::{
     RETRY_OF_HEADER, Session, labels_in, parse_retry_id, retried_run, share_of, wire::ScheduleFiring,
 };
 use arqon_proto::{
-    ARTIFACTS_HEADER, ArtifactName, BadJobHeader, Batch, DecodeError, RecordRef, TopicClass, check_each_record,
-    job_stamp, job_stamp_of, limits, named_artifacts, records,
+    ARTIFACTS_HEADER, ArtifactName, BadJobHeader, Batch, BatchTimestamps, DecodeError, RecordLimit, RecordRef,
+    TopicClass, check_each_record_within, job_stamp, job_stamp_of, limits, named_artifacts, records,
     wire::{ArtifactHold, JobStamp, Stamps},
 };
 use arqon_proto::{
@@ -46,6 +46,7 @@ enum Invalid {
     Batch(DecodeError),
     Job(BadJobHeader),
     NoKey,
+    Wide,
 }
 
 impl From<DecodeError> for Invalid {
@@ -59,6 +60,11 @@ impl From<Invalid> for Error {
         match bad {
             Invalid::Batch(cause) => bad_batch(&cause),
             Invalid::Job(cause) => invalid(cause.header, &cause),
+            Invalid::Wide => invalid(
+                "headers",
+                "a key or headers above the native limits need the upgrade to be finished on all nodes; run `arqon \
+                 cluster finish-upgrade`",
+            ),
             Invalid::NoKey => invalid("key", "the topic is compacted, so every event needs a key"),
         }
     }
@@ -66,9 +72,10 @@ impl From<Invalid> for Error {
 
 /// Validates the records of a client's batch. If any job has options, returns them as one stamp per record.
 /// `has_leases` means that the batch came with lease tokens. `handovers` gets the index and the queue of each handover.
+/// Replaces whatever the header says about timestamps.
 pub(super) fn check_batch(
     replica: &Replica,
-    batch: &Batch,
+    batch: &mut Batch,
     has_leases: bool,
     submitter: Submitter<'_>,
     handovers: &mut Vec<(usize, String)>,
@@ -79,7 +86,14 @@ pub(super) fn check_batch(
     let times_ms = if is_jobs_topic { replica.services.times_ms() } else { (0, 0) };
     let session = if let Submitter::Client(session) = submitter { session } else { None };
     let mut jobs = Vec::new();
+    let mut timestamps = BatchTimestamps::EMPTY;
+    // An older node could not copy such a record.
+    let refuses_wide = session.is_some() && replica.settings().format < Feature::WideRecords.format();
     let check_record = |index: u32, record: &RecordRef<'_>| {
+        timestamps.add(record);
+        if refuses_wide && record.is_wide() {
+            return Err(Invalid::Wide);
+        }
         if replica.is_compacted() && !record.has_key() {
             return Err(Invalid::NoKey);
         }
@@ -114,7 +128,8 @@ pub(super) fn check_batch(
         jobs[index as usize] = Some(stamp);
         Ok(())
     };
-    check_each_record::<Invalid>(batch, check_record)?;
+    check_each_record_within::<Invalid>(batch, record_limit(replica, batch, submitter.author()), check_record)?;
+    batch.header.timestamps = timestamps;
     if let Submitter::Schedule(firing) = submitter {
         jobs = vec![Some(JobStamp { firing: Some(firing.into()), ..jobs.pop().flatten().unwrap_or_default() })];
     }
@@ -130,6 +145,19 @@ pub(super) fn check_batch(
     }
     check_stamps(replica, jobs.iter().flatten())?;
     Ok(Some(jobs))
+}
+
+/// How large the records of `batch` may be, whichever protocol they came by.
+fn record_limit(replica: &Replica, batch: &Batch, author: Author) -> RecordLimit {
+    if batch.header.records_size_plain as usize <= limits::PAYLOAD_SIZE_MAX || replica.class != TopicClass::Events {
+        return RecordLimit::DEFAULT;
+    }
+    let settings = replica.settings();
+    // The broker quarantines the records of other topics. A batch that was stored before the limit was lowered must not
+    // be reported as refused.
+    let is_exempt = settings.format >= Feature::MessageSize.format()
+        && (author == Author::Broker || replica.machine.lock().state.is_repeated(&batch.header));
+    if is_exempt { RecordLimit::LARGEST } else { RecordLimit::stored(settings.message_size_max) }
 }
 
 /// A client that may publish to a queue may also inspect and cancel its jobs, so naming them gains it nothing.
@@ -157,12 +185,15 @@ fn check_stamps<'a>(replica: &Replica, jobs: impl Iterator<Item = &'a JobStamp> 
 pub(crate) fn stamp_outputs(replica: &Replica, batch: &mut Batch, stamps: &mut Stamps) -> Result<(), Error> {
     let times_ms = (replica.class == TopicClass::Jobs).then(|| replica.services.times_ms());
     let has_artifacts = replica.settings().format >= Feature::Artifacts.format();
+    let mut timestamps = BatchTimestamps::EMPTY;
     records(batch, |index, record| {
+        timestamps.add(&record);
         let options = times_ms.map_or(Ok(None), |times_ms| parse_options(&record, times_ms)).map_err(Invalid::Job)?;
         let options = options.and_then(|options| without_unsupported_pin(replica, options));
         stamps.stamps[index as usize].job = if has_artifacts { with_holds(replica, &record, options) } else { options };
         Ok::<_, Invalid>(())
     })?;
+    batch.header.timestamps = timestamps;
     let jobs = stamps.stamps.iter().filter_map(|stamp| stamp.job.as_ref());
     if jobs.clone().next().is_some() {
         check_stamps(replica, jobs)?;

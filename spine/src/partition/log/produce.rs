@@ -54,7 +54,7 @@ impl Writer {
         let has_leases = !request.lease_tokens.is_empty();
         let author = submitter.author();
         let mut handovers = Vec::new();
-        let jobs = job_stamps::check_batch(replica, &batch, has_leases, submitter, &mut handovers)?;
+        let jobs = job_stamps::check_batch(replica, &mut batch, has_leases, submitter, &mut handovers)?;
         if replica.topic.exclusive && author == Author::Client && !has_leases {
             check_idempotence(replica, &batch, jobs.as_deref().unwrap_or_default())?;
         }

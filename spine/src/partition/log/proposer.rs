@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
-use arqon_proto::{Batch, BatchKind, Feature, Offset, Term, TopicClass, wire, wire::Stamps};
+use arqon_proto::{Batch, BatchKind, BatchTimestamps, Feature, Offset, Term, TopicClass, wire, wire::Stamps};
 use arqon_raft::{Applied, Proposal, ProposeError};
 use bytes::Bytes;
 use futures_util::{FutureExt, TryFutureExt};
@@ -200,6 +200,7 @@ impl Proposer {
             self.counters.edge_batch_count.send_modify(|count| *count += 1);
         }
         batch.header.time_ms = admission.time_ms;
+        batch.header.timestamps = self.timestamps_of(&batch);
         batch.header.base_offset = Offset(0);
         let header = batch.header.clone();
         let Admission { time_ms, base_offset, .. } = admission;
@@ -212,6 +213,18 @@ impl Proposer {
                 }
                 Err(NotProposed::Failed(self.replica.propose_error(&cause, false)))
             }
+        }
+    }
+
+    fn timestamps_of(&self, batch: &Batch) -> BatchTimestamps {
+        let settings = self.replica.settings();
+        match batch.header.timestamps {
+            // An older replica would store the header without them.
+            _ if settings.format < Feature::Timestamps.format() => BatchTimestamps::Unknown,
+            _ if settings.is_append_time => BatchTimestamps::Appended,
+            // The broker has built or rebuilt the batch.
+            BatchTimestamps::Unknown => BatchTimestamps::of(batch),
+            validated => validated,
         }
     }
 

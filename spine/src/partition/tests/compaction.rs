@@ -27,7 +27,7 @@ async fn put(table: &Partition, values: &[(u8, Option<&str>)]) {
 }
 
 /// Runs a pass, and returns the offsets that remain.
-async fn compact(table: &Partition) -> Vec<u64> {
+pub(super) async fn compact(table: &Partition) -> Vec<u64> {
     let mut progress = wire::CompactTopicResponse::default();
     while !progress.done {
         progress = table.compact(&wire::CompactRequest { group: 0, ticket: progress.ticket }).await.unwrap();
@@ -44,7 +44,7 @@ async fn wait_until(table: &Partition, is_reached: impl Fn(CompactedView) -> boo
     }
 }
 
-async fn trim_to_cut(cluster: &Cluster, table: &Partition) {
+pub(super) async fn trim_to_cut(cluster: &Cluster, table: &Partition) {
     cluster.shared.now_ms.fetch_add(60_001, Relaxed);
     wait_until(table, |view| view.trimmed_for == view.base.index).await;
 }

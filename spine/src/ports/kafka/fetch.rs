@@ -4,7 +4,7 @@ use std::{cmp::Ordering, time::Duration};
 
 use arqon_kafka::{Code, OutgoingBatch, RequestHeader, headers::CAUSE, messages::*};
 use arqon_proto::{
-    Batch, DecodeError, OUTCOME_HEADER, Outcome, RecordCursor, TopicClass, decode_stamps, limits,
+    Batch, DecodeError, NO_TIMESTAMP, OUTCOME_HEADER, Outcome, RecordCursor, TopicClass, decode_stamps, limits,
     wire::{self, list_offsets::At},
 };
 use bytes::Bytes;
@@ -13,12 +13,13 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{client::Client, connection::Reply};
 use crate::{
-    partition::Partition,
+    partition::{Partition, SearchPermits, TimeTarget},
     routing::{PARTITION_COUNT_MAX, placement},
 };
 
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
+const MAX_TIMESTAMP: i64 = -3;
 /// A fetch that has less than its minimum size reads again when there are new records, but at most this often.
 const REFILL_INTERVAL: Duration = Duration::from_millis(50);
 /// After this time, a fetch that has records does not go on to further partitions. Reads from the archive are slow.
@@ -67,10 +68,30 @@ impl Source {
         })
     }
 
+    /// A Kafka batch has only one `LogAppendTime`, so each change of it starts a new batch.
     fn convert(&self, batches: &[Batch], mut next: u64, size_max: usize) -> Result<(Bytes, u64), DecodeError> {
+        let mut pieces: Vec<Bytes> = Vec::new();
+        let mut room = size_max;
+        for run in batches.chunk_by(|one, other| one.header.log_append_time_ms() == other.header.log_append_time_ms()) {
+            let (piece, end) = self.convert_run(run, next, room)?;
+            if piece.len() > room && !pieces.is_empty() {
+                break;
+            }
+            room = room.saturating_sub(piece.len());
+            next = end;
+            pieces.push(piece);
+            if run.last().is_some_and(|last| next < last.header.next_offset().0) {
+                break;
+            }
+        }
+        Ok((if pieces.len() == 1 { pieces.remove(0) } else { pieces.concat().into() }, next))
+    }
+
+    fn convert_run(&self, batches: &[Batch], mut next: u64, size_max: usize) -> Result<(Bytes, u64), DecodeError> {
         let has_results = self.partition.topic().class == TopicClass::Results.name();
         let size: usize = batches.iter().map(|batch| batch.header.records_size_plain as usize + 64).sum();
         let mut out = OutgoingBatch::with_capacity(size.min(size_max));
+        out.log_append_time_ms = batches.first().and_then(|batch| batch.header.log_append_time_ms());
         'batches: for batch in batches {
             let (first, time_ms) = (batch.header.base_offset.0, batch.header.time_ms);
             let stamps = if has_results { decode_stamps(&batch.stamps, batch.header.record_count)? } else { None };
@@ -103,33 +124,27 @@ impl Source {
     async fn end_of_epoch(&self, epoch: i32) -> Result<EpochEnd, Code> {
         let offset = match self.epoch_start {
             // A deposed leader's end would look like truncation, so this is confirmed with a quorum.
-            _ if epoch >= self.epoch || epoch < 0 => self.offset_at(LATEST).await?.offset,
+            _ if epoch >= self.epoch || epoch < 0 => self.position(At::Latest(true)).await? as i64,
             Some(start) if epoch == self.epoch - 1 => start as i64,
             _ => self.partition.log_start().0 as i64,
         };
         Ok(EpochEnd { epoch: epoch.clamp(0, self.epoch), offset, ..Default::default() })
     }
 
-    async fn offset_at(&self, time_ms: i64) -> Result<ListedOffset, Code> {
-        let at = match time_ms {
-            LATEST => At::Latest(true),
-            EARLIEST => At::Earliest(true),
-            _ => At::TimeMs(time_ms.try_into().or(Err(Code::UnsupportedVersion))?),
+    async fn position(&self, at: At) -> Result<u64, Code> {
+        Ok(self.partition.list_offsets(wire::ListOffsets { at: Some(at), ..Default::default() }).await?.offset)
+    }
+
+    async fn offset_at(&self, time_ms: i64, permits: &SearchPermits) -> Result<ListedOffset, Code> {
+        let found = match time_ms {
+            LATEST => Some((self.position(At::Latest(true)).await?, NO_TIMESTAMP)),
+            EARLIEST => Some((self.position(At::Earliest(true)).await?, NO_TIMESTAMP)),
+            MAX_TIMESTAMP => self.partition.find_timestamp(TimeTarget::Highest, permits).await?,
+            0.. => self.partition.find_timestamp(TimeTarget::AtOrAfter(time_ms), permits).await?,
+            _ => return Err(Code::UnsupportedVersion),
         };
-        let offset =
-            self.partition.list_offsets(wire::ListOffsets { at: Some(at), ..Default::default() }).await?.offset;
-        let listed = ListedOffset { offset: offset as i64, leader_epoch: self.epoch, ..Default::default() };
-        if time_ms < 0 {
-            return Ok(listed);
-        }
-        let request = wire::Fetch { offset, bytes_max: 1, accepts_gaps: true, ..Default::default() };
-        let (_, batches) = self.partition.fetch(request).await?;
-        let Some(found) = batches.iter().find(|batch| batch.header.time_ms as i64 >= time_ms) else {
-            return Ok(ListedOffset::default());
-        };
-        // Compaction may have removed the record at `offset`.
-        let offset = offset.max(found.header.base_offset.0) as i64;
-        Ok(ListedOffset { offset, time_ms: found.header.time_ms as i64, ..listed })
+        let Some((offset, time_ms)) = found else { return Ok(ListedOffset::default()) };
+        Ok(ListedOffset { offset: offset as i64, time_ms, leader_epoch: self.epoch, ..Default::default() })
     }
 }
 
@@ -140,6 +155,8 @@ struct Pass {
     size: usize,
     /// Waiting would not help: there is an error, or a partition has more than fits.
     is_final: bool,
+    /// A record did not fit, and the response is over half full. Further large records would be read in vain.
+    is_full: bool,
 }
 
 type Sources<'a> = [ByName<(&'a FetchPartition, Result<Source, Code>)>];
@@ -151,7 +168,7 @@ async fn read_all(sources: &Sources<'_>, size_max: usize) -> Pass {
         for (wanted, source) in &topic.partitions {
             let room = match size_max.saturating_sub(pass.size).min(wanted.size_max.max(1) as usize) {
                 room if pass.size == 0 => room.max(1),
-                _ if Instant::now() > deadline => 0,
+                _ if pass.is_full || Instant::now() > deadline => 0,
                 room => room,
             };
             let read = async {
@@ -165,6 +182,7 @@ async fn read_all(sources: &Sources<'_>, size_max: usize) -> Pass {
                     let fits = pass.size == 0 || pass.size + records.len() <= size_max;
                     let end = source.end() as i64;
                     pass.is_final |= !fits || !records.is_empty() && (next as i64) < end || room == 0;
+                    pass.is_full |= !fits && pass.size > size_max / 2;
                     fetched.records = if fits { records } else { Bytes::new() };
                     (fetched.high_watermark, fetched.last_stable_offset) = (end, end);
                     fetched.log_start = source.partition.log_start().0 as i64;
@@ -244,7 +262,7 @@ impl Client {
             let look_ups = partitions.into_iter().map(|WantedOffset { index, leader_epoch, time_ms }| {
                 let source = self.source(&name, index, leader_epoch);
                 async move {
-                    let listed = async { source?.offset_at(time_ms).await }.await;
+                    let listed = async { source?.offset_at(time_ms, &self.port.search_permits).await }.await;
                     ListedOffset { index, ..listed.unwrap_or_else(|code| ListedOffset { code, ..Default::default() }) }
                 }
             });

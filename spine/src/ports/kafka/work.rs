@@ -339,6 +339,7 @@ fn deliver(leases: &[wire::Lease], batches: &[Batch], response: &mut SharedParti
         records::<DecodeError>(batch, |index, record| {
             if let Some(lease) = leases.get(&(batch.header.base_offset.0 + u64::from(index))) {
                 let (mut out, token) = (OutgoingBatch::default(), headers::encode_lease(&lease.token));
+                out.log_append_time_ms = batch.header.log_append_time_ms();
                 out.push(lease.offset, batch.header.time_ms, &record, &[(headers::LEASE, &token)], 0);
                 jobs.insert(lease.offset, out.finish(-1));
             }

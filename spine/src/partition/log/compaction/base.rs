@@ -16,6 +16,8 @@ use crate::{
 
 /// A part ends once it has this many bytes before compression. A publish may have to wait for one part.
 pub(super) const PART_SIZE: usize = 256 << 10;
+// An almost full part may get an almost full run that ends in the largest record, and the stamps of that run.
+const _: () = assert!(3 * PART_SIZE + arqon_proto::limits::LARGE_RECORD_SIZE_MAX < arqon_proto::limits::BATCH_SIZE_MAX);
 
 /// Packs batches into parts.
 pub(super) struct PartWriter {
@@ -117,7 +119,7 @@ impl Replica {
     }
 
     /// Decodes stored records off the runtime's threads.
-    pub(super) async fn decode<T: Send + 'static>(
+    pub(in crate::partition::log) async fn decode<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, DecodeError> + Send + 'static,
     ) -> Result<T, Error> {
