@@ -4,6 +4,12 @@
 pub const PAYLOAD_SIZE_MAX: usize = 1 << 20;
 /// One record with key, schema, headers and payload.
 pub const RECORD_SIZE_MAX: usize = PAYLOAD_SIZE_MAX + (128 << 10);
+/// Payload of one event, on a topic that has raised its maximum message size.
+pub const LARGE_RECORD_PAYLOAD_SIZE_MAX: usize = 3 << 20;
+/// One record of such a topic.
+pub const LARGE_RECORD_SIZE_MAX: usize = LARGE_RECORD_PAYLOAD_SIZE_MAX + (128 << 10);
+/// Kafka's default of `max.message.bytes`. A topic with a higher value takes payloads above 1 MiB.
+pub const KAFKA_MESSAGE_SIZE_DEFAULT: u32 = 1_048_588;
 /// Partitioning key of one event.
 pub const KEY_SIZE_MAX: usize = 4 << 10;
 /// Schema name, for example `arqonbus.nvm.job.v1`.
@@ -174,10 +180,16 @@ pub const CONSUMER_SESSION_MS_MIN: u32 = 1_000;
 pub const CONSUMER_SESSION_MS_MAX: u32 = 1_800_000;
 /// An empty consumer group expires after this time, in milliseconds.
 pub const CONSUMER_GROUP_EXPIRY_MS: u64 = 7 * 24 * 3_600_000;
-/// One request to the Kafka listener.
-pub const KAFKA_REQUEST_SIZE_MAX: usize = 16 << 20;
-/// The records of one Kafka produce request after decompression.
-pub const KAFKA_PRODUCE_SIZE_MAX: usize = 64 << 20;
+/// One produce request to the Kafka listener. Its other requests are limited like a frame.
+pub const KAFKA_REQUEST_SIZE_MAX: usize = 100 << 20;
+/// The decompressed records that one Kafka produce request may write before it waits for a rate quota again.
+pub const KAFKA_PRODUCE_SIZE_MAX: usize = 128 << 20;
+/// The key of a Kafka record that is not a job or a result.
+pub const KAFKA_KEY_SIZE_MAX: usize = 65_535;
+/// Names and values of the Kafka settings of one topic.
+pub const KAFKA_SETTINGS_SIZE_MAX: usize = 8 << 10;
+/// Missing topics of a tenant that Kafka clients have asked for, and that are therefore not created on first use.
+pub const RESERVED_TOPIC_COUNT_MAX: usize = 4_096;
 /// The name of a Kafka consumer group, or of a static member.
 pub const KAFKA_NAME_SIZE_MAX: usize = 1 << 10;
 /// A Kafka consumer group with the subscriptions and assignments of all members, or one offset commit.
@@ -298,5 +310,5 @@ pub const REVOCATION_NAME_SIZE_MAX: usize = 256;
 /// Lifetime of a revocation entry when the expiry of its tokens is unknown, in seconds.
 pub const REVOCATION_SECONDS_MAX: u64 = 366 * 24 * 3_600;
 
-const _: () = assert!(RECORD_SIZE_MAX + 4096 <= BATCH_SIZE_MAX);
+const _: () = assert!(LARGE_RECORD_SIZE_MAX + 4096 <= BATCH_SIZE_MAX);
 const _: () = assert!(FETCH_SIZE_MAX + BATCH_SIZE_MAX + FRAME_HEADER_SIZE_MAX <= FRAME_SIZE_MAX);

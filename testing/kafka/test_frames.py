@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from clients import result
+from clients import result, settings_of
 from cluster import TIMEOUT
 from confluent_kafka import KafkaError
 from confluent_kafka.admin import NewTopic
@@ -35,8 +35,8 @@ def sized(data):
     return struct.pack(">i", len(data)) + data
 
 
-def frame(key, version, body=b""):
-    return sized(struct.pack(">hhi", key, version, 1) + string("test") + body)
+def frame(key, version, body=b"", client="test"):
+    return sized(struct.pack(">hhi", key, version, 1) + string(client) + body)
 
 
 def call(connection, *request):
@@ -121,7 +121,7 @@ def test_a_gap_is_reported_only_if_the_retry_does_not_fill_it(produce):
         return [produce(batch(RECORD, producer=(9, 0, sequence))) for sequence in sequences]
 
     retry, gap = (KafkaError.NOT_ENOUGH_REPLICAS, -1), (KafkaError.OUT_OF_ORDER_SEQUENCE_NUMBER, -1)
-    assert send(1) == [(KafkaError.UNKNOWN_PRODUCER_ID, -1)]
+    assert send(1) == [retry]
     assert send(0, 2, 3) == [(0, 1), retry, retry]
     assert send(0, 1, 2, 3) == [(0, 1), (0, 2), (0, 3), (0, 4)]
     assert send(5, 6, 5, 6) == [retry, retry, gap, gap]
@@ -164,3 +164,13 @@ def test_every_broker_names_the_leader_of_a_new_topic(kafka, brokers, dial, name
             response = call(connection, METADATA, 0, struct.pack(">i", 1) + string(topic))
             _, code, _, leader = struct.unpack_from(">ihii", response.partition(string(topic))[2])
             assert code == 0 and leader in (1, 2, 3)
+
+
+@pytest.mark.parametrize(("client", "retention"), [("a->b|c|replication-target-admin", "-1"), ("other", "604800000")])
+def test_only_mirror_makers_deletion_carries_the_default_of_its_source(kafka, brokers, dial, topic, client, retention):
+    deletions = string("cleanup.policy") + b"\1" + string("delete") + string("retention.ms") + b"\1" + string("-1")
+    body = struct.pack(">ib", 1, 2) + string(topic) + struct.pack(">i", 2) + deletions + b"\0"
+    incremental_alter_configs = 44
+    for node in 1, 2, 3:
+        assert call(dial(brokers.token, node), incremental_alter_configs, 0, body, client)[8:10] == bytes(2)
+    assert settings_of(kafka, topic)["retention.ms"] == retention

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::{
-    Code,
+    Code, ProduceRequest,
     decode::{Decoder, Malformed},
     encode::{Encode, Encoder},
     messages::*,
@@ -36,12 +36,12 @@ macro_rules! apis {
 apis! {
     0 Produce(ProduceRequest), 3..=9, flexible 9;
     1 Fetch(FetchRequest), 4..=12, flexible 12;
-    2 ListOffsets(ListOffsetsRequest), 1..=6, flexible 6;
+    2 ListOffsets(ListOffsetsRequest), 1..=7, flexible 6;
     3 Metadata(MetadataRequest), 0..=12, flexible 9;
     8 OffsetCommit(OffsetCommitRequest), 2..=9, flexible 8;
     9 OffsetFetch(OffsetFetchRequest), 1..=9, flexible 6;
     10 FindCoordinator(FindCoordinatorRequest), 0..=4, flexible 3;
-    11 JoinGroup(JoinGroupRequest), 0..=7, flexible 6;
+    11 JoinGroup(JoinGroupRequest), 0..=9, flexible 6;
     12 Heartbeat(HeartbeatRequest), 0..=4, flexible 4;
     13 LeaveGroup(LeaveGroupRequest), 0..=5, flexible 4;
     14 SyncGroup(SyncGroupRequest), 0..=5, flexible 4;

@@ -28,7 +28,9 @@ pub(crate) fn decompress(codec: i16, packed: Bytes) -> Result<(Bytes, Compressio
     }
 }
 
-pub(crate) fn too_large() -> Refusal {
+/// The refusal of a batch that exceeds the native limits.
+#[must_use]
+pub fn too_large() -> Refusal {
     let (size, count) = (BATCH_SIZE_MAX >> 20, arqon_proto::limits::BATCH_RECORD_COUNT_MAX);
     Code::MessageTooLarge
         .because(format_args!("the batch exceeds {size} MiB uncompressed or {count} records; lower batch.size"))

@@ -5,18 +5,18 @@ use bytes::Bytes;
 /// Memory for the lists and strings of one decoded request, in bytes. Byte fields share the request's buffer.
 pub const DECODED_SIZE_MAX: usize = 4 << 20;
 /// Each list element counts as at least this many bytes, because each causes work and a part of the response.
-const ELEMENT_SIZE_MIN: usize = 64;
+pub(crate) const ELEMENT_SIZE_MIN: usize = 64;
 
 /// Why bytes are not a valid message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Malformed(pub &'static str);
 
-const TRUNCATED: Malformed = Malformed("it ends within a field");
+pub(crate) const TRUNCATED: Malformed = Malformed("it ends within a field");
 pub(crate) const NULL: Malformed = Malformed("a required field is null");
 
 pub(crate) struct Decoder<'a> {
-    source: &'a Bytes,
+    pub source: &'a Bytes,
     pub rest: &'a [u8],
     pub version: i16,
     /// Lengths are varints, and structures end with tagged fields (KIP-482).
@@ -56,18 +56,23 @@ impl<'a> Decoder<'a> {
     }
 
     /// A length, which is a `T` unless the version is flexible. `None` stands for null.
-    fn length<T: Decode + Into<i64>>(&mut self) -> Result<Option<usize>, Malformed> {
+    pub(crate) fn unchecked_length<T: Decode + Into<i64>>(&mut self) -> Result<Option<usize>, Malformed> {
         let length = match self.is_flexible {
             true => self.unsigned_varint()?.checked_sub(1),
             false => u64::try_from(self.read::<T>()?.into()).ok(),
         };
-        match length {
-            Some(length) if length > self.rest.len() as u64 => Err(TRUNCATED),
-            _ => Ok(length.map(|length| length as usize)),
+        Ok(length.map(|length| usize::try_from(length).unwrap_or(usize::MAX)))
+    }
+
+    /// The same for a field that must be within the input.
+    fn length<T: Decode + Into<i64>>(&mut self) -> Result<Option<usize>, Malformed> {
+        match self.unchecked_length::<T>()? {
+            Some(length) if length > self.rest.len() => Err(TRUNCATED),
+            length => Ok(length),
         }
     }
 
-    fn allocate(&mut self, size: usize) -> Result<(), Malformed> {
+    pub(crate) fn allocate(&mut self, size: usize) -> Result<(), Malformed> {
         self.allocated_size = self.allocated_size.saturating_add(size);
         if self.allocated_size > DECODED_SIZE_MAX { Err(Malformed("it lists too many items")) } else { Ok(()) }
     }

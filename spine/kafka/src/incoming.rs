@@ -11,8 +11,11 @@
 //!    23  4  last offset delta 61  .  records
 //! ```
 
+use std::ops::RangeInclusive;
+
 use arqon_proto::{
-    Batch, BatchBuilder, Compression, EventType, ProducerStamp, RecordParts, limits, wire::RecordExtension,
+    Batch, BatchBuilder, Compression, DecodeError, EventType, NO_TIMESTAMP, ProducerStamp, RecordLimit, RecordParts,
+    limits, wire::RecordExtension,
 };
 use bytes::{Bytes, BytesMut};
 use prost::Message;
@@ -21,8 +24,8 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::{
     Code, Malformed, Refusal,
     compression::{decompress, too_large},
-    decode::{Decoder, NULL},
-    headers,
+    decode::Decoder,
+    headers::StoredHeaders,
 };
 
 const CODEC_BITS: i16 = 0x07;
@@ -31,6 +34,16 @@ const TRANSACTION_BITS: i16 = 0x30;
 const SEQUENCE_END: u64 = 1 << 31;
 /// About how much larger a native record is, in bytes.
 const RECORD_GROWTH: usize = 36;
+/// The part of a record's limit that is kept for that growth and for reserved headers, in bytes.
+const RESERVED_SIZE: usize = 1 << 10;
+/// No UUID of a native producer starts like this, because its version would be 0.
+const PRODUCER_PREFIX: [u8; 8] = *b"kafka\0\0\0";
+
+/// Whether a native producer id stands for a Kafka producer.
+#[must_use]
+pub fn is_kafka_producer(id: &[u8; 16]) -> bool {
+    id.starts_with(&PRODUCER_PREFIX)
+}
 
 /// The 64-bit sequence that is closest to `expected` and has the 31 bits of `sequence`.
 #[must_use]
@@ -44,6 +57,10 @@ pub struct IncomingBatch {
     pub producer: Option<ProducerStamp>,
     /// The native codec that is closest to the producer's.
     pub compression: Compression,
+    /// The timestamps that [`Self::convert`] accepts; at first, all.
+    pub allowed_times_ms: RangeInclusive<i64>,
+    /// The size limit of each record.
+    pub limit: RecordLimit,
     base_time_ms: i64,
     record_count: u32,
     records: Bytes,
@@ -85,13 +102,20 @@ impl IncomingBatch {
             return Err(too_large());
         }
         let producer = (id >= 0).then(|| ProducerStamp {
-            // No UUID of a native producer starts like this, because its version would be 0.
-            id: (u128::from(u64::from_be_bytes(*b"kafka\0\0\0")) << 64 | id as u128).to_be_bytes(),
+            id: (u128::from(u64::from_be_bytes(PRODUCER_PREFIX)) << 64 | id as u128).to_be_bytes(),
             epoch: epoch as u32,
             base_sequence: sequence as u64,
         });
         let (records, compression) = decompress(attributes & CODEC_BITS, bytes.slice_ref(input.rest))?;
-        Ok(Self { producer, compression, base_time_ms, record_count, records })
+        Ok(Self {
+            allowed_times_ms: i64::MIN..=i64::MAX,
+            limit: RecordLimit::DEFAULT,
+            producer,
+            compression,
+            base_time_ms,
+            record_count,
+            records,
+        })
     }
 
     /// The native batch, uncompressed. `salt` makes the event ids unique: it identifies the partition, or is random if
@@ -105,30 +129,40 @@ impl IncomingBatch {
         let ProducerStamp { id, epoch, base_sequence } =
             self.producer.unwrap_or(ProducerStamp { id: [0; 16], epoch: 0, base_sequence: 0 });
         let origin = xxh3_128(&[&id[..], &epoch.to_le_bytes(), &salt.to_le_bytes()].concat());
-        let (mut input, mut headers, mut extension) = (Decoder::new(&self.records), Vec::new(), Vec::new());
+        let mut input = Decoder::new(&self.records);
+        let mut headers = StoredHeaders::default();
+        let mut extension = Vec::new();
         for index in 0..self.record_count {
             let (size, left) = (input.varint()?, input.rest.len());
             let (_attributes, time_delta, _offset_delta) = (input.take(1)?, input.varint()?, input.varint()?);
+            let content_size = (size as usize).saturating_sub(left - input.rest.len());
             let (key, payload) = (input.varbytes()?, input.varbytes()?);
-            let schema = read_headers(&mut input, &mut headers)?;
+            headers.read(&mut input, event_type, spare_size(content_size))?;
             if (left - input.rest.len()) as i64 != size {
                 return Err(Malformed("a record has the wrong size").into());
             }
             let time_ms = self.base_time_ms.wrapping_add(time_delta);
+            if !self.allowed_times_ms.contains(&time_ms) && time_ms != NO_TIMESTAMP {
+                return Err(invalid_timestamp(index, time_ms, &self.allowed_times_ms));
+            }
             let (null_payload, empty_key) = (payload.is_none(), key.is_some_and(<[u8]>::is_empty));
-            extension.clear();
-            RecordExtension { create_time_ms: Some(time_ms), null_payload, empty_key }.encode_raw(&mut extension);
-            let record = RecordParts {
+            let mut record = RecordParts {
                 id: event_id(time_ms, origin.wrapping_add(u128::from(base_sequence + u64::from(index)))),
                 event_type: event_type as u8,
-                schema: &schema,
+                schema: &headers.schema,
                 key: key.unwrap_or_default(),
-                headers: &headers,
-                extension: &extension,
+                headers: &headers.ordinary,
+                extension: &[],
                 payload: payload.unwrap_or_default(),
             };
-            if let Err(cause) = record.check() {
-                let is_large = record.payload.len() > limits::PAYLOAD_SIZE_MAX;
+            let is_wide = !headers.excess.is_empty() || record.exceeds_native_limits();
+            let excess_headers = is_wide.then(|| Bytes::copy_from_slice(&headers.excess));
+            extension.clear();
+            RecordExtension { create_time_ms: Some(time_ms), null_payload, empty_key, excess_headers }
+                .encode_raw(&mut extension);
+            record.extension = &extension;
+            if let Err(cause) = record.check_within(self.limit) {
+                let is_large = matches!(cause, DecodeError::TooLarge { field: "payload" | "event", .. });
                 let code = if is_large { Code::MessageTooLarge } else { Code::InvalidRecord };
                 return Err(code.because(format_args!("record {index}: {cause}")));
             }
@@ -143,22 +177,20 @@ impl IncomingBatch {
     }
 }
 
-/// Replaces `out` with a record's headers, and returns its schema.
-fn read_headers(input: &mut Decoder<'_>, out: &mut Vec<(String, String)>) -> Result<String, Refusal> {
-    out.clear();
-    let (count, count_max, mut schema) = (input.varint()?, limits::HEADER_COUNT_MAX, String::new());
-    if !(0..=count_max as i64).contains(&count) {
-        return Err(Code::InvalidRecord.because(format_args!("a record has {count} headers, the limit is {count_max}")));
-    }
-    for _ in 0..count {
-        let name =
-            str::from_utf8(input.varbytes()?.ok_or(NULL)?).map_err(|_| Malformed("a header name is not UTF-8"))?;
-        match headers::to_text(input.varbytes()?) {
-            value if name == headers::SCHEMA => schema = value,
-            value => out.push((name.to_owned(), value)),
-        }
-    }
-    Ok(schema)
+fn invalid_timestamp(index: u32, time_ms: i64, allowed: &RangeInclusive<i64>) -> Refusal {
+    let (side, limit) = if time_ms > *allowed.end() { ("after", allowed.end()) } else { ("before", allowed.start()) };
+    Code::InvalidTimestamp.because(format_args!(
+        "record {index}: timestamp {time_ms} is {side} the limit of {limit}; send milliseconds since 1970, or raise the \
+         topic's message.timestamp.{side}.max.ms"
+    ))
+}
+
+/// How much the headers of a record may grow as text, given the size of its key, value and headers. It depends on neither
+/// the timestamp nor the topic's limit, which may both differ in a retry.
+fn spare_size(content_size: usize) -> usize {
+    let is_large = content_size > limits::PAYLOAD_SIZE_MAX.midpoint(limits::RECORD_SIZE_MAX);
+    let limit = if is_large { RecordLimit::LARGEST } else { RecordLimit::DEFAULT };
+    (limit.record_size() - RESERVED_SIZE).saturating_sub(content_size)
 }
 
 /// A UUIDv7 with 74 bits of `unique`.

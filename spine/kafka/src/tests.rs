@@ -3,14 +3,20 @@
 use std::io::Write;
 
 use arqon_proto::{
-    Batch, BatchBuilder, Compression, DecodeError, EventType, Record, check_records, limits, records,
+    Batch, BatchBuilder, Compression, DecodeError, EventType, Record, check_records,
+    headers::{from_text, to_text},
+    limits, records,
     wire::RecordExtension,
 };
 use bytes::Bytes;
 use proptest::{collection::vec, option, prelude::*};
 use prost::Message;
 
-use crate::{apis::APIS, *};
+use crate::{
+    apis::APIS,
+    outgoing::{put_varbytes, put_varint},
+    *,
+};
 
 fn to_kafka(batch: &Batch) -> Vec<u8> {
     let mut out = OutgoingBatch::default();
@@ -104,15 +110,87 @@ fn a_newer_api_versions_request_is_answered_in_version_0() {
     assert_eq!(response.len(), 14 + 6 * APIS.len());
 }
 
+type KafkaHeader = (Vec<u8>, Option<Vec<u8>>);
+
+fn header(name: &[u8], value: &[u8]) -> KafkaHeader {
+    (name.to_vec(), Some(value.to_vec()))
+}
+
+/// A batch of one record with a null value. Its size and CRC are wrong.
+fn batch_with(key: &[u8], headers: &[KafkaHeader]) -> Vec<u8> {
+    let mut record = vec![0; 3];
+    put_varbytes(Some(key), &mut record);
+    put_varbytes(None, &mut record);
+    put_varint(headers.len() as i64, &mut record);
+    for (name, value) in headers {
+        put_varbytes(Some(name), &mut record);
+        put_varbytes(value.as_deref(), &mut record);
+    }
+    let mut batch = kafka_batch(&[Record::default()])[..61].to_vec();
+    put_varbytes(Some(&record), &mut batch);
+    batch
+}
+
+#[test]
+fn headers_are_bounded_only_by_the_size_of_the_record() {
+    // Each with the number that all native clients see.
+    for (mut headers, ordinary_count) in [
+        (vec![header(b"attempt", b"\xff"); 70], 71),
+        (vec![header(&[b'n'; 300], &vec![b'x'; 1_000_000])], 2),
+        (vec![header(b"arqonbus-schema", b"no version"), header(b"arqonbus-large-payload", b"?")], 3),
+        (vec![(Vec::new(), None); 70_000], 4_096),
+        (vec![header(b"a", b""), header(b"binary", &vec![0xff; 1_000_000])], 1),
+        (vec![header(&vec![b'n'; 70_000], b"")], 0),
+        (vec![header(b"\xff", b"")], 0),
+    ] {
+        headers.push(header(b"last", b"1"));
+        let batch = batch_with(b"key", &headers);
+        let native = convert(batch.clone()).unwrap();
+        check_records(&native).unwrap();
+        assert!(to_kafka(&native)[21..] == batch[21..]);
+        records(&native, |_, record| {
+            assert_eq!(record.headers().count(), ordinary_count);
+            assert_eq!(record.excess_headers().len(), headers.len() - ordinary_count);
+            BatchBuilder::new().push(&record.to_record())
+        })
+        .unwrap();
+    }
+    let too_large = batch_with(b"", &[header(b"a", &vec![0; limits::RECORD_SIZE_MAX])]);
+    assert_eq!(convert(too_large).unwrap_err().code, Code::MessageTooLarge);
+}
+
+#[test]
+fn a_job_option_after_an_excess_header_takes_effect() {
+    let native = convert(batch_with(b"", &[header(b"\xff", b""), header(b"arqonbus-priority", b"5")])).unwrap();
+    records(&native, |_, record| {
+        assert_eq!(record.header("arqonbus-priority"), Some("5"));
+        Ok::<_, DecodeError>(())
+    })
+    .unwrap();
+}
+
+#[test]
+fn a_key_may_be_as_long_as_the_record_format_allows() {
+    let batch = batch_with(&vec![1; limits::KAFKA_KEY_SIZE_MAX], &[]);
+    assert!(to_kafka(&convert(batch.clone()).unwrap())[21..] == batch[21..]);
+    let too_long = batch_with(&vec![1; limits::KAFKA_KEY_SIZE_MAX + 1], &[]);
+    assert_eq!(convert(too_long).unwrap_err().code, Code::InvalidRecord);
+}
+
 fn header_value() -> impl Strategy<Value = Option<Vec<u8>>> {
     option::of(prop_oneof![vec(any::<u8>(), 0..4), "arqonbus:(null|base64:(AA==)?)".prop_map(String::into_bytes)])
 }
 
 fn record() -> impl Strategy<Value = Record> {
     let bytes = || vec(any::<u8>(), 0..3).prop_map(Bytes::from);
-    let headers = vec(("[ab]?", header_value().prop_map(|value| headers::to_text(value.as_deref()))), 0..4);
+    let headers = vec(("[ab]?", header_value().prop_map(|value| to_text(value.as_deref()))), 0..4);
     (bytes(), bytes(), headers, any::<(Option<i64>, bool, bool)>()).prop_map(|(key, payload, headers, marks)| {
-        let extension = RecordExtension { create_time_ms: marks.0, null_payload: marks.1, empty_key: marks.2 };
+        let extension = RecordExtension {
+            create_time_ms: marks.0,
+            null_payload: marks.1,
+            empty_key: marks.2,
+            excess_headers: None,
+        };
         Record { key, payload, headers, extension: extension.encode_to_vec().into(), ..Record::default() }
     })
 }
@@ -122,7 +200,7 @@ proptest! {
 
     #[test]
     fn header_values_come_back_unchanged(value in header_value()) {
-        prop_assert_eq!(headers::from_text(&headers::to_text(value.as_deref())).map(Vec::from), value);
+        prop_assert_eq!(from_text(&to_text(value.as_deref())).map(Vec::from), value);
     }
 
     #[test]
@@ -145,7 +223,10 @@ proptest! {
     fn any_request_is_refused_or_bounded(body in vec(prop_oneof![6 => Just(0), 3 => 0..4_u8, 1 => any::<u8>()], 0..90)) {
         for (key, version) in APIS.iter().flat_map(|&(key, min, max, _)| (min..=max).map(move |version| (key, version))) {
             let frame = [&key.to_be_bytes()[..], &version.to_be_bytes(), &[0; 6], &body].concat();
-            let decoded_size = Request::decode(&frame.into()).map_or(0, |(header, _)| header.decoded_size);
+            let decoded_size = Request::decode(&frame.into()).map_or(0, |(header, request)| match request {
+                Request::Produce(request) => request.topics.check(0).map_or(0, |()| request.topics.decoded_size()),
+                _ => header.decoded_size,
+            });
             prop_assert!(decoded_size <= 128 * body.len());
         }
     }

@@ -8,9 +8,12 @@
 //!   errors.rs      native errors as Kafka's codes            work.rs      their jobs
 //!   cluster.rs     brokers, leaders and coordinators         topics.rs    administration     settings.rs topic settings
 //!   gaps.rs        when a gap in sequences is reported       topology.rs  which brokers and leaders are live
+//!   mirroring.rs   the retention of mirrored topics
+//!   batches.rs     converts and submits one batch            order.rs     order without idempotence
 //!   reports.rs     what other nodes lead, and which replicas lag
 //! ```
 
+mod batches;
 mod client;
 mod cluster;
 mod connection;
@@ -19,7 +22,10 @@ mod fetch;
 mod frames;
 mod gaps;
 mod groups;
+mod message_size;
+mod mirroring;
 mod offsets;
+mod order;
 mod produce;
 mod reports;
 mod results;
@@ -41,6 +47,7 @@ use super::client::{ClientPort, admission::accept};
 use crate::{
     cluster::Reports,
     config::{ConfigError, Kafka, certificates::Certificates},
+    partition::SearchPermits,
 };
 
 /// What all Kafka connections share.
@@ -49,6 +56,7 @@ struct KafkaPort {
     config: Kafka,
     anonymous_token: Option<String>,
     reports: reports::ReportCache,
+    search_permits: SearchPermits,
     share_members: Mutex<share::Members>,
     /// When a connection last saw this node reach a majority.
     connected_at: Mutex<Option<Instant>>,
@@ -89,6 +97,7 @@ impl Listener {
             config,
             anonymous_token,
             reports: reports::ReportCache::new(reports),
+            search_permits: SearchPermits::default(),
             share_members: Mutex::default(),
             connected_at: Mutex::default(),
         });

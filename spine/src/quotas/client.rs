@@ -84,12 +84,14 @@ pub(crate) struct ClientQuota {
     slot: Mutex<Option<u64>>,
     /// The last refusal by a rate, and the end of its retry delay.
     refused: Mutex<Option<(Error, Instant)>>,
+    /// See [`Self::waiting_for_rates`].
+    waits_for_rates: bool,
 }
 
 impl ClientQuota {
     /// For a connection that takes no slot.
     pub(crate) fn uncounted(tenant: Arc<Tenant>) -> Self {
-        Self { tenant, slot: Mutex::default(), refused: Mutex::default() }
+        Self { tenant, slot: Mutex::default(), refused: Mutex::default(), waits_for_rates: false }
     }
 
     pub(super) fn connect(tenant: Arc<Tenant>, node: NodeId, id: u64) -> Result<Self, Error> {
@@ -101,7 +103,27 @@ impl ClientQuota {
         }
         let slot = Mutex::new(Some(connections.add(node, id)));
         drop(connections);
-        Ok(Self { tenant, slot, refused: Mutex::default() })
+        Ok(Self { tenant, slot, refused: Mutex::default(), waits_for_rates: false })
+    }
+
+    /// For a connection that calls [`Self::wait_for_rates`] before each request. No rate refuses its batches.
+    pub(crate) fn waiting_for_rates(mut self) -> Self {
+        self.waits_for_rates = true;
+        self
+    }
+
+    pub(crate) fn limits_writes(&self) -> bool {
+        self.tenant.writes.is_limited()
+    }
+
+    /// How long it takes until the rates admit a request, if no other client writes.
+    pub(crate) fn pause(&self) -> Duration {
+        self.tenant.writes.pause()
+    }
+
+    /// Waits until the rates admit a request.
+    pub(crate) async fn wait_for_rates(&self) {
+        self.tenant.writes.wait_for_rates().await;
     }
 
     /// Frees the connection slot. Delayed acknowledgements may keep this value alive for longer.
@@ -132,6 +154,9 @@ impl ClientQuota {
         {
             tenant.count_exceeded(QuotaKind::StoredBytes);
             return Err(refusal);
+        }
+        if self.waits_for_rates {
+            return Ok(tenant.overdraw(header));
         }
         let (mut refused, now) = (lock(&self.refused), Instant::now());
         let is_retry = match &*refused {

@@ -2,7 +2,8 @@
 //!
 //! A batch over the rate is written at once and its acknowledgement is delayed, as in Kafka. So throttling reorders
 //! nothing and holds no memory that other requests need. The delay must end before clients time out, and a client may
-//! not wait for acknowledgements at all, so beyond a few seconds of debt batches are returned for a later retry.
+//! not wait for acknowledgements at all, so beyond a few seconds of debt batches are returned for a later retry. Kafka
+//! clients would reorder or lose those, so their connections stop reading instead.
 //!
 //! Every node charges its buckets with the writes of all nodes. So one node can use the whole rate.
 
@@ -18,7 +19,7 @@ use std::{
 };
 
 use arqon_proto::{Header, NodeId, QuotaKind, wire};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{lock, tenant::Tenant};
 use crate::{
@@ -44,6 +45,8 @@ const BATCHES_PER_SECOND: u64 = 100;
 /// The reported rates are averages over one to two of these.
 const RATE_WINDOW: Duration = Duration::from_secs(2);
 const STORED_RETRY_MS: u32 = 250;
+/// How often the first waiting connection checks the debt. In that time its predecessor's request is charged.
+const WAIT_STEP: Duration = Duration::from_millis(20);
 
 /// A token bucket, kept as the time at which it is full again.
 struct Bucket {
@@ -79,6 +82,8 @@ pub(super) struct Writes {
     /// The published bytes whose write has not finished.
     in_flight: Arc<AtomicU64>,
     state: Mutex<State>,
+    /// The queue of the connections that wait for the rates.
+    waiting: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
@@ -218,6 +223,27 @@ impl Writes {
         self.is_limited.load(Relaxed)
     }
 
+    /// How long it takes until the debt is back at its limit.
+    pub(super) fn pause(&self) -> Duration {
+        let now = Instant::now();
+        let debt = lock(&self.state).buckets.iter().flatten().map(|bucket| bucket.debt(now)).max();
+        debt.unwrap_or_default().saturating_sub(DEBT_MAX)
+    }
+
+    /// Waits until the debt allows another write. Callers continue one at a time, in order.
+    pub(super) async fn wait_for_rates(&self) {
+        if self.pause().is_zero() {
+            return;
+        }
+        let _first = self.waiting.lock().await;
+        sleep(WAIT_STEP).await;
+        while self.pause() > RETRY_DEBT_MAX - DEBT_MAX {
+            sleep(WAIT_STEP).await;
+        }
+        // A refused writer comes back when the debt should be at its limit. Going sooner would starve it.
+        sleep(self.pause().min(RETRY_DEBT_MAX - DEBT_MAX)).await;
+    }
+
     /// The batch size that suits the rates.
     pub(super) fn batch_limit(&self) -> Option<wire::BatchLimit> {
         let state = self.is_limited().then(|| lock(&self.state))?;
@@ -256,6 +282,13 @@ impl Tenant {
         Ok(self.writes.begin(amounts, acknowledge_at))
     }
 
+    /// Charges a batch to the rates, whatever the debt.
+    pub(super) fn overdraw(&self, header: &Header) -> Charge {
+        let amounts = [header.record_count.into(), header.batch_size() as u64];
+        let acknowledge_at = self.charge_buckets(&mut lock(&self.writes.state), amounts, Instant::now());
+        self.writes.begin(amounts, acknowledge_at)
+    }
+
     /// Charges a job of a pipeline replay, unless a rate is used up. A debt would delay the tenant's live writes.
     ///
     /// # Errors
@@ -279,6 +312,11 @@ impl Tenant {
             let refusal = quota_exceeded(&self.name, kind, used, bucket.rate);
             return Err(refusal.retry_after(pause.as_millis() as u32));
         }
+        Ok(self.charge_buckets(&mut state, amounts, now))
+    }
+
+    /// Returns the time until which the acknowledgement is delayed, if it is.
+    fn charge_buckets(&self, state: &mut State, amounts: [u64; 2], now: Instant) -> Option<Instant> {
         let mut delay = Duration::ZERO;
         for ((bucket, kind), amount) in state.buckets.iter_mut().zip(RATES).zip(amounts) {
             let Some(bucket) = bucket else { continue };
@@ -288,7 +326,7 @@ impl Tenant {
                 delay = delay.max(bucket.debt(now));
             }
         }
-        Ok((!delay.is_zero()).then(|| now + delay.min(DELAY_MAX)))
+        (!delay.is_zero()).then(|| now + delay.min(DELAY_MAX))
     }
 
     /// Refunds the charge for a batch that was not written.

@@ -3,7 +3,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use arqon_proto::{Batch, BatchKind, Header, Offset, Term, decode_stamps, limits, wire::Stamps};
+use arqon_proto::{Batch, BatchKind, Header, Offset, ProducerStamp, Term, decode_stamps, limits, wire::Stamps};
 
 use super::{
     PartitionState, Rejection,
@@ -50,8 +50,12 @@ pub struct InFlight {
     derived: DerivedInFlight,
     /// The latest epoch issued to each producer, which may not have written under it yet.
     opened: HashMap<[u8; 16], u32>,
+    /// The epoch and sequence at which unknown producers may continue.
+    resumed: HashMap<[u8; 16], (u32, u64)>,
 }
 
+/// Bounds the resumed producers. One that is evicted before its batch is admitted has to retry.
+const RESUMED_COUNT_MAX: usize = 1_024;
 /// Epochs issued in one term all have the same remainder modulo this value; see [`InFlight::open`].
 const EPOCH_STEP: u64 = 64;
 
@@ -103,13 +107,25 @@ impl InFlight {
         Some(epoch)
     }
 
+    /// Admits this batch even if its producer is unknown. Replicas of every format start a scope at any sequence.
+    pub fn resume(&mut self, producer: ProducerStamp) {
+        if self.resumed.len() >= RESUMED_COUNT_MAX {
+            self.resumed.clear();
+        }
+        self.resumed.insert(producer.id, (producer.epoch, producer.base_sequence));
+    }
+
     /// Whether the batch may be proposed after all that is in flight. Changes nothing.
     ///
     /// # Errors
     /// [`Rejection`].
     pub fn check(&self, state: &PartitionState, header: &Header, stamps: Option<&Stamps>) -> Result<(), Rejection> {
         if header.has_producer() {
-            state.producers.check(header, self.producers.get(&header.producer_id))?;
+            let position = (header.producer_epoch, header.base_sequence);
+            match state.producers.check(header, self.producers.get(&header.producer_id)) {
+                Err(Rejection::UnknownProducer) if self.resumed.get(&header.producer_id) == Some(&position) => {}
+                checked => checked?,
+            }
         }
         stamps.map_or(Ok(()), |stamps| state.results.check(stamps, &self.results))
     }

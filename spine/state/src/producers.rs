@@ -32,6 +32,15 @@ impl PartitionState {
     pub fn offset_of_copy(&self, header: &Header) -> Option<u64> {
         self.producers.scopes.get(&header.producer_id)?.offset_of_copy(header)
     }
+
+    /// Where a batch with exactly these sequences was stored, if it is one of its producer's last ones.
+    pub fn offset_of_sequences(&self, header: &Header) -> Option<u64> {
+        let scope =
+            self.producers.scopes.get(&header.producer_id).filter(|scope| scope.epoch == header.producer_epoch)?;
+        let batch =
+            scope.batches().find(|it| it.sequence == header.base_sequence && it.count == header.record_count)?;
+        Some(batch.offset)
+    }
 }
 
 /// The deduplication state of all producers that the partition tracks.
@@ -115,8 +124,8 @@ impl Producers {
     pub(crate) fn record(&mut self, header: &Header) {
         let batch = StoredBatch::from(header);
         let (first, epoch) = (header.base_sequence, header.producer_epoch);
-        // A scope may have been forgotten between the leader's check and now: that is the only
-        // way to a gap, and it starts a new scope here.
+        // A scope may have been forgotten between the leader's check and now, or the leader has resumed a forgotten
+        // producer. These are the only ways to a gap, and it starts a new scope here.
         let Some(scope) = self.scopes.touch(&header.producer_id) else {
             self.scopes.insert(header.producer_id, Scope::new(epoch, header.time_ms, batch));
             return;

@@ -21,8 +21,11 @@ fn to_kafka(batch: &Batch) -> Bytes {
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let bytes = Bytes::copy_from_slice(data);
-    if let Ok((header, _)) = Request::decode(&bytes) {
+    if let Ok((header, request)) = Request::decode(&bytes) {
         assert!(header.decoded_size <= DECODED_SIZE_MAX);
+        if let Request::Produce(request) = request {
+            assert!(request.topics.check(0).is_err() || request.topics.decoded_size() <= DECODED_SIZE_MAX);
+        }
     }
     let tokens = Mechanism::ALL.map(|mechanism| mechanism.token(data));
     std::hint::black_box((tokens, consumer::subscribed_topics(&bytes), consumer::assigned_partitions(&bytes)));

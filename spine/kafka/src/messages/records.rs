@@ -14,13 +14,6 @@ messages! {
     }
     encode InitProducerIdResponse { throttle_ms: i32, code: Code, producer_id: i64 = -1, producer_epoch: i16 = -1 }
 
-    decode ProduceRequest {
-        transactional_id: Option<String>,
-        acks: i16,
-        timeout_ms: i32,
-        topics: Vec<ByName<ProducePartition>>,
-    }
-    decode ProducePartition { index: u32, records: Bytes }
     encode ProduceResponse { topics: Vec<ByName<ProducedPartition>>, throttle_ms: i32 }
     encode ProducedPartition {
         index: u32,

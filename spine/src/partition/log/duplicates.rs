@@ -10,16 +10,21 @@
 //! `DUPLICATE` therefore guarantees that the same event is stored, even if the producer has lost track of its sequence
 //! numbers. After an error from the second row, the producer can safely write the batch again.
 //!
+//! Kafka clients may give a retry new timestamps. Except on an exclusive queue, those are not compared, and a recent batch
+//! that is no longer readable is recognized by its sequences, as in Kafka.
+//!
 //! A deposed leader may lack recent writes, so it confirms its leadership with a quorum before reporting that a batch
 //! is not stored.
 
 use std::sync::Arc;
 
+use arqon_kafka::is_kafka_producer;
 use arqon_proto::{Batch, DecodeError, Header, Offset, RaftIndex, RecordCursor, RecordRef, Term, wire};
 use arqon_storage::ReadError;
+use prost::Message;
 use tokio::sync::Mutex;
 
-use self::Unknown::{ArchiveDown, Inconclusive};
+use self::Unknown::{Inconclusive, Unavailable};
 use crate::{
     error::{Error, ErrorKind, error},
     partition::{
@@ -69,10 +74,12 @@ impl DuplicateCheck {
             Some(before) => self.find(&sent.header, before).await,
             None => Ok(Vec::new()),
         };
-        let policies = self.replica.services.policies(&self.replica.topic.tenant, &self.replica.topic.name);
-        let has_policy = policies.is_some_and(|bound| bound.enforcing.is_some());
-        let known = stored_batches.and_then(|stored_batches| same_events(sent, &stored_batches, has_policy));
-        match known.or_else(|unknown| self.remembered(&sent.header).ok_or(unknown)) {
+        let known = match stored_batches {
+            Ok(stored_batches) => self.known_records(sent, &stored_batches).await,
+            Err(unknown) => Err(unknown),
+        };
+        let known = known.or_else(|unknown| self.remembered(&sent.header, &unknown).ok_or(unknown));
+        match known {
             Ok(known) if !known.is_empty() => self.replica.rejection_error(Rejection::Duplicate(known)),
             Ok(_) if matches!(rejection, Rejection::Fenced { .. }) => self.replica.rejection_error(rejection),
             Ok(_) => error(
@@ -83,22 +90,45 @@ impl DuplicateCheck {
                 ),
             ),
             // An artifact is simply uploaded again, so it does not wait for the archive.
-            Err(ArchiveDown(reason)) if self.replica.topic.artifacts_of.is_empty() => {
+            Err(Unavailable(reason)) if self.replica.topic.artifacts_of.is_empty() => {
                 overloaded(reason).retry_after(RETRY_AFTER_MS)
             }
-            Err(Inconclusive(reason) | ArchiveDown(reason)) => {
+            Err(Inconclusive(reason) | Unavailable(reason)) => {
                 unknown_outcome(reason).about("producer_epoch").retry_after(RETRY_AFTER_MS)
             }
         }
     }
 
-    /// The records of a batch that the state recognizes by its checksum.
-    fn remembered(&self, header: &Header) -> Option<Vec<wire::Duplicate>> {
+    fn ignores_timestamps(&self, header: &Header) -> bool {
+        is_kafka_producer(&header.producer_id) && !self.replica.topic.exclusive
+    }
+
+    /// [`same_events`] under the topic's rules.
+    async fn known_records(&self, sent: &Batch, stored: &[Batch]) -> Result<Vec<wire::Duplicate>, Unknown> {
+        let topic = &self.replica.topic;
+        let policy = self.replica.services.policies(&topic.tenant, &topic.name).and_then(|bound| bound.enforcing);
+        let rules = Rules { has_policy: policy.is_some(), ignores_timestamps: self.ignores_timestamps(&sent.header) };
+        let known = same_events(sent, stored, rules)?;
+        let Some(policy) = policy.filter(|_| known.is_empty() && rules.ignores_timestamps) else { return Ok(known) };
+        // A new timestamp gives a new id, so the payloads decide, as the policy leaves them.
+        let verdict = self.replica.services.evaluate(policy, topic.clone(), sent.clone()).await;
+        if verdict.is_deferred {
+            return Err(Unavailable("the topic's policy cannot be evaluated now; retry later".to_owned()));
+        }
+        verdict.batch.map_or(Ok(known), |changed| same_events(&changed, stored, rules))
+    }
+
+    /// The records of a batch that the state recognizes by its checksum, or as a last resort by its sequences.
+    fn remembered(&self, header: &Header, unknown: &Unknown) -> Option<Vec<wire::Duplicate>> {
         // For an artifact, a duplicate promises that it can still be read.
         if !self.replica.topic.artifacts_of.is_empty() {
             return None;
         }
-        let first = self.replica.machine.lock().state.offset_of_copy(header)?;
+        let shared = self.replica.machine.lock();
+        let trusts_sequences = matches!(unknown, Inconclusive(_)) && self.ignores_timestamps(header);
+        let by_sequences = || shared.state.offset_of_sequences(header).filter(|_| trusts_sequences);
+        let first = shared.state.offset_of_copy(header).or_else(by_sequences)?;
+        drop(shared);
         let record = |index| wire::Duplicate {
             sequence: header.base_sequence + index,
             offset: Some(first + index),
@@ -156,7 +186,7 @@ impl DuplicateCheck {
                 return Err(Inconclusive("the earlier write is too far back in the log to search for".to_owned()));
             }
             let read = if self.replica.is_remote(next) {
-                Ok(self.replica.read_remote(next, STEP_SIZE).await.map_err(|cause| ArchiveDown(cause.message))?)
+                Ok(self.replica.read_remote(next, STEP_SIZE).await.map_err(|cause| Unavailable(cause.message))?)
             } else if log.is_recent(next) {
                 log.read_data(next, anywhere, STEP_SIZE)
             } else {
@@ -183,7 +213,16 @@ impl DuplicateCheck {
 enum Unknown {
     Inconclusive(String),
     /// A later search may succeed.
-    ArchiveDown(String),
+    Unavailable(String),
+}
+
+/// In what a retry may differ from the stored records.
+#[derive(Clone, Copy)]
+struct Rules {
+    /// A policy may have modified the stored payload, so the id decides instead.
+    has_policy: bool,
+    /// The id of a Kafka record contains its timestamp, so it is ignored too.
+    ignores_timestamps: bool,
 }
 
 /// How a stored batch relates to the one being searched for.
@@ -209,8 +248,8 @@ fn position_of(wanted: &Header, stored: &Header) -> Position {
 
 /// The records of `sent` that `stored_batches` has under the same sequences. Empty if any stored record differs.
 /// Offsets are included only if all records are stored, because clients use the first as the batch's offset.
-fn same_events(sent: &Batch, stored_batches: &[Batch], has_policy: bool) -> Result<Vec<wire::Duplicate>, Unknown> {
-    let compared = compare(sent, stored_batches, has_policy);
+fn same_events(sent: &Batch, stored_batches: &[Batch], rules: Rules) -> Result<Vec<wire::Duplicate>, Unknown> {
+    let compared = compare(sent, stored_batches, rules);
     let mut known = compared.map_err(|cause| Inconclusive(format!("the records cannot be compared: {cause}")))?;
     if known.len() < sent.header.record_count as usize {
         known.iter_mut().for_each(|known| known.offset = None);
@@ -218,7 +257,7 @@ fn same_events(sent: &Batch, stored_batches: &[Batch], has_policy: bool) -> Resu
     Ok(known)
 }
 
-fn compare(sent: &Batch, stored_batches: &[Batch], has_policy: bool) -> Result<Vec<wire::Duplicate>, DecodeError> {
+fn compare(sent: &Batch, stored_batches: &[Batch], rules: Rules) -> Result<Vec<wire::Duplicate>, DecodeError> {
     let (first, count) = (sent.header.base_sequence, u64::from(sent.header.record_count));
     let mut known = Vec::new();
     for stored in stored_batches {
@@ -227,7 +266,7 @@ fn compare(sent: &Batch, stored_batches: &[Batch], has_policy: bool) -> Result<V
         let end = (header.base_sequence + u64::from(header.record_count)).min(first + count);
         let is_whole = header.base_sequence == first && header.record_count == sent.header.record_count;
         let is_equal = is_whole && header.compression == sent.header.compression && stored.records == sent.records;
-        if !is_equal && !have_equal_records(sent, stored, begin..end, has_policy)? {
+        if !is_equal && !have_equal_records(sent, stored, begin..end, rules)? {
             return Ok(Vec::new());
         }
         let offset = |sequence| Some(header.base_offset.0 + (sequence - header.base_sequence));
@@ -244,7 +283,7 @@ fn have_equal_records(
     one: &Batch,
     other: &Batch,
     sequences: std::ops::Range<u64>,
-    has_policy: bool,
+    rules: Rules,
 ) -> Result<bool, DecodeError> {
     let at = |batch: &Batch| {
         let mut records = RecordCursor::new(batch)?;
@@ -254,17 +293,23 @@ fn have_equal_records(
     let (mut one, mut other) = (at(one)?, at(other)?);
     for _ in sequences {
         let (one, other) = (one.read()?.map(|(record, _)| record), other.read()?.map(|(record, _)| record));
-        if !one.zip(other).is_some_and(|(one, other)| is_same(one, other, has_policy)) {
+        if !one.zip(other).is_some_and(|(one, other)| is_same(one, other, rules)) {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-/// If the topic has a policy (`has_policy`), it may have modified the stored payload, so the id decides instead.
-fn is_same<'a>(mut sent: RecordRef<'a>, stored: RecordRef<'a>, has_policy: bool) -> bool {
-    if has_policy && sent.id != [0; 16] {
+fn is_same<'a>(mut sent: RecordRef<'a>, stored: RecordRef<'a>, rules: Rules) -> bool {
+    if rules.has_policy && sent.id != [0; 16] && sent.id == stored.id {
         sent.payload = stored.payload;
+    }
+    let without_time = |extension: &[u8]| {
+        wire::RecordExtension::decode(extension).ok().map(|it| wire::RecordExtension { create_time_ms: None, ..it })
+    };
+    if rules.ignores_timestamps && without_time(sent.extension) == without_time(stored.extension) {
+        sent.id = stored.id;
+        sent.extension = stored.extension;
     }
     sent == stored
 }

@@ -52,9 +52,14 @@ impl Submitted {
     /// NOT_LEADER and OVERLOADED: nothing was written. UNKNOWN_OUTCOME: send the same batch
     /// again. DUPLICATE, OUT_OF_ORDER, UNKNOWN_PRODUCER, PRODUCER_FENCED: the sequences do not
     /// fit what is in the log.
-    pub async fn outcome(self) -> Result<wire::Produced, Error> {
+    pub fn outcome(self) -> impl Future<Output = Result<wire::Produced, Error>> {
+        self.outcome_with(|| ())
+    }
+
+    /// Like [`Self::outcome`]. Calls `on_proposed` once the batch is in the leader's log, where no other can overtake it.
+    pub(crate) async fn outcome_with(self, on_proposed: impl FnOnce()) -> Result<wire::Produced, Error> {
         let replica = self.context.replica.clone();
-        let result = replica.while_quorum_lasts(pin!(self.wait())).await;
+        let result = replica.while_quorum_lasts(pin!(self.wait(on_proposed))).await;
         if let Err(cause) = &result {
             match cause.kind {
                 ErrorKind::Duplicate(_) => add(&replica.metrics.duplicate_count, 1),
@@ -65,7 +70,7 @@ impl Submitted {
         result.map(|produced| wire::Produced { topic_id: replica.topic_id.clone(), ..produced })
     }
 
-    async fn wait(mut self) -> Result<wire::Produced, Error> {
+    async fn wait(mut self, on_proposed: impl FnOnce()) -> Result<wire::Produced, Error> {
         let replica = self.context.replica.clone();
         let proposed = match (&mut self.proposed).await {
             Ok(Ok(proposed)) => proposed,
@@ -78,6 +83,7 @@ impl Submitted {
             // The proposer drops what it has not proposed when it ends.
             Err(_) => return Err(replica.not_leader()),
         };
+        on_proposed();
         if self.durability == Durability::LeaderReceived {
             self.count_written(proposed.base_offset);
             return Ok(produced(proposed.base_offset, proposed.time_ms, self.durability));

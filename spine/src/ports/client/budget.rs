@@ -33,6 +33,8 @@ const FREE_REQUESTS_PART: usize = 8;
 const REQUEST_COUNT_LOW: usize = 64;
 /// Long polls that a connection's watches leave free.
 const WATCH_SPARE_COUNT: usize = 512;
+/// Frames that are received in windows keep their memory for long, so they get only half of it.
+const WINDOWED_FRAME_COUNT_MAX: usize = 2;
 /// A client without progress is dropped after this time.
 const STALL_MAX: Duration = Duration::from_secs(30);
 /// The same while others wait for the memory that it holds.
@@ -41,6 +43,7 @@ const STALL_MAX_SHORT: Duration = Duration::from_secs(5);
 /// Memory for the clients of one node.
 pub(crate) struct Budget {
     frames: Arc<Semaphore>,
+    windowed_frames: Arc<Semaphore>,
     received: Arc<Semaphore>,
     sending: Arc<Semaphore>,
     requests: Arc<Semaphore>,
@@ -50,6 +53,7 @@ impl Default for Budget {
     fn default() -> Self {
         Self {
             frames: Arc::new(Semaphore::new(limits::PARTIAL_FRAMES_TOTAL_MAX)),
+            windowed_frames: Arc::new(Semaphore::new(WINDOWED_FRAME_COUNT_MAX)),
             received: Arc::new(Semaphore::new(limits::RECEIVED_TOTAL_MAX)),
             sending: Arc::new(Semaphore::new(limits::SENDING_TOTAL_MAX)),
             requests: Arc::new(Semaphore::new(limits::REQUESTS_TOTAL_MAX)),
@@ -61,6 +65,16 @@ impl Budget {
     /// Memory for one frame of `size` bytes, in the order in which connections ask.
     pub(crate) async fn frame(&self, size: usize) -> Option<OwnedSemaphorePermit> {
         acquire(&self.frames, size).await
+    }
+
+    /// The permit to receive a very large Kafka request in windows.
+    pub(crate) async fn windowed_frame(&self) -> Option<OwnedSemaphorePermit> {
+        acquire(&self.windowed_frames, 1).await
+    }
+
+    /// Whether clients wait for memory for their requests.
+    pub(crate) fn is_short(&self) -> bool {
+        self.frames.available_permits() == 0 || self.received.available_permits() == 0
     }
 
     /// How long a partly received frame may stall.

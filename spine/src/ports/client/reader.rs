@@ -143,6 +143,13 @@ impl Progress {
         self.size += count as u64;
     }
 
+    /// Leaves out the time since the last progress, in which the node was not reading.
+    pub(crate) fn resume(&mut self) {
+        let pause = self.last_progress.elapsed();
+        self.started += pause;
+        self.last_progress += pause;
+    }
+
     pub(crate) fn is_stalled(&self, stall_max: Duration) -> bool {
         let time_max = LATE_MAX + Duration::from_millis(self.size * 1_000 / RATE_MIN);
         self.last_progress.elapsed() > stall_max || self.started.elapsed() > time_max

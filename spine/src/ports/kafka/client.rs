@@ -13,7 +13,7 @@ use arqon_kafka::{
 use arqon_proto::{Session, limits, wire};
 use prost::Message;
 
-use super::{KafkaPort, connection::Reply, frames::End, gaps::Gaps, produce, work::ShareSession};
+use super::{KafkaPort, connection::Reply, frames::End, gaps::Gaps, order::Order, produce, work::ShareSession};
 use crate::{
     api::{Api, Credentials},
     audit::Origin,
@@ -34,6 +34,7 @@ pub(super) struct Client {
     pub quota: ClientQuota,
     pub share: Share,
     pub gaps: Mutex<Gaps>,
+    pub order: Mutex<Order>,
     /// The group and the topics for which a commit without membership has been audited.
     pub audited_commits: Mutex<(String, BTreeSet<String>)>,
     pub share_session: Mutex<Option<ShareSession>>,
@@ -56,11 +57,12 @@ impl Client {
             share: Share::new(port.clients.budget.clone()),
             credentials: Credentials::new(session),
             gaps: Mutex::default(),
+            order: Mutex::default(),
             audited_commits: Mutex::default(),
             share_session: Mutex::default(),
             port,
             address,
-            quota,
+            quota: quota.waiting_for_rates(),
         }
     }
 
@@ -123,7 +125,7 @@ impl Client {
         let (reply, version) = (|response: &dyn Encode| Reply::new(header, response), header.version);
         Ok(match request {
             Request::ApiVersions(_) => reply(&header.api_versions()),
-            Request::Metadata(request) => reply(&self.metadata(version, request).await),
+            Request::Metadata(request) => reply(&self.metadata(header, request).await),
             Request::DescribeCluster(_) => reply(&self.describe_cluster().await),
             Request::DescribeLogDirs(request) => reply(&self.describe_log_dirs(&request)),
             Request::FindCoordinator(request) => reply(&self.find_coordinator(request).await),
@@ -136,7 +138,7 @@ impl Client {
             Request::DeleteRecords(request) => reply(&self.delete_records(request).await),
             Request::DescribeConfigs(request) => reply(&self.describe_configs(request)),
             Request::AlterConfigs(request) => reply(&self.replace_configs(request).await),
-            Request::IncrementalAlterConfigs(request) => reply(&self.alter_configs(request).await),
+            Request::IncrementalAlterConfigs(request) => reply(&self.alter_configs(header, request).await),
             Request::JoinGroup(request) => reply(&self.join_group(header, request).await),
             Request::SyncGroup(request) => reply(&self.sync_group(request).await),
             Request::Heartbeat(request) => reply(&self.heartbeat(request).await),

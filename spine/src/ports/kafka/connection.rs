@@ -18,7 +18,7 @@ use super::{
     KafkaPort,
     client::Client,
     fingerprint,
-    frames::{CLOSED, End, Frames},
+    frames::{CLOSED, End, Frames, MALFORMED},
     lock,
     sasl::{self, Authentication, REJECTED},
 };
@@ -180,7 +180,7 @@ impl Connection {
         self.port.clients.metrics.requests.inc();
         let (header, request) = Request::decode(&frame).map_err(|cause| {
             tracing::warn!(client = %self.address, %cause, "cannot decode a Kafka request");
-            "malformed request"
+            MALFORMED
         })?;
         Ok(Received { size: frame.len() + header.decoded_size, header, request, memory })
     }
@@ -225,8 +225,7 @@ impl Connection {
                         .renew(sasl.run(&header, &request.mechanism, &mut self.frames, &self.responses).await?);
                 }
                 Request::Produce(request) => {
-                    let (pending, throttled_until) = client.produce(header, request).await;
-                    drop(memory);
+                    let (pending, throttled_until) = client.produce(header, request, &mut self.frames).await?;
                     self.responses.push(pending).await?;
                     if let Some(until) = throttled_until {
                         sleep_until(until).await;

@@ -4,10 +4,14 @@
 //! gap. When librdkafka hears of a gap, it starts a new epoch and resends the unacknowledged batches of all partitions,
 //! which duplicates those that were stored. So the first response is a retriable error. A client that still has the
 //! missing batch sends that first, and only one that does not is told of the gap.
+//!
+//! The same holds for a producer that the partition does not know, and whose sequence is above 0. It may have been forgotten,
+//! or its first batch may have failed, even on another node. It continues with the batch that it resends first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use arqon_kafka::Code;
+use arqon_proto::ProducerStamp;
 
 /// The state of one connection. Partitions are named by their Raft group.
 #[derive(Default)]
@@ -16,16 +20,27 @@ pub(super) struct Gaps {
     failed_starts: BTreeSet<u64>,
     /// The highest sequence that has found a gap since the partition's last other outcome.
     deferred: BTreeMap<u64, u64>,
+    /// The last batch that was sent to each partition, if its producer was unknown. The next batch removes it.
+    pub unknown: BTreeMap<u64, ProducerStamp>,
 }
 
 impl Gaps {
+    /// Whether an unknown producer has gone back to its oldest open batch. `previous` was removed from [`Self::unknown`].
+    pub(super) fn may_resume(&mut self, group: u64, previous: Option<ProducerStamp>, sent: ProducerStamp) -> bool {
+        if sent.base_sequence == 0 {
+            return false;
+        }
+        self.unknown.insert(group, sent);
+        previous.is_some_and(|it| (it.id, it.epoch) == (sent.id, sent.epoch) && sent.base_sequence <= it.base_sequence)
+    }
+
     /// The code to send for a batch whose write ended with `code`. It is called in request order.
     pub(super) fn response(&mut self, group: u64, sequence: Option<u64>, mut code: Code) -> Code {
         match code {
             Code::None => _ = self.failed_starts.remove(&group),
             _ if sequence == Some(0) => _ = self.failed_starts.insert(group),
-            // The producer has not expired. An expiry is never deferred, because librdkafka survives it only on a batch's
-            // first attempt.
+            // Only an exclusive queue reports this, and here the producer has not expired. An expiry is never deferred,
+            // because librdkafka survives it only on a batch's first attempt.
             Code::UnknownProducerId if self.failed_starts.contains(&group) => code = Code::OutOfOrderSequenceNumber,
             _ => {}
         }

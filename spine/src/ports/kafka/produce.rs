@@ -1,31 +1,35 @@
-//! Produce requests.
+//! Produce requests: their batches in order, rate quotas, and the response.
 
 use std::{sync::Arc, time::Duration};
 
-use arqon_kafka::{Code, IncomingBatch, Refusal, RequestHeader, messages::*, widen_sequence};
-use arqon_proto::{
-    Batch, Compression, EventType, IN_ORDER_HEADER, JOB_ID_HEADER, Need, RecordCursor, TopicClass, Verb, limits, wire,
+use arqon_kafka::{
+    Code, Malformed, ProducePiece, ProduceRequest, ProduceTopics, Refusal, RequestHeader, messages::*, too_large,
 };
+use arqon_proto::{TopicClass, limits, wire};
 use futures_util::future::BoxFuture;
-use tokio::{
-    task::JoinHandle,
-    time::{Instant, timeout_at},
-};
+use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{client::Client, connection::Reply, errors::of_produce, frames::End, lock, random_id};
-use crate::{
-    api::authorize,
-    error::{Error, ErrorKind, bad_batch, error, invalid},
-    metadata::Topic,
-    panics::catch_panic,
-    ports::client::requests::REQUEST_OVERHEAD_SIZE,
+use super::{
+    batches::{Sent, Usage, Write, timed_out},
+    client::Client,
+    connection::Reply,
+    errors::of_produce,
+    frames::{CLOSED, End, Frames, IDLE_TIMEOUT, MALFORMED},
+    lock, random_id,
 };
 
 /// A client pauses for the reported time on top of the delay. A quota's burst makes up for this much.
 const THROTTLE_REPORTED_MAX: Duration = Duration::from_secs(1);
-/// Bounds of a request's timeout, in milliseconds. The lower one exceeds the delay of a quota.
+/// The longest pause that a client is asked for. It does not learn if the quota is raised meanwhile.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Bounds of a request's timeout, in milliseconds. The lower one exceeds the delay of a quota, and a hold.
 const TIMEOUT_MS_MIN: i32 = 5_000;
 const TIMEOUT_MS_MAX: i32 = 60_000;
+/// How often a request that waits for a quota checks whether other clients need its memory.
+const MEMORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The batches of a request, each with its partition.
+type Writes = Vec<ByName<(u32, Result<Write, Refusal>)>>;
 
 pub(super) fn no_transactions() -> Refusal {
     Code::TransactionalIdAuthorizationFailed.because("ArqonBus does not support transactions; remove transactional.id")
@@ -43,49 +47,36 @@ pub(super) fn init_producer_id(request: &InitProducerIdRequest) -> InitProducerI
     }
 }
 
-/// What the batches of one request have used.
-#[derive(Default)]
-struct Usage {
-    converted_size: usize,
-    throttled_until: Option<Instant>,
-}
-
-/// One batch on its way to the log.
-struct Write {
-    group: u64,
-    /// Of its first record, if the producer is idempotent.
-    sequence: Option<u64>,
-    log_start: u64,
-    /// Gives its base offset, if it has one.
-    task: Result<JoinHandle<Result<Option<u64>, Error>>, Error>,
+/// With `acks=0` no client waits, and a timeout would lose the requests behind this one.
+fn timeout_of(request: &ProduceRequest) -> Duration {
+    match request.acks {
+        0 => IDLE_TIMEOUT,
+        _ => Duration::from_millis(request.timeout_ms.clamp(TIMEOUT_MS_MIN, TIMEOUT_MS_MAX) as u64),
+    }
 }
 
 impl Client {
-    /// Submits the batches in order. Returns the response, and the time until which a quota throttles the client.
+    /// Receives the rest of the request, and submits its batches in order. Returns the response, and the time until which a
+    /// quota throttles the client.
     pub(super) async fn produce(
         self: &Arc<Self>,
         header: RequestHeader,
-        request: ProduceRequest,
-    ) -> (BoxFuture<'static, Result<Reply, End>>, Option<Instant>) {
-        let ProduceRequest { transactional_id, acks, timeout_ms, topics } = request;
-        let (mut usage, mut writes) = (Usage::default(), Vec::new());
-        for ByName { name, partitions: batches } in topics {
-            let mut partitions = Vec::with_capacity(batches.len());
-            for batch in batches {
-                let write = match acks {
-                    _ if transactional_id.is_some() => Err(no_transactions()),
-                    -1..=1 => self.write(&name, &batch, &mut usage).await,
-                    _ => Err(Code::InvalidRequiredAcks.into()),
-                };
-                partitions.push((batch.index, write));
-            }
-            writes.push(ByName { name, partitions });
-        }
-        let (client, now, memory) = (self.clone(), Instant::now(), self.share.received(4 * header.decoded_size).await);
-        let deadline = now + Duration::from_millis(timeout_ms.clamp(TIMEOUT_MS_MIN, TIMEOUT_MS_MAX) as u64);
-        let throttle = usage.throttled_until.map_or(Duration::ZERO, |until| (until - now).min(THROTTLE_REPORTED_MAX));
+        mut request: ProduceRequest,
+        frames: &mut Frames,
+    ) -> Result<(BoxFuture<'static, Result<Reply, End>>, Option<Instant>), End> {
+        let mut usage = Usage::default();
+        let writes = self.write_all(&mut request, frames, &mut usage).await?;
+        let memory = self.share.received(4 * request.topics.decoded_size()).await;
+        let client = self.clone();
+        let acks = request.acks;
+        let now = Instant::now();
+        let deadline = now + timeout_of(&request);
+        drop(request);
+        frames.finish().await?;
+        let delay = usage.throttled_until.map(|until| (until - now).min(THROTTLE_REPORTED_MAX));
         let response = async move {
-            let (mut topics, _memory) = (Vec::new(), memory);
+            let _memory = memory;
+            let mut topics = Vec::new();
             for ByName { name, partitions: writes } in writes {
                 let mut partitions = Vec::with_capacity(writes.len());
                 for (index, write) in writes {
@@ -98,92 +89,108 @@ impl Client {
                 }
                 topics.push(ByName { name, partitions });
             }
+            let throttle = delay.map_or(Duration::ZERO, |delay| client.quota.pause().clamp(delay, PAUSE_MAX));
             let response = ProduceResponse { topics, throttle_ms: throttle.as_millis() as i32 };
             Ok(if acks == 0 { Reply::default() } else { client.with_memory(Reply::new(&header, &response)).await })
         };
-        (Box::pin(response), usage.throttled_until)
+        Ok((Box::pin(response), usage.throttled_until))
     }
 
-    async fn write(self: &Arc<Self>, name: &str, sent: &ProducePartition, usage: &mut Usage) -> Result<Write, Refusal> {
-        let (session, index) = (self.session(), sent.index);
-        self.port.clients.metrics.received_size.inc_by(sent.records.len() as u64);
-        let topic = self.router.topic(&session, name);
-        let event_type = match topic.as_ref().map_or("", |topic| &topic.config.class) {
-            class if class == TopicClass::Jobs.name() => EventType::Job,
-            class if class == TopicClass::Results.name() => EventType::JobResult,
-            _ => EventType::Event,
-        };
-        let is_result = event_type == EventType::JobResult;
-        authorize(&session, &if is_result { Need::Results(name) } else { Need::Topic(Verb::Publish, name) })?;
-        let topic = topic?;
-        let partition = self.router.local_partition(&topic, index)?;
-        let (group, log_start) = (partition.group_id().0, partition.log_start().0);
-
-        if usage.converted_size >= limits::KAFKA_PRODUCE_SIZE_MAX {
-            let cause = error(ErrorKind::Overloaded, "the request decompresses to too much; send this batch again");
-            return Ok(Write { group, sequence: None, log_start, task: Err(cause) });
-        }
-        let size_max = IncomingBatch::converted_size_max(&sent.records);
-        let memory = self.share.received(size_max + REQUEST_OVERHEAD_SIZE).await;
-        // A batch that fails may have been decompressed up to the limit.
-        usage.converted_size += size_max;
-        let mut incoming = IncomingBatch::decode(&sent.records)?;
-        // Only a leader has applied enough to widen the sequence.
-        let leading = partition.require_leader();
-        if let Some(producer) = &mut incoming.producer {
-            producer.base_sequence =
-                widen_sequence(producer.base_sequence, partition.next_sequence(&producer.id, producer.epoch));
-        }
-        let sequence = incoming.producer.map(|producer| producer.base_sequence);
-        let mut batch =
-            incoming.convert(event_type, incoming.producer.map_or_else(|| random_id() as u64, |_| group))?;
-        usage.converted_size -= size_max.saturating_sub(batch.records.len());
-        if event_type == EventType::Job {
-            check_placement(&topic, index, &batch).map_err(of_produce)?;
-        }
-        let compression = match Compression::of_setting(topic.config.compression) {
-            Compression::None => incoming.compression,
-            of_topic => of_topic,
-        };
-        drop(incoming);
-        batch.compress(if is_result { Compression::None } else { compression });
-
-        let memory = memory.map(|memory| memory.shrink_to(batch.header.batch_size() + REQUEST_OVERHEAD_SIZE));
-        let partitioner = topic.config.partitioner;
-        let request = wire::Produce { topic: name.to_owned(), partition: index, partitioner, ..Default::default() };
-        let client = self.clone();
-        let task = leading.and_then(|_| {
-            if is_result {
-                return Ok(tokio::spawn(async move {
-                    let _memory = memory;
-                    catch_panic(client.write_results(&request, &batch, compression)).await
-                }));
+    async fn write_all(
+        self: &Arc<Self>,
+        request: &mut ProduceRequest,
+        frames: &mut Frames,
+        usage: &mut Usage,
+    ) -> Result<Writes, End> {
+        let has_acks = request.acks != 0;
+        let timeout = timeout_of(request);
+        let topics = &mut request.topics;
+        let mut writes = Writes::new();
+        let mut is_first = true;
+        // A quota admits a request as a whole. If its client timed out in the middle, it would send the first part again.
+        let mut admitted_size = 0;
+        while let Some(piece) = self.read_piece(topics, frames).await? {
+            let (index, size) = match piece {
+                ProducePiece::Batch { partition, size } => (partition, size),
+                ProducePiece::Topic(name) => {
+                    writes.push(ByName { name, partitions: Vec::new() });
+                    continue;
+                }
+            };
+            let ByName { name, partitions } = writes.last_mut().expect("a batch follows its topic");
+            let name = name.as_str();
+            if usage.converted_size >= admitted_size && self.is_limited(name) {
+                Box::pin(self.wait_for_quota(frames, has_acks, timeout)).await?;
+                admitted_size = usage.converted_size + limits::KAFKA_PRODUCE_SIZE_MAX;
             }
-            let (submitted, charge) = self.api.records.produce_batch(&session, &self.quota, request, batch)?;
-            usage.throttled_until =
-                usage.throttled_until.max(charge.as_ref().and_then(|charge| charge.acknowledge_at()));
-            Ok(tokio::spawn(async move {
-                let mut outcome = catch_panic(submitted.outcome()).await;
-                drop(memory);
-                client.quota.settle(charge, &mut outcome).await;
-                outcome.map(|produced| Some(produced.base_offset)).or_else(|cause| match &cause.kind {
-                    // There are offsets only if the whole batch is stored.
-                    ErrorKind::Duplicate(known) => known.first().and_then(|first| first.offset).map(Some).ok_or(cause),
-                    _ => Err(cause),
-                })
-            }))
-        });
-        if let Err(Error { kind: ErrorKind::QuotaExceeded { .. }, retry_after_ms, .. }) = &task {
-            let delay = Duration::from_millis((*retry_after_ms).into()).min(THROTTLE_REPORTED_MAX);
-            usage.throttled_until = usage.throttled_until.max(Some(Instant::now() + delay));
+            if std::mem::take(&mut is_first) {
+                // Unless the request needs windows, none of it is written if it is cut off or malformed.
+                frames.extend(&mut topics.input).await?;
+                if frames.is_complete() {
+                    topics.check(size).map_err(|cause| self.malformed(cause))?;
+                }
+            }
+            let records = frames.take(&mut topics.input, size).await?;
+            self.port.clients.metrics.received_size.inc_by(size as u64);
+            let write = match records {
+                _ if request.transactional_id.is_some() => Err(no_transactions()),
+                _ if !(-1..=1).contains(&request.acks) => Err(Code::InvalidRequiredAcks.into()),
+                Some(records) => self.write(&Sent { name, index, records, has_acks, timeout }, usage).await,
+                None => Err(too_large()),
+            };
+            partitions.push((index, write));
+            if usage.converted_size > limits::FRAME_SIZE_MAX {
+                tokio::task::yield_now().await;
+            }
         }
-        Ok(Write { group, sequence, log_start, task })
+        Ok(writes)
+    }
+
+    async fn read_piece(&self, topics: &mut ProduceTopics, frames: &mut Frames) -> Result<Option<ProducePiece>, End> {
+        loop {
+            let piece = topics.read();
+            if piece.is_ok() || !frames.extend(&mut topics.input).await? {
+                return piece.map_err(|cause| self.malformed(cause));
+            }
+        }
+    }
+
+    fn malformed(&self, cause: Malformed) -> End {
+        tracing::warn!(client = %self.address, %cause, "cannot decode a Kafka request");
+        MALFORMED
+    }
+
+    /// Whether a quota applies to writes to the topic. None may keep a worker from finishing its job.
+    fn is_limited(&self, name: &str) -> bool {
+        self.quota.limits_writes()
+            && !self.router.topic(&self.session(), name).is_ok_and(|it| it.config.class == TopicClass::Results.name())
+    }
+
+    /// Stops reading while the tenant is too far ahead of its rates. A client that has stopped waiting sends the request
+    /// again on another connection, so this one must not write it.
+    async fn wait_for_quota(&self, frames: &mut Frames, has_acks: bool, timeout: Duration) -> Result<(), End> {
+        let holds_memory = frames.holds_memory();
+        let memory_needed = async {
+            sleep(MEMORY_CHECK_INTERVAL).await;
+            while !self.port.clients.budget.is_short() {
+                sleep(MEMORY_CHECK_INTERVAL).await;
+            }
+        };
+        let end = tokio::select! {
+            biased;
+            () = self.quota.wait_for_rates() => return Ok(()),
+            () = frames.closed(), if has_acks => return Err(CLOSED),
+            () = sleep(timeout) => "a publish quota has held a request beyond its timeout",
+            () = memory_needed, if holds_memory => "a publish quota holds a request whose memory other clients need",
+        };
+        tracing::warn!(client = %self.address, reason = end, "closing a Kafka connection");
+        Err(end)
     }
 
     /// Waits for the outcome of a write. It is called in request order.
     async fn finish(&self, index: u32, write: Result<Write, Refusal>, deadline: Instant) -> ProducedPartition {
         let failed = |Refusal { code, message }| ProducedPartition { index, code, message, ..Default::default() };
-        let Write { group, sequence, log_start, task } = match write {
+        let Write { group, sequence, log_start, timed_by, task } = match write {
             Ok(write) => write,
             Err(refusal) => return failed(refusal),
         };
@@ -193,40 +200,18 @@ impl Client {
         };
         let produced = match outcome {
             Some(Ok(offset)) => {
-                ProducedPartition { index, base_offset: offset.map_or(-1, |it| it as i64), ..Default::default() }
+                let base_offset = offset.map_or(-1, |it| it as i64);
+                let append_time_ms = timed_by.and_then(|leader| leader.log_append_time_ms(offset?)).unwrap_or(-1);
+                ProducedPartition { index, base_offset, append_time_ms, ..Default::default() }
             }
             Some(Err(cause)) => {
                 self.port.clients.metrics.count_error(wire::Error::from(cause.clone()).code());
+                lock(&self.order).report(group);
                 failed(of_produce(cause))
             }
-            None => failed(Code::RequestTimedOut.because("the batch was not committed in time; it may still be")),
+            None => failed(timed_out().into()),
         };
         let code = lock(&self.gaps).response(group, sequence, produced.code);
-        ProducedPartition { code, log_start: log_start as i64, ..produced }
+        ProducedPartition { code, log_start, ..produced }
     }
-}
-
-/// Job ids and key order hold within a partition, so such a job must be where every other producer would put it.
-fn check_placement(topic: &Topic, partition: u32, batch: &Batch) -> Result<(), Error> {
-    let (partitioner, count) = (topic.config.partitioner(), topic.partitions.len() as u32);
-    let mut jobs = RecordCursor::new(batch).map_err(|cause| bad_batch(&cause))?;
-    while count > 1
-        && let Some((job, _)) = jobs.read().map_err(|cause| bad_batch(&cause))?
-    {
-        let key = match (job.key, job.header(JOB_ID_HEADER)) {
-            ([], Some(id)) => id.as_bytes(),
-            (key @ [_, ..], id) if id.or(job.header(IN_ORDER_HEADER)).is_some() => key,
-            _ => continue,
-        };
-        let expected = partitioner.partition_of(key, count);
-        if expected != partition {
-            let (name, hash) = (&topic.config.name, partitioner.name());
-            let message = format_args!(
-                "a job with an id or key order belongs in partition {expected} of {name}, not {partition}; give it a \
-                 key, and use the queue's partitioner, {hash}"
-            );
-            return Err(invalid("partition", message));
-        }
-    }
-    Ok(())
 }
