@@ -47,4 +47,6 @@ pub(crate) use replays::{
     has_ended, has_same_topic_and_operator, listed_name, may_drive, replay_id, replay_results, spec as replay_spec,
 };
 pub use state::{ExpectedTopic, MetadataState, Topic};
-pub(crate) use state::{QueuePartition, REPLICATION_DEFAULT, REQUIRE_APPROVAL, dead_topic, requires_approval};
+pub(crate) use state::{
+    KAFKA_SETTINGS_CONFLICT, QueuePartition, REPLICATION_DEFAULT, REQUIRE_APPROVAL, dead_topic, requires_approval,
+};

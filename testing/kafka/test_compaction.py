@@ -26,7 +26,7 @@ def test_the_last_record_of_each_key_keeps_its_offset(kafka, brokers, name):
 
     with refused("POLICY_VIOLATION"):
         delete_records(5)
-    alter(kafka, name, {POLICY: "delete, compact", "retention.ms": "-1"})
+    alter(kafka, name, {POLICY: "delete, compact", "retention.ms": "-1", "retention.bytes": "-1"})
     assert delete_records(5) == 5
     assert [it.offset() for it in kafka.read_all(name)] == [5]
 
@@ -40,17 +40,17 @@ def test_settings_are_altered_but_compaction_and_partitions_are_fixed(kafka, nam
         result(kafka.admin.alter_configs([ConfigResource("topic", name, set_config=settings)]))
 
     kafka.create(name, config={POLICY: "compact,delete", "delete.retention.ms": "0", "min.cleanable.dirty.ratio": "0"})
-    assert shown(POLICY, "retention.ms", "delete.retention.ms", DELAY) == ["compact,delete", WEEK, "1", DAY]
+    assert shown(POLICY, "retention.ms", "delete.retention.ms", DELAY) == ["compact,delete", WEEK, "0", DAY]
     alter(kafka, name, {POLICY: ("SUBTRACT", "delete"), LAG: WEEK, "delete.retention.ms": LONG_MAX})
-    assert shown(POLICY, "retention.ms", "delete.retention.ms", DELAY) == ["compact", "-1", LONG_MAX, WEEK]
-    for changes in {POLICY: ("APPEND", "delete")}, {POLICY: ("SUBTRACT", "compact")}, {POLICY: "delete"}, {DELAY: DAY}:
+    assert shown(POLICY, "retention.ms", "delete.retention.ms", DELAY) == ["compact", WEEK, LONG_MAX, WEEK]
+    for changes in {POLICY: ("SUBTRACT", "compact")}, {POLICY: "delete"}, {DELAY: DAY}:
         with refused("INVALID_CONFIG"):
             alter(kafka, name, changes)
     alter(kafka, name, {POLICY: ("APPEND", "delete"), "retention.ms": DAY, DELAY: LONG_MAX})
     assert shown(POLICY, "retention.ms", DELAY, LAG) == ["compact,delete", DAY, LONG_MAX, WEEK]
 
     replace({POLICY: "compact", DELAY: "100"})
-    assert shown(POLICY, "retention.ms", "delete.retention.ms", DELAY, LAG) == ["compact", "-1", DAY, "1000", "0"]
+    assert shown(POLICY, "retention.ms", "delete.retention.ms", DELAY, LAG) == ["compact", WEEK, DAY, "100", "0"]
     with refused("INVALID_CONFIG", POLICY):
         replace({DELAY: DAY})
     with refused("INVALID_PARTITIONS"):

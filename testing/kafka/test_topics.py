@@ -6,6 +6,11 @@ from cluster import TIMEOUT, wait_until
 from confluent_kafka.admin import NewPartitions, NewTopic
 
 
+def first_use(kafka, topic):
+    """The error that a producer gets when it looks up the topic."""
+    return kafka.producer().list_topics(topic, TIMEOUT).topics[topic].error.name()
+
+
 def test_the_cluster_lists_its_three_brokers(kafka, brokers):
     nodes = kafka.admin.describe_cluster().result(TIMEOUT).nodes
     assert {node.id: f"{node.host}:{node.port}" for node in nodes} == dict(enumerate(brokers.addresses, 1))
@@ -43,9 +48,12 @@ def test_a_topic_is_created_altered_grown_and_deleted(kafka, name):
     [
         ("cleanup.policy", "compact,shred"),
         ("delete.retention.ms", "-1"),
-        ("message.timestamp.type", "LogAppendTime"),
+        ("message.timestamp.type", "EventTime"),
         ("min.insync.replicas", "3"),
-        ("unclean.leader.election.enable", "true"),
+        ("unclean.leader.election.enable", "yes"),
+        ("max.decompressed.message.bytes", "1000"),
+        ("segment.ms", "0"),
+        ("min.cleanable.dirty.ratio", "2"),
         ("retention.ms", "soon"),
         ("no.such.setting", "1"),
     ],
@@ -62,8 +70,19 @@ def test_an_invalid_name_or_replication_factor_is_refused(kafka, name):
         result(kafka.admin.create_topics([NewTopic(name, 1, 4)]))
 
 
+@pytest.mark.parametrize(
+    ("invalid", "reason"), [("a..b", "between dots"), (".a", "between dots"), ("system.logs", "reserved")]
+)
+def test_a_name_that_only_kafka_allows_is_refused_with_the_reason(kafka, invalid, reason):
+    with refused("TOPIC_EXCEPTION", reason):
+        kafka.create(invalid)
+    assert first_use(kafka, invalid) == "TOPIC_EXCEPTION"
+
+
 def test_first_use_creates_a_topic_unless_it_is_named_like_a_queue(kafka, name):
-    producer = kafka.producer()
+    assert first_use(kafka, f"{name}.jobs") == first_use(kafka, "features") == "TOPIC_EXCEPTION"
+    # Like Java's consumers, which also allow creation.
+    producer = kafka.producer(client_id="consumer-group-1")
     assert producer.list_topics(f"{name}.jobs", TIMEOUT).topics[f"{name}.jobs"].error.name() == "UNKNOWN_TOPIC_OR_PART"
     assert kafka.write(name, b"a")[0].offset() == 0
     assert f"{name}.jobs" not in producer.list_topics(timeout=TIMEOUT).topics

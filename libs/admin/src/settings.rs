@@ -81,6 +81,8 @@ impl From<wire::TopicDescription> for TopicSettings {
             compression,
             partitioner,
             compaction,
+            kafka_settings,
+            message_size_max,
             topic_id: _,
             first_partition_count: _,
             format,
@@ -108,6 +110,8 @@ impl From<wire::TopicDescription> for TopicSettings {
             compression,
             partitioner,
             compaction: compaction.as_deref().copied(),
+            kafka_settings,
+            message_size_max,
         };
         let wire::QueueSettings {
             concurrency,
@@ -289,6 +293,10 @@ struct Config {
     /// A compacted topic has no topic backups.
     #[serde(skip)]
     compaction: Option<wire::Compaction>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    kafka_settings: Vec<String>,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    message_size_max: u32,
 }
 
 fn is_zero<T: Default + PartialEq>(number: &T) -> bool {

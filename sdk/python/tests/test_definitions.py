@@ -31,7 +31,8 @@ JOB_OPTIONS: dict[str, tuple[str, Any, str]] = {
     "arqonbus-fairness-key": ("fairness_key", "team", "team"),
 }
 # The token gives the tenant, and the name the class. `put_artifact` creates a queue's artifacts topic.
-DERIVED_SETTINGS = {"tenant", "name", "class", "artifacts_of"}
+# Only Kafka clients use the Kafka settings.
+DERIVED_SETTINGS = {"tenant", "name", "class", "artifacts_of", "kafka_settings"}
 
 
 def fields_of(message: str) -> set[str]:
@@ -113,7 +114,9 @@ def test_every_topic_setting_can_be_set(local_bus: LocalBus, jobs: str, call: An
         "compression": ("compression", "zstd", "zstd"),
         "partitioner": ("partitioner", "murmur2", "murmur2"),
     }
-    assert fields_of("TopicConfig") - DERIVED_SETTINGS == settings.keys() | {"keep_key_order", "compaction"}
+    of_events = {"keep_key_order", "compaction", "message_size_max"}
+    assert fields_of("TopicConfig") - DERIVED_SETTINGS == settings.keys() | of_events
+    assert call("create_topic", name.replace(".jobs", ".large"), max_message_size=2 << 20).max_message_size == 2 << 20
     times = {"compaction_delay": 60, "compaction_lag": 2, "tombstone_retention": 3}
     table = call("create_topic", name.replace(".jobs", ".table"), compact=True, **times)
     assert table.compact and {keyword: getattr(table, keyword) for keyword in times} == times

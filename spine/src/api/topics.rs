@@ -155,11 +155,17 @@ impl TopicApi {
         if request.compression.is_some_and(|codec| codec > 0) {
             self.router.metadata.published().state.require_feature(Feature::TopicCompression)?;
         }
+        if request.message_size_max.is_some_and(|size| size > 0) {
+            self.router.metadata.published().state.require_feature(Feature::MessageSize)?;
+        }
         if request.strict_retention.is_some() {
             self.router.metadata.published().state.require_feature(Feature::StrictRetention)?;
         }
         if request.compaction.is_some() {
             self.router.metadata.published().state.require_feature(Feature::Compaction)?;
+        }
+        if request.kafka_settings.is_some() {
+            self.router.metadata.published().state.require_feature(Feature::KafkaSettings)?;
         }
         let schemas = match request.schemas {
             Some(change) => Some(self.prepare_schemas(topic.clone(), change).await?),
@@ -189,6 +195,8 @@ impl TopicApi {
             keep_key_order: request.keep_key_order,
             compression: request.compression,
             compaction: request.compaction,
+            kafka_settings: request.kafka_settings,
+            message_size_max: request.message_size_max,
             schemas,
         };
         self.router.metadata.submit(Command::AlterTopic(command)).await?;
@@ -347,6 +355,8 @@ impl TopicApi {
             compression: config.compression,
             partitioner: config.partitioner,
             compaction: config.compaction.map(Box::new),
+            kafka_settings: config.kafka_settings.clone(),
+            message_size_max: config.message_size_max,
             queue: topic.queue_settings().map(Box::new),
             schemas: topic.schema_list().to_vec(),
             app_versions: None,
@@ -371,11 +381,13 @@ impl TopicApi {
         // An older node would ignore these settings, and so apply the command differently.
         let features = [
             config.compaction.is_some().then_some(Feature::Compaction),
+            (!config.kafka_settings.is_empty()).then_some(Feature::KafkaSettings),
             (config.partitioner != 0 || TopicClass::is_overridden(&config.name, &config.class))
                 .then_some(Feature::Kafka),
             config.keep_key_order.then_some(Feature::KeyOrder),
             (config.compression > 0).then_some(Feature::TopicCompression),
             (config.local_retention_ms > 0 || config.local_retention_bytes > 0).then_some(Feature::Archive),
+            (config.message_size_max > 0).then_some(Feature::MessageSize),
             config.exclusive.then_some(Feature::Rigs),
         ];
         if let Some(newest) = features.into_iter().flatten().max_by_key(|feature| feature.format()) {

@@ -18,7 +18,8 @@ pub struct Kafka {
     /// `127.0.0.1:9092`.
     pub listen: String,
     /// Creates a topic when a client that has `admin:` on it first uses it, except an events topic whose name implies
-    /// another class, such as `a.jobs`. Default: `false`.
+    /// another class, such as `a.jobs`, and a compacted or long-lived topic that a client has failed to create.
+    /// Default: `false`.
     pub auto_create_topics: bool,
     /// Partitions of a topic that a Kafka client creates without a count. Default: 1.
     pub default_partitions: u32,

@@ -37,6 +37,7 @@ fn hint(state: &MetadataState, random: &mut Random, message: &str, field: &str) 
         ("TopicConfig", "class" | "results_topic" | "artifacts_of" | "attempts_max" | "partitioner")
         | ("EdgeSpec", "when" | "map" | "key" | "schema" | "results" | "operator" | "job")
         | (_, "compaction" | "topic_id" | "expected_revision" | "rollback_to" | "request_id")
+        | (_, "kafka_settings" | "message_size_max")
             if !random.one_in(8) =>
         {
             Value::Absent

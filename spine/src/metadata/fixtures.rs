@@ -119,6 +119,8 @@ fn format_1_matches_its_fixture() {
         keep_key_order: false,
         compression: 0,
         partitioner: 0,
+        kafka_settings: Vec::new(),
+        message_size_max: 0,
     };
     assert_eq!(*jobs.config, expected);
     let on = |list: &[wire::ReplicaNode]| list.iter().map(|at| at.node).collect::<Vec<_>>();
@@ -846,6 +848,26 @@ fn state_with_app() -> MetadataState {
 fn the_apps_of_format_18_match_their_fixture() {
     let state = state_with_app();
     let bytes = state_fixture("metadata-state-v18-apps.bin", &state.encode());
+    assert_eq!(bytes, state.encode());
+    assert_eq!(MetadataState::decode(&bytes).unwrap(), state);
+}
+
+#[test]
+fn the_kafka_settings_of_format_18_match_their_fixture() {
+    let mut state = MetadataState::default();
+    let mut run = |command| state.apply(wire::MetadataCommand { command: Some(command) });
+    let kafka_settings = vec!["flush.ms=1".to_owned()];
+    let create =
+        topic(wire::TopicConfig { name: "a".into(), retention_ms: 1, kafka_settings, ..Default::default() }, b"");
+    let reserve =
+        Command::ReserveTopics(wire::ReservedTopics { tenant: "acme".into(), names: vec!["a".into(), "b".into()] });
+    run(Command::FormCluster(wire::FormClusterCommand { nodes: vec![info(1)] })).unwrap();
+    assert!(run(create.clone()).is_err() && run(reserve.clone()).is_err());
+    run(Command::RaiseFormat(wire::RaiseFormatCommand { format: 18 })).unwrap();
+    run(reserve).unwrap();
+    run(create).unwrap();
+    assert_eq!(state.reserved_topics("acme"), ["b"]);
+    let bytes = state_fixture("metadata-state-v18-kafka.bin", &state.encode());
     assert_eq!(bytes, state.encode());
     assert_eq!(MetadataState::decode(&bytes).unwrap(), state);
 }

@@ -295,6 +295,7 @@ impl MetadataState {
                 attempts_max: 0,
                 exclusive: false,
                 results_topic: String::new(),
+                kafka_settings: Vec::new(),
                 ..(*source.config).clone()
             };
             let replication = self.inherited_replication(&source.config);

@@ -17,7 +17,7 @@ pub(super) fn filter_metadata(state: &mut wire::MetadataState, tenant: &str) -> 
     #[rustfmt::skip]
     let wire::MetadataState {
         topics, circuits, replays, promotions, canaries, policies, policy_bindings, revocations, operator_stops, quotas,
-        operator_versions, schema_digests, unsafe_recoveries, apps,
+        operator_versions, schema_digests, unsafe_recoveries, apps, reserved_topics,
         nodes: _, node_settings: _, lease_keys: _, issuer_keys: _, archive: _, restore_hold: _, format: _,
         identified_from: _, next_group: _, next_replica: _, next_topic: _, next_circuit: _, next_edge: _, next_replay: _,
     } = state;
@@ -36,6 +36,7 @@ pub(super) fn filter_metadata(state: &mut wire::MetadataState, tenant: &str) -> 
     revocations.retain(|it| it.tenant == tenant);
     operator_stops.retain(|it| it.tenant == tenant);
     schema_digests.retain(|it| it.tenant == tenant);
+    reserved_topics.retain(|it| it.tenant == tenant);
     quotas.retain(|it| it.tenant == tenant);
     operator_versions.retain(|it| it.tenant == tenant);
     let is_kept = |group: u64| topics.iter().flat_map(|topic| &topic.partitions).any(|at| at.group == group);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use arqon_admin::key_order::{GroupsAtRisk, is_switch_pending};
+use arqon_admin::quantity::parse_message_size;
 use arqon_proto::{Compression, quantity::parse_size, wire};
 
 use super::compaction::{self, CompactionArgs};
@@ -47,6 +48,9 @@ pub struct AlterArgs {
     /// Default compression of new events, which a producer may override: none, lz4 or zstd
     #[arg(long, value_name = "CODEC")]
     compression: Option<Compression>,
+    /// Largest payload of an events topic, which takes effect up to 3MiB; Kafka's max.message.bytes; 0 for the default
+    #[arg(long, value_name = "SIZE", value_parser = parse_message_size)]
+    max_message_size: Option<u32>,
     /// What to do with unprocessed jobs at a retention limit: `drop` deletes them, `keep` rejects new jobs if full
     #[arg(long, value_name = "WHAT")]
     unworked_jobs: Option<UnprocessedJobs>,
@@ -87,6 +91,8 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
         keep_key_order: args.keep_key_order,
         compression: args.compression.map(Compression::number),
         compaction: None,
+        kafka_settings: None,
+        message_size_max: args.max_message_size,
         keeps_unworked: args.unworked_jobs.map(|unprocessed_jobs| unprocessed_jobs == UnprocessedJobs::Keep),
     };
     let compaction_flag = args.compaction.first();
@@ -96,7 +102,7 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
         return Err(Failure::usage(
             "nothing to change: specify --retention, --retention-bytes, --strict-retention, --local-retention, \
              --local-retention-bytes, --attempts-max, --compression, --compaction-delay, --compaction-lag, \
-             --tombstone-retention, --keep-key-order, --partitions or --unworked-jobs",
+             --tombstone-retention, --keep-key-order, --max-message-size, --partitions or --unworked-jobs",
         ));
     }
     let mut control = args.connect.control().await?;
@@ -120,6 +126,7 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
     let raised = companions::raise_retention(&mut control, before.as_ref().unwrap_or(&topic), &change).await;
     check_key_order(wants_order, &topic)?;
     super::check_compression(args.compression, &topic)?;
+    super::check_message_size(args.max_message_size, &topic)?;
     let has_grown = args.partitions.is_some()
         && before.as_ref().is_none_or(|before| before.partitions.len() < topic.partitions.len());
     let mut at_risk = GroupsAtRisk(Some(Vec::new()));
@@ -148,6 +155,7 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
             topic.strict_retention,
             topic.keep_key_order,
             topic.compression,
+            topic.message_size_max,
             topic.compaction.as_deref().copied(),
             topic.attempts_max,
             topic.partitions.len(),
@@ -178,6 +186,7 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
     compaction::print_settings(&topic)?;
     print_key_order(&topic)?;
     super::print_compression(&topic)?;
+    super::print_message_size(&topic)?;
     if let Some(policy) = unprocessed_jobs(&topic) {
         output::line(policy)?;
     }

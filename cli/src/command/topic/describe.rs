@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use arqon_proto::wire;
+use arqon_admin::settings::TopicSettings;
+use arqon_proto::{kafka, wire};
 use serde_json::{Value, json};
 
 use super::{compaction, description, retention, rig, unprocessed_jobs};
@@ -23,6 +24,31 @@ pub struct DescribeArgs {
     json: bool,
 }
 
+/// Empty unless a Kafka client or a manifest has set any.
+fn kafka_settings(topic: &wire::TopicDescription) -> kafka::Settings {
+    match topic.kafka_settings.is_empty() {
+        true => kafka::Settings::default(),
+        false => kafka::Settings::of(&TopicSettings::from(topic.clone()).config),
+    }
+}
+
+fn kafka_document(topic: &wire::TopicDescription) -> Value {
+    let settings = kafka_settings(topic);
+    settings
+        .iter()
+        .map(|(name, value)| (name, json!({"value": value, "has_effect": settings.has_effect(name)})))
+        .collect()
+}
+
+fn print_kafka_settings(topic: &wire::TopicDescription) -> Result<(), Failure> {
+    let settings = kafka_settings(topic);
+    for (name, value) in settings.iter() {
+        let mark = if settings.has_effect(name) { "" } else { " (no effect)" };
+        output::line(format_args!("Kafka setting: {name}={value}{mark}"))?;
+    }
+    Ok(())
+}
+
 /// Prints a topic, its partitions and its queues.
 ///
 /// # Errors
@@ -39,6 +65,7 @@ pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
     let held_by = stops.as_ref().map(|stops| rig::stop_names(stops, |stop| stop.holds(&topic.topic)));
     if args.json {
         let mut document = description(&topic);
+        document["kafka_settings"] = kafka_document(&topic);
         document["replicas_here"] = status.partitions.iter().map(partition_status).collect();
         document["leaders"] = status.leaders.iter().map(partition_status).collect();
         document["partitions_without_answer"] = json!(unresponsive);
@@ -65,9 +92,11 @@ pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
     compaction::print_settings(&topic)?;
     super::print_key_order(&topic)?;
     super::print_compression(&topic)?;
+    super::print_message_size(&topic)?;
     if topic.partitioner() != wire::Partitioner::Xxh3 {
         output::line(format_args!("partitioner: {}", topic.partitioner().name()))?;
     }
+    print_kafka_settings(&topic)?;
     if let Some(policy) = unprocessed_jobs(&topic) {
         output::line(policy)?;
     }

@@ -29,6 +29,7 @@ fn keys(kind: Kind, section: &str) -> Vec<&'static str> {
             "keep_key_order",
             "partitioner",
             "compression",
+            "max_message_size",
             "compact",
             "compaction_delay",
             "compaction_lag",
@@ -42,6 +43,7 @@ fn keys(kind: Kind, section: &str) -> Vec<&'static str> {
             "queue",
             "schedules",
             "schemas",
+            "kafka",
         ],
         (Kind::Topic, "queue") => &[
             "concurrency",
@@ -101,7 +103,7 @@ struct Entry {
     items: Vec<Entries>,
     /// The value of `schemas`.
     schemas: Vec<SchemaFile>,
-    /// The value of `headers`.
+    /// The value of `headers` or `kafka`.
     pairs: BTreeMap<String, String>,
 }
 
@@ -146,7 +148,7 @@ impl<'de> Visitor<'de> for Entries {
             } else if name == "schemas" {
                 let problem = || A::Error::custom("schemas has no value; write `schemas: []` for none");
                 schemas = map.next_value::<Option<_>>()?.ok_or_else(problem)?;
-            } else if name == "headers" {
+            } else if name == "headers" || name == "kafka" {
                 pairs = map.next_value()?;
             } else if Kind::ALL.into_iter().chain([Kind::Schedule]).any(is_known) {
                 value = Some(next_text(&mut map, &name)?);
@@ -225,8 +227,8 @@ impl Document {
         self.entry("schemas").map(|entry| &*entry.schemas)
     }
 
-    pub fn headers(&self) -> BTreeMap<String, String> {
-        self.entry("headers").map(|entry| entry.pairs.clone()).unwrap_or_default()
+    pub fn pairs(&self, key: &str) -> BTreeMap<String, String> {
+        self.entry(key).map(|entry| entry.pairs.clone()).unwrap_or_default()
     }
 
     /// A value with its surrounding whitespace; empty if it is omitted.

@@ -146,12 +146,13 @@ fn schedules(tenant: &Tenant, topic: &str) -> Result<String, Error> {
 fn is_as_created(objects: &Objects, topic: &Topic, users: &[&Topic]) -> bool {
     let config = &topic.config;
     match users {
-        _ if topic.schemas.is_some() => false,
+        _ if topic.schemas.is_some() || !config.kafka_settings.is_empty() => false,
         [] => {
             objects.implies(&config.name)
                 && retention(config) == BUS_RETENTION
                 && local_retention(config) == (0, 0)
                 && config.compression == 0
+                && config.message_size_max == 0
                 && config.partitioner == 0
                 && config.compaction.is_none()
                 && config.partitions == 1
@@ -161,6 +162,7 @@ fn is_as_created(objects: &Objects, topic: &Topic, users: &[&Topic]) -> bool {
             retention(config) == retention(jobs)
                 && topic.strict_retention == *strict_retention
                 && config.compression == jobs.compression
+                && config.message_size_max == 0
                 && local_retention(config) == local_retention(jobs)
                 && (is_of_replays || (config.partitions, config.replication) == (jobs.partitions, jobs.replication))
         }

@@ -9,7 +9,7 @@ use std::time::UNIX_EPOCH;
 
 use arqon_proto::quantity::{parse_size, parse_span as parse_duration};
 use arqon_proto::{
-    Compression, JobOptionSpec, QuotaKind, TopicClass, check_tenant, check_topic, limits, pack_module,
+    Compression, JobOptionSpec, QuotaKind, TopicClass, check_tenant, check_topic, kafka, limits, pack_module,
     results_topic_of, wire,
 };
 use ring::digest::{SHA256, digest};
@@ -20,7 +20,7 @@ use super::objects::{Id, Kind, Objects, RETENTION_MS_DEFAULT, Topic, quota_key};
 use crate::Error;
 use crate::circuit::manifest::{self, DeclaredCircuit};
 use crate::circuit::source::Source;
-use crate::quantity::{parse_concurrency, parse_micros, parse_rate, parse_runs, parse_seconds};
+use crate::quantity::{parse_concurrency, parse_message_size, parse_micros, parse_rate, parse_runs, parse_seconds};
 use crate::time::{millis, parse_time};
 
 /// The share of jobs that a latency objective applies to, unless the file says otherwise.
@@ -158,6 +158,8 @@ fn topic(document: &Document, directory: &Path) -> Result<Topic, Error> {
         compression: document.optional("compression", str::parse::<Compression>)?.map_or(0, Compression::number),
         partitioner: document.optional("partitioner", str::parse::<wire::Partitioner>)?.map_or(0, i32::from),
         compaction,
+        kafka_settings: kafka_settings(document)?,
+        message_size_max: document.optional("max_message_size", parse_message_size)?.unwrap_or(0),
         exclusive,
         name,
         tenant: String::new(),
@@ -192,6 +194,15 @@ fn topic(document: &Document, directory: &Path) -> Result<Topic, Error> {
         schedules,
         schemas,
     })
+}
+
+fn kafka_settings(document: &Document) -> Result<Vec<String>, Error> {
+    let mut settings = kafka::Settings::default();
+    for (name, value) in document.pairs("kafka") {
+        let change = kafka::Change::Set(Some(value.as_str()));
+        settings.change(&name, change).map_err(|problem| document.failure("kafka", problem))?;
+    }
+    Ok(settings.to_stored())
 }
 
 fn schemas(document: &Document, directory: &Path) -> Result<Option<Vec<(String, String)>>, Error> {

@@ -33,7 +33,7 @@ pub fn keys() -> Vec<&'static str> {
 }
 
 pub fn read(document: &Document) -> Result<Schedule, Error> {
-    let mut headers = document.headers();
+    let mut headers = document.pairs("headers");
     for (key, option) in options() {
         if let Some(value) = document.optional(key, |value| header_value(option, value))?
             && headers.insert(option.header.to_owned(), value).is_some()

@@ -250,6 +250,8 @@ impl Action {
                 keep_key_order: request.keep_key_order,
                 compression: request.compression,
                 compaction: request.compaction,
+                kafka_settings: request.kafka_settings,
+                message_size_max: request.message_size_max,
                 schemas: request.schemas,
             }),
             Self::DeleteTopic(request) => {

@@ -4,7 +4,7 @@ use std::fmt::Write;
 use std::time::{Duration, UNIX_EPOCH};
 
 use arqon_proto::lifecycle::percent;
-use arqon_proto::{QuotaKind, TopicClass, results_topic_of, wire};
+use arqon_proto::{QuotaKind, TopicClass, kafka, results_topic_of, wire};
 
 use super::objects::{Kind, Topic, is, quota_key};
 use crate::circuit::manifest::{API_VERSION, LIST_KEY};
@@ -41,7 +41,7 @@ pub fn topic(topic: &Topic) -> Fields {
     let codec = arqon_proto::Compression::of_setting(config.compression);
     let limit = |limit: Option<u64>| limit.filter(|limit| *limit != UNLIMITED);
     let micros = |amount: u64| (amount as f64 / MICRO).to_string();
-    present([
+    let mut fields = present([
         ("class", (!is(config, TopicClass::of(&config.name))).then(|| config.class.clone())),
         ("partitions", Some(config.partitions.to_string())),
         ("partitioner", (config.partitioner != 0).then(|| config.partitioner().name().to_owned())),
@@ -53,6 +53,7 @@ pub fn topic(topic: &Topic) -> Fields {
         ("local_retention_bytes", (config.local_retention_bytes > 0).then(|| size(config.local_retention_bytes))),
         ("keep_key_order", switch(config.keep_key_order)),
         ("compression", (config.compression > 0).then(|| codec.name().to_owned())),
+        ("max_message_size", (config.message_size_max > 0).then(|| size(config.message_size_max.into()))),
         ("compact", switch(config.compaction.is_some())),
         ("compaction_delay", config.compaction.map(|it| duration(it.delay_ms))),
         ("compaction_lag", config.compaction.map(|it| duration(it.lag_ms))),
@@ -73,7 +74,9 @@ pub fn topic(topic: &Topic) -> Fields {
         ("queue.large_payloads", large_payloads.and_then(switch)),
         ("queue.require_silence", require_silence.and_then(switch)),
         ("queue.require_idempotence", require_idempotence.and_then(switch)),
-    ])
+    ]);
+    fields.extend(kafka::beyond_native(config).into_iter().map(|(name, value)| (format!("kafka.{name}"), value)));
+    fields
 }
 
 /// `module` identifies the module by a path or a hash.

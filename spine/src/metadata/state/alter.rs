@@ -7,10 +7,10 @@
 //! | partitions of jobs | increase before the first write, together with the results and dead-letter topics |
 //! | partitions of results and dead letters | only together with their jobs topic |
 
-use super::{compaction, queue_settings};
+use super::{compaction, kafka, queue_settings};
 use std::sync::Arc;
 
-use arqon_proto::{Feature, QUARANTINE_TOPIC, SYSTEM_TENANT, TopicClass, limits, wire};
+use arqon_proto::{Feature, QUARANTINE_TOPIC, RecordLimit, SYSTEM_TENANT, TopicClass, limits, wire};
 
 use super::{MetadataState, PARTITION_TOTAL_MAX, Topic, dead_topic};
 use crate::{
@@ -49,6 +49,8 @@ impl MetadataState {
         let queue = queue_settings::changed(topic.queue, command.queue.unwrap_or_default(), config.partitions)?;
         self.check_rig_settings(&config, queue)?;
         self.check_compression(&config)?;
+        self.check_kafka_settings(&config)?;
+        self.check_message_size(&config)?;
         if config.keep_key_order {
             self.check_key_order(&config.class)?;
             let (old, new) = (topic.config.partitions, config.partitions);
@@ -101,6 +103,9 @@ impl MetadataState {
         }
         // Everything is checked: from here on nothing fails.
         self.record_schemas(tenant, changed.schema_list());
+        if config.message_size_max != topic.config.message_size_max {
+            self.count_limit_change(&topic);
+        }
         let first_group = self.next_group;
         for companion in growing.iter().skip(1) {
             let config = wire::TopicConfig { partitions: config.partitions, ..(*companion.config).clone() };
@@ -152,6 +157,28 @@ impl MetadataState {
             return Err(invalid("compression", "artifacts are stored as they are; compress them before the upload"));
         }
         self.require_feature(Feature::TopicCompression)
+    }
+
+    /// Checks that a topic may have its maximum message size.
+    pub(super) fn check_message_size(&self, config: &wire::TopicConfig) -> Result<(), Error> {
+        let size = config.message_size_max;
+        if size == 0 {
+            return Ok(());
+        }
+        if i32::try_from(size).is_err() {
+            let problem = format!("the maximum message size is {size} bytes, the limit is {}", i32::MAX);
+            return Err(invalid("max_message_size", problem));
+        }
+        let has_events = config.class == TopicClass::Events.name() && config.artifacts_of.is_empty();
+        if !has_events && RecordLimit::of(size) != RecordLimit::DEFAULT {
+            let problem = format!(
+                "a maximum message size of {size} bytes needs an events topic, and {:?} is not one: workers, streams \
+                 and artifacts rely on 1 MiB; for larger jobs and results, run `arqon queue set --large-payloads`",
+                config.name
+            );
+            return Err(invalid("max_message_size", problem));
+        }
+        self.require_feature(Feature::MessageSize)
     }
 
     /// The topic with this name, if it has the expected `id`.
@@ -225,6 +252,10 @@ fn altered(known: &wire::TopicConfig, command: &wire::AlterTopicCommand) -> Resu
     config.local_retention_ms = command.local_retention_ms.unwrap_or(config.local_retention_ms);
     config.local_retention_bytes = command.local_retention_bytes.unwrap_or(config.local_retention_bytes);
     config.compaction = command.compaction.or(config.compaction);
+    config.message_size_max = command.message_size_max.unwrap_or(config.message_size_max);
+    if let Some(change) = &command.kafka_settings {
+        kafka::change_settings(&mut config, change)?;
+    }
     if let Some(attempts_max) = command.attempts_max {
         if config.class != TopicClass::Jobs.name() {
             return Err(invalid("attempts_max", "this setting only applies to jobs topics"));

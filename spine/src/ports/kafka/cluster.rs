@@ -2,14 +2,15 @@
 
 use std::{collections::BTreeSet, convert::identity, sync::Arc};
 
-use arqon_kafka::{Code, Refusal, messages::*};
-use arqon_proto::{Need, TopicClass, Verb, check_topic, wire};
+use arqon_kafka::{Code, Refusal, RequestHeader, messages::*};
+use arqon_proto::{AUDIT_TOPIC, CONSUMER_TOPIC, Need, OPERATOR_TOPIC, TopicClass, Verb, wire};
 
 use super::{
     client::{Client, uuid_of},
     deduplicate,
     produce::no_transactions,
     reports::LaggingReplica,
+    topics::check_name,
     topology::Topology,
 };
 use crate::{
@@ -32,14 +33,14 @@ impl Client {
         DescribeClusterResponse { cluster_id, controller, brokers, ..Default::default() }
     }
 
-    pub(super) async fn metadata(&self, version: i16, request: MetadataRequest) -> MetadataResponse {
+    pub(super) async fn metadata(&self, header: &RequestHeader, request: MetadataRequest) -> MetadataResponse {
         let (session, mut topics) = (self.session(), Vec::new());
-        if let Some(mut wanted) = request.topics.filter(|wanted| version > 0 || !wanted.is_empty()) {
+        if let Some(mut wanted) = request.topics.filter(|wanted| header.version > 0 || !wanted.is_empty()) {
             wanted.iter_mut().for_each(|topic| drop(topic.name.take_if(|_| topic.id != Uuid::default())));
             deduplicate(&mut wanted, |topic| (topic.id, topic.name.clone()));
             for WantedTopic { id, name } in wanted {
                 let found = match &name {
-                    Some(name) => self.find_or_create(name, request.allow_creation).await,
+                    Some(name) => self.find_or_create(header, name, request.allow_creation).await,
                     None => self.topic_with_id(id).ok_or(Code::UnknownTopicId),
                 };
                 let failed = |code| TopicMetadata { code, id, name: name.unwrap_or_default(), ..Default::default() };
@@ -61,20 +62,45 @@ impl Client {
         MetadataResponse { brokers, cluster_id, controller, topics, ..Default::default() }
     }
 
-    async fn find_or_create(&self, name: &str, allow_creation: bool) -> Result<Arc<Topic>, Code> {
-        check_topic(name).or(Err(Code::InvalidTopic))?;
+    async fn find_or_create(
+        &self,
+        header: &RequestHeader,
+        name: &str,
+        allow_creation: bool,
+    ) -> Result<Arc<Topic>, Code> {
+        let cause = match self.topic(name) {
+            Ok(topic) => return Ok(topic),
+            Err(cause) => cause,
+        };
+        if ![AUDIT_TOPIC, CONSUMER_TOPIC, OPERATOR_TOPIC].contains(&name) {
+            check_name(name).map_err(|refusal| refusal.code)?;
+        }
         let may_create =
             allow_creation && self.port.config.auto_create_topics && self.session().allows(Verb::Admin, name);
+        // Another node may just have created or reserved the topic.
+        if cause.kind != ErrorKind::NotFound || !may_create || !self.router.metadata.refresh().await {
+            return Err(cause.into());
+        }
+        if let Ok(topic) = self.topic(name) {
+            return Ok(topic);
+        }
+        if self.router.metadata.published().state.reserved_topics(&self.session().tenant).iter().any(|it| it == name) {
+            return Err(cause.into());
+        }
         // A client that starts before its queue exists must not take the name for an events topic.
-        let may_create = may_create && !TopicClass::is_overridden(name, &self.port.config.default_class);
-        match self.topic(name) {
-            Err(cause) if cause.kind == ErrorKind::NotFound && may_create => {
-                match self.create_topic(&NewTopic { name: name.to_owned(), ..Default::default() }, false).await {
-                    Err(Refusal { code: Code::TopicAlreadyExists, .. }) => Err(Code::LeaderNotAvailable),
-                    created => created.map_err(|refusal| refusal.code),
-                }
+        if TopicClass::is_overridden(name, &self.port.config.default_class) {
+            // Java's consumers allow creation too, and should wait for the queue. Only their id shows what they are.
+            if header.client_id.contains("consumer") {
+                return Err(cause.into());
             }
-            found => Ok(found?),
+            // The response has no place for the reason.
+            let class = TopicClass::of(name).name();
+            tracing::info!(topic = name, class, "a topic whose name implies this class must be created explicitly");
+            return Err(Code::InvalidTopic);
+        }
+        match self.create_topic(&NewTopic { name: name.to_owned(), ..Default::default() }, false).await {
+            Err(Refusal { code: Code::TopicAlreadyExists, .. }) => Err(Code::LeaderNotAvailable),
+            created => created.map_err(|refusal| refusal.code),
         }
     }
 

@@ -1,10 +1,12 @@
 //! Topic administration.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
-use arqon_kafka::{Code, Refusal, messages::*};
+use arqon_kafka::{Code, Refusal, RequestHeader, messages::*};
 use arqon_proto::{
-    Need, Verb, limits,
+    Feature, Need, TopicClass, Verb, check_topic,
+    kafka::{Change, CleanupPolicy, DEFINITIONS, Settings},
+    limits,
     wire::{self, metadata_command::Command, trim_topic_request::Before},
 };
 
@@ -12,12 +14,13 @@ use super::{
     client::{Client, uuid_of},
     deduplicate,
     errors::of_topic_change,
-    settings::{self, Change, CleanupPolicy},
+    mirroring,
+    settings::{self, NamedChange},
 };
 use crate::{
     api::authorize,
     error::{Error, not_found},
-    metadata::{REPLICATION_DEFAULT, Topic},
+    metadata::{KAFKA_SETTINGS_CONFLICT, REPLICATION_DEFAULT, Topic},
 };
 
 /// Kinds of resource.
@@ -29,6 +32,45 @@ const SET: i8 = 0;
 const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
+/// How often a change of settings is computed, if concurrent changes overtake it.
+const ALTER_ATTEMPT_COUNT_MAX: usize = 16;
+
+/// Checks a name for a new topic. This precedes authorization, because no permission could help.
+pub(super) fn check_name(name: &str) -> Result<(), Refusal> {
+    check_topic(name).map_err(|cause| Code::InvalidTopic.because(cause))?;
+    if TopicClass::of(name) == TopicClass::System {
+        let problem = format!("topic {name:?}: names under \"system.\" are reserved for ArqonBus; choose another");
+        return Err(Code::InvalidTopic.because(problem));
+    }
+    Ok(())
+}
+
+/// The request that changes `old` to `new`.
+fn alteration(old: &wire::TopicConfig, new: wire::TopicConfig) -> Result<wire::AlterTopicRequest, Refusal> {
+    fn changed<T: PartialEq>(old: T, new: T) -> Option<T> {
+        (old != new).then_some(new)
+    }
+    if (&new.class, new.partitioner) != (&old.class, old.partitioner) {
+        return Err(Code::InvalidConfig.because("arqonbus.class and arqonbus.partitioner cannot be changed"));
+    }
+    if new.compaction.is_some() != old.compaction.is_some() {
+        let problem = "cleanup.policy: compact cannot be added or removed; create a new topic with that policy";
+        return Err(Code::InvalidConfig.because(problem));
+    }
+    let stored = wire::KafkaSettingsChange { expected: old.kafka_settings.clone(), settings: new.kafka_settings };
+    Ok(wire::AlterTopicRequest {
+        retention_ms: changed(old.retention_ms, new.retention_ms),
+        retention_bytes: changed(old.retention_bytes, new.retention_bytes),
+        local_retention_ms: changed(old.local_retention_ms, new.local_retention_ms),
+        local_retention_bytes: changed(old.local_retention_bytes, new.local_retention_bytes),
+        compression: changed(old.compression, new.compression),
+        attempts_max: changed(old.attempts_max, new.attempts_max),
+        message_size_max: changed(old.message_size_max, new.message_size_max),
+        compaction: new.compaction,
+        kafka_settings: (stored != wire::KafkaSettingsChange::default()).then_some(stored),
+        ..Default::default()
+    })
+}
 
 fn no_assignments() -> Refusal {
     Code::InvalidReplicaAssignment.because("ArqonBus places replicas itself; see `arqon cluster --help` to move them")
@@ -56,6 +98,7 @@ impl Client {
     }
 
     pub(super) async fn create_topic(&self, new: &NewTopic, validate_only: bool) -> Result<Arc<Topic>, Refusal> {
+        check_name(&new.name)?;
         if !new.assignments.is_empty() {
             return Err(no_assignments());
         }
@@ -69,7 +112,8 @@ impl Client {
             partitioner: wire::Partitioner::Murmur2.into(),
             ..Default::default()
         };
-        settings::apply(&mut config, new.settings.iter().map(|it| (&*it.name, Change::Set(it.value.as_deref()))))?;
+        let changes: Vec<_> = new.settings.iter().map(|it| (&*it.name, Change::Set(it.value.as_deref()))).collect();
+        settings::apply(&mut config, &changes, self.router.metadata.published().state.format())?;
         let config = Some(config);
         if validate_only {
             let command = Command::CreateTopic(wire::CreateTopicCommand { config, ..Default::default() });
@@ -82,7 +126,33 @@ impl Client {
         created.await.and_then(|_| self.topic(&new.name)).map_err(of_topic_change)
     }
 
+    /// The names to protect from a producer, which could create them with the default retention before this request
+    /// reaches them or after it has failed.
+    fn names_to_reserve(&self, request: &CreateTopicsRequest) -> Vec<String> {
+        let session = self.session();
+        let published = self.router.metadata.published();
+        let state = &published.state;
+        if request.validate_only
+            || !self.port.config.auto_create_topics
+            || state.format() < Feature::KafkaSettings.format()
+        {
+            return Vec::new();
+        }
+        let reserved = BTreeSet::from_iter(state.reserved_topics(&session.tenant));
+        let wanted = request.topics.iter().filter(|new| mirroring::needs_reservation(new)).map(|new| &new.name);
+        let allowed = wanted.filter(|name| check_name(name).is_ok() && session.allows(Verb::Admin, name));
+        let missing = allowed.filter(|name| state.topic(&session.tenant, name).is_none() && !reserved.contains(name));
+        missing.take(limits::RESERVED_TOPIC_COUNT_MAX).cloned().collect()
+    }
+
     pub(super) async fn create_topics(&self, request: CreateTopicsRequest) -> CreateTopicsResponse {
+        let names = self.names_to_reserve(&request);
+        if !names.is_empty() {
+            let command = Command::ReserveTopics(wire::ReservedTopics { tenant: self.session().tenant.clone(), names });
+            if let Err(cause) = self.router.metadata.submit(command).await {
+                tracing::warn!(cause = %cause.message, "cannot reserve the names of new topics");
+            }
+        }
         let mut response = CreateTopicsResponse::default();
         let shorten = |DescribedSetting { name, value, is_read_only, source, is_sensitive, .. }| CreatedSetting {
             name,
@@ -99,7 +169,7 @@ impl Client {
                     error: Refusal::default(),
                     partition_count: topic.partitions.len() as i32,
                     replication: topic.config.replication as i16,
-                    settings: settings::of_topic(&topic.config).into_iter().map(shorten).collect(),
+                    settings: settings::of_topic(&topic).into_iter().map(shorten).collect(),
                 },
                 Err(error) => CreatedTopic { name: new.name, error, ..Default::default() },
             });
@@ -123,7 +193,7 @@ impl Client {
         response
     }
 
-    async fn alter(&self, topic: &Topic, request: wire::AlterTopicRequest, validate_only: bool) -> Result<(), Refusal> {
+    async fn alter(&self, topic: &Topic, request: wire::AlterTopicRequest, validate_only: bool) -> Result<(), Error> {
         let (tenant, name) = (topic.config.tenant.clone(), topic.config.name.clone());
         if validate_only {
             let command = wire::AlterTopicCommand {
@@ -136,18 +206,20 @@ impl Client {
                 local_retention_bytes: request.local_retention_bytes,
                 compression: request.compression,
                 compaction: request.compaction,
+                kafka_settings: request.kafka_settings,
+                message_size_max: request.message_size_max,
                 attempts_max: request.attempts_max,
                 partitions: request.partitions,
                 empty: request.partitions.is_some() && self.api.topics.is_empty(&topic.config.tenant, topic).await?,
                 ..Default::default()
             };
-            return self.validate(&topic.config.name, Command::AlterTopic(command)).map(drop).map_err(of_topic_change);
+            return self.validate(&topic.config.name, Command::AlterTopic(command)).map(drop);
         }
         let request = wire::AlterTopicRequest { topic: name, ..request };
         let altered = self.audited("AlterTopicRequest", request, |api, session, request| async move {
             api.topics.alter(&session, request).await
         });
-        altered.await.map_err(of_topic_change)?;
+        altered.await?;
         // The client may read the settings from any node.
         self.router.propagate_metadata().await;
         Ok(())
@@ -163,7 +235,7 @@ impl Client {
                     .because(format_args!("{name} already has {} partitions", topic.partitions.len()))),
                 Ok(topic) => {
                     let change = wire::AlterTopicRequest { partitions: Some(count as u32), ..Default::default() };
-                    self.alter(&topic, change, request.validate_only).await
+                    self.alter(&topic, change, request.validate_only).await.map_err(of_topic_change)
                 }
             };
             response.topics.push(GrownTopic { name, error: grown.err().unwrap_or_default() });
@@ -209,7 +281,7 @@ impl Client {
         deduplicate(&mut request.resources, |resource| (resource.kind, resource.name.clone()));
         let describe = |Resource { kind, name, settings: wanted }: Resource<String>| {
             let found = match kind {
-                TOPIC => self.topic(&name).map(|topic| settings::of_topic(&topic.config)).map_err(Refusal::from),
+                TOPIC => self.topic(&name).map(|topic| settings::of_topic(&topic)).map_err(Refusal::from),
                 GROUP => Ok(settings::of_group()),
                 BROKER if name.is_empty() => Ok(Vec::new()),
                 BROKER if name == self.router.node.to_string() => {
@@ -228,16 +300,24 @@ impl Client {
     pub(super) async fn replace_configs(&self, request: AlterConfigsRequest<Setting>) -> AlterConfigsResponse {
         let mut response = AlterConfigsResponse::default();
         for Resource { kind, name, settings: given } in request.resources {
-            let reset = settings::MUTABLE.iter().filter(|_| kind == TOPIC).map(|(name, _)| (*name, Change::Set(None)));
-            let changes = reset.chain(given.iter().map(|it| (&*it.name, Change::Set(it.value.as_deref())))).collect();
+            let reset = DEFINITIONS
+                .iter()
+                .filter(|it| kind == TOPIC && !it.is_extension())
+                .map(|it| (it.name, Change::Set(None)));
+            let changes: Vec<_> =
+                reset.chain(given.iter().map(|it| (&*it.name, Change::Set(it.value.as_deref())))).collect();
             let error =
-                self.change_settings(kind, &name, changes, request.validate_only).await.err().unwrap_or_default();
+                self.change_settings(kind, &name, &changes, request.validate_only).await.err().unwrap_or_default();
             response.resources.push(AlteredResource { error, kind, name });
         }
         response
     }
 
-    pub(super) async fn alter_configs(&self, request: AlterConfigsRequest<SettingChange>) -> AlterConfigsResponse {
+    pub(super) async fn alter_configs(
+        &self,
+        header: &RequestHeader,
+        request: AlterConfigsRequest<SettingChange>,
+    ) -> AlterConfigsResponse {
         let mut response = AlterConfigsResponse::default();
         for Resource { kind, name, settings: given } in request.resources {
             let changes = given.iter().map(|it| match (it.operation, &it.value) {
@@ -247,53 +327,67 @@ impl Client {
                 (SUBTRACT, Some(list)) => Ok((&*it.name, Change::Subtract(list))),
                 _ => Err(Code::InvalidConfig.because(format_args!("{:.100}: unknown operation, or no value", it.name))),
             });
-            let changes: Result<_, _> = changes.collect();
-            let changed = async { self.change_settings(kind, &name, changes?, request.validate_only).await }.await;
+            let changes: Result<Vec<_>, _> = changes.collect();
+            let is_sync = kind == TOPIC && !request.validate_only && mirroring::is_mirror_maker(&header.client_id);
+            let changed = match changes {
+                Ok(changes) if is_sync => self.sync_settings(&name, changes, &given).await,
+                Ok(changes) => self.change_settings(kind, &name, &changes, request.validate_only).await,
+                Err(refusal) => Err(refusal),
+            };
             response.resources.push(AlteredResource { error: changed.err().unwrap_or_default(), kind, name });
         }
         response
+    }
+
+    /// Applies MirrorMaker's changes. Even if they are refused, the topic keeps what its source keeps.
+    async fn sync_settings<'a>(
+        &self,
+        name: &str,
+        mut changes: Vec<NamedChange<'a>>,
+        given: &'a [SettingChange],
+    ) -> Result<(), Refusal> {
+        self.router.metadata.refresh().await;
+        let current = Settings::of(&self.topic(name)?.config);
+        let inherited = mirroring::inherited_retention(&current, &changes, given);
+        changes.extend(inherited);
+        let Err(refusal) = self.change_settings(TOPIC, name, &changes, false).await else { return Ok(()) };
+        let protections = mirroring::protections(&current, &changes);
+        if protections.is_empty() {
+            return Err(refusal);
+        }
+        self.change_settings(TOPIC, name, &protections, false).await?;
+        let raised = protections.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(" and ");
+        let cause = refusal.message.unwrap_or_default();
+        tracing::warn!(topic = name, ?cause, %raised, "a mirrored topic cannot get the settings of its source");
+        Err(refusal.code.because(format_args!("{cause}; raised {raised} to keep the records that the source keeps")))
     }
 
     async fn change_settings(
         &self,
         kind: i8,
         name: &str,
-        changes: Vec<(&str, Change<'_>)>,
+        changes: &[NamedChange<'_>],
         validate_only: bool,
     ) -> Result<(), Refusal> {
-        fn changed<T: PartialEq>(old: T, new: T) -> Option<T> {
-            (old != new).then_some(new)
-        }
         match kind {
-            TOPIC => _ = self.router.metadata.refresh().await,
-            GROUP => {
-                return changes.into_iter().try_for_each(|(name, change)| settings::check_group_setting(name, change));
-            }
+            TOPIC => {}
+            GROUP => return changes.iter().try_for_each(|(name, change)| settings::check_group_setting(name, *change)),
             _ => return Err(Code::InvalidRequest.because("a node's settings are in its configuration file")),
         }
-        let topic = self.topic(name)?;
-        let (old, mut new) = (&topic.config, (*topic.config).clone());
-        settings::apply(&mut new, changes)?;
-        if (&new.class, new.partitioner) != (&old.class, old.partitioner) {
-            return Err(Code::InvalidConfig.because("arqonbus.class and arqonbus.partitioner cannot be changed"));
+        for _ in 0..ALTER_ATTEMPT_COUNT_MAX {
+            let is_current = self.router.metadata.refresh().await;
+            let topic = self.topic(name)?;
+            authorize(&self.session(), &Need::Topic(Verb::Admin, name))?;
+            let mut new = (*topic.config).clone();
+            settings::apply(&mut new, changes, self.router.metadata.published().state.format())?;
+            if new == *topic.config && is_current {
+                return Ok(());
+            }
+            match self.alter(&topic, alteration(&topic.config, new)?, validate_only).await {
+                Err(cause) if cause.field == KAFKA_SETTINGS_CONFLICT => {}
+                altered => return altered.map_err(of_topic_change),
+            }
         }
-        if new.compaction.is_some() != old.compaction.is_some() {
-            let problem = "cleanup.policy: compact cannot be added or removed; create a new topic with that policy";
-            return Err(Code::InvalidConfig.because(problem));
-        }
-        let request = wire::AlterTopicRequest {
-            retention_ms: changed(old.retention_ms, new.retention_ms),
-            retention_bytes: changed(old.retention_bytes, new.retention_bytes),
-            local_retention_ms: changed(old.local_retention_ms, new.local_retention_ms),
-            local_retention_bytes: changed(old.local_retention_bytes, new.local_retention_bytes),
-            compression: changed(old.compression, new.compression),
-            attempts_max: changed(old.attempts_max, new.attempts_max),
-            compaction: new.compaction,
-            ..Default::default()
-        };
-        if new == **old {
-            return Ok(authorize(&self.session(), &Need::Topic(Verb::Admin, name))?);
-        }
-        self.alter(&topic, request, validate_only).await
+        Err(Code::RequestTimedOut.because("other clients keep changing the topic's settings; retry"))
     }
 }

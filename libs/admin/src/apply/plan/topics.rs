@@ -1,6 +1,6 @@
 //! Plans the creation and change of topics.
 
-use arqon_proto::{Feature, TopicClass, wire};
+use arqon_proto::{Feature, TopicClass, kafka, wire};
 
 use super::Planner;
 use crate::Error;
@@ -110,6 +110,9 @@ impl Planner<'_> {
         if self.files.omits(&id, "compression") {
             new.compression = old.compression;
         }
+        if self.files.omits(&id, "max_message_size") {
+            new.message_size_max = old.message_size_max;
+        }
         if self.files.omits(&id, "keep_key_order") {
             new.keep_key_order = old.keep_key_order;
         }
@@ -140,6 +143,7 @@ impl Planner<'_> {
             );
             return Err(self.files.failure(&id, key, problem));
         }
+        let kafka_settings = self.kafka_settings(&id, old, new)?;
         if new.partitions > old.partitions && is(old, TopicClass::Jobs) && !self.is_empty(old).await? {
             let problem = format!(
                 "partitions can only be added before the first job is written; keep `partitions: {}`, or use a new topic",
@@ -174,6 +178,8 @@ impl Planner<'_> {
             keep_key_order: changed(old.keep_key_order, new.keep_key_order),
             compression: changed(old.compression, new.compression),
             compaction: new.compaction,
+            kafka_settings,
+            message_size_max: changed(old.message_size_max, new.message_size_max),
             strict_retention: None,
             schemas: None,
             keeps_unworked: changed(current.keeps_unworked, wanted.keeps_unworked),
@@ -181,6 +187,29 @@ impl Planner<'_> {
             local_retention_bytes: changed(old.local_retention_bytes, new.local_retention_bytes),
         });
         self.push_if_changed(Step::new(id, action, Some(write::topic(&current)), write::topic(&wanted)))
+    }
+
+    /// Keeps the Kafka settings unless they are declared. Declared ones must agree with the native settings.
+    fn kafka_settings(
+        &self,
+        id: &Id,
+        old: &wire::TopicConfig,
+        new: &mut wire::TopicConfig,
+    ) -> Result<Option<wire::KafkaSettingsChange>, Error> {
+        if self.files.omits(id, "kafka") || !self.files.objects.topics.contains_key(&id.name) {
+            new.kafka_settings.clone_from(&old.kafka_settings);
+            return Ok(None);
+        }
+        let settings = kafka::Settings::of(new);
+        settings.check(new).map_err(|problem| self.files.failure(id, "kafka", problem))?;
+        let effective = settings.to_stored();
+        if let Some(entry) = new.kafka_settings.iter().find(|entry| !effective.contains(entry)) {
+            let problem = format!("kafka: {entry} contradicts the topic's other settings; change those, or remove it");
+            return Err(self.files.failure(id, "kafka", problem));
+        }
+        let change =
+            wire::KafkaSettingsChange { expected: old.kafka_settings.clone(), settings: new.kafka_settings.clone() };
+        Ok((change.expected != change.settings).then_some(change))
     }
 
     /// Whether a jobs topic, its results and its dead letters have no events.
