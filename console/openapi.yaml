@@ -865,7 +865,7 @@ components:
     header: { name: header, in: query, schema: { type: array, items: { type: string } }, description: NAME=VALUE; may be repeated. }
   requestBodies:
     Payload:
-      description: The payload, stored as it is. The limit is 1 MiB, or 64 MiB on a queue with large payloads.
+      description: The payload, stored as it is. The limit is 1 MiB or the topic's own, or 64 MiB on a queue with large payloads.
       content: { application/octet-stream: { schema: { type: string, format: binary } } }
   responses:
     Done: { description: OK, content: { application/json: { schema: { type: object } } } }

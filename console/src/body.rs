@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use arqon_proto::{Need, Verb, limits::PAYLOAD_SIZE_MAX};
+use arqon_proto::{Need, RecordLimit, Verb, limits::PAYLOAD_SIZE_MAX};
 use axum::body::Body;
 use axum::http::StatusCode;
 use bytes::Bytes;
@@ -53,7 +53,9 @@ pub(crate) async fn read(body: Body, publishing: Option<&Call>) -> Result<Bytes,
 
 async fn check_large_payloads(call: &Call) -> Result<(), Error> {
     let topic = call.required("topic")?;
-    if !call.client().describe_topic(topic).await?.queue.as_ref().is_some_and(|queue| queue.large_payloads) {
+    let description = call.client().describe_topic(topic).await?;
+    let has_large_records = RecordLimit::of(description.message_size_max) > RecordLimit::DEFAULT;
+    if !has_large_records && !description.queue.as_ref().is_some_and(|queue| queue.large_payloads) {
         return Err(too_large(PAYLOAD_SIZE_MAX, ", or allow it on a queue (arqon queue set --large-payloads)"));
     }
     call.require(Need::Topic(Verb::Publish, topic)).await

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::{
-    Batch, BatchBuilder, Compression, DecodeError,
+    Batch, BatchBuilder, Compression, DecodeError, RecordLimit,
     limits::POLICY_MODULE_SIZE_MAX,
     records,
     wire::{self, ErrorCode, PolicyBinding, PolicyInput, PolicyState, Verdict},
@@ -185,7 +185,8 @@ pub fn quarantined(from: &str, batch: &Batch, blocked: &[wire::BlockedRecord]) -
             let mut marked = plain.clone();
             let values = [from.to_owned(), blocked.reasons.join("; ")];
             marked.headers.extend(QUARANTINE_HEADERS.into_iter().map(str::to_owned).zip(values));
-            builder.push(if marked.check().is_ok() { &marked } else { &plain })?;
+            let limit = RecordLimit::of_stored(&plain.parts());
+            builder.push_within(if marked.parts().check_within(limit).is_ok() { &marked } else { &plain }, limit)?;
         }
         Ok::<_, DecodeError>(())
     });

@@ -22,7 +22,9 @@ use std::borrow::Cow;
 
 use bytes::{Bytes, BytesMut};
 
-use crate::{Batch, BatchKind, Compression, DecodeError, Header, check_schema, limits, zstandard};
+use crate::{
+    Batch, BatchKind, Compression, DecodeError, Header, RecordLimit, check_schema, headers::Widths, limits, zstandard,
+};
 
 const FIXED_SIZE: usize = 32;
 const HEADER_PREFIX_SIZE: usize = 6;
@@ -111,20 +113,24 @@ impl RecordParts<'_> {
     /// # Errors
     /// As [`Record::check`].
     pub fn check(&self) -> Result<(), DecodeError> {
-        at_most("payload", self.payload.len(), limits::PAYLOAD_SIZE_MAX)?;
-        at_most("key", self.key.len(), limits::KEY_SIZE_MAX)?;
-        at_most("headers", self.headers.len(), limits::HEADER_COUNT_MAX)?;
-        for (name, value) in self.headers {
-            at_most("header name", name.len(), limits::HEADER_NAME_SIZE_MAX)?;
-            at_most("header value", value.len(), limits::HEADER_VALUE_SIZE_MAX)?;
-        }
+        self.check_within(RecordLimit::DEFAULT)
+    }
+
+    /// Like [`Self::check`], with a topic's own size limit.
+    ///
+    /// # Errors
+    /// As [`Record::check`].
+    pub fn check_within(&self, limit: RecordLimit) -> Result<(), DecodeError> {
+        at_most("payload", self.payload.len(), limit.payload_size())?;
+        self.widths().check(self.event_type, self.extension)?;
         at_most("schema", self.schema.len(), limits::SCHEMA_SIZE_MAX)?;
         check_schema(self.schema).map_err(|_| DecodeError::Text { field: "schema" })?;
-        at_most("event", self.encoded_size(), limits::RECORD_SIZE_MAX)
+        at_most("event", self.encoded_size(), limit.record_size())
     }
 }
 
-fn at_most(field: &'static str, size: usize, limit: usize) -> Result<(), DecodeError> {
+#[inline]
+pub(crate) fn at_most(field: &'static str, size: usize, limit: usize) -> Result<(), DecodeError> {
     if size > limit { Err(DecodeError::TooLarge { field, size, limit }) } else { Ok(()) }
 }
 
@@ -211,13 +217,13 @@ fn encode_record(record: &RecordParts<'_>, size: usize, out: &mut BytesMut) {
 }
 
 /// Decodes the record at the front of `bytes` and returns the rest.
-fn decode_record(bytes: &[u8]) -> Result<(RecordRef<'_>, &[u8]), DecodeError> {
+fn decode_record(bytes: &[u8], size_max: usize) -> Result<(RecordRef<'_>, &[u8]), DecodeError> {
     let truncated = |need| DecodeError::Truncated { what: "record", need, have: bytes.len() };
     let fixed = bytes.first_chunk::<FIXED_SIZE>().ok_or(truncated(FIXED_SIZE))?;
     let u16_at = |at: usize| usize::from(u16::from_le_bytes([fixed[at], fixed[at + 1]]));
     let u32_at = |at: usize| u32::from_le_bytes([fixed[at], fixed[at + 1], fixed[at + 2], fixed[at + 3]]) as usize;
     let size = u32_at(0).saturating_add(4);
-    at_most("event", size, limits::RECORD_SIZE_MAX)?;
+    at_most("event", size, size_max)?;
     if size < FIXED_SIZE || size > bytes.len() {
         return Err(truncated(size));
     }
@@ -274,12 +280,20 @@ pub(crate) fn plain<'a>(header: &Header, stored: &'a [u8]) -> Result<Cow<'a, [u8
 /// the first error that `visit` gives. Records before the error have been visited.
 pub fn records<E: From<DecodeError>>(
     batch: &Batch,
+    visit: impl FnMut(u32, RecordRef<'_>) -> Result<(), E>,
+) -> Result<(), E> {
+    records_up_to(batch, limits::LARGE_RECORD_SIZE_MAX, visit)
+}
+
+fn records_up_to<E: From<DecodeError>>(
+    batch: &Batch,
+    size_max: usize,
     mut visit: impl FnMut(u32, RecordRef<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
     let plain = plain(&batch.header, &batch.records)?;
     let mut rest: &[u8] = &plain;
     for index in 0..batch.header.record_count {
-        let (record, tail) = decode_record(rest)?;
+        let (record, tail) = decode_record(rest, size_max)?;
         visit(index, record)?;
         rest = tail;
     }
@@ -337,7 +351,7 @@ impl RecordCursor {
                 Err(DecodeError::Value { field: "record count", value: 0 })
             };
         }
-        let (record, tail) = decode_record(rest)?;
+        let (record, tail) = decode_record(rest, limits::LARGE_RECORD_SIZE_MAX)?;
         self.position = self.plain.len() - tail.len();
         self.left -= 1;
         Ok(Some((record, &self.plain)))
@@ -388,6 +402,18 @@ pub fn check_records(batch: &Batch) -> Result<(), DecodeError> {
 /// The first violation, or the error from `visit`.
 pub fn check_each_record<E: From<DecodeError>>(
     batch: &Batch,
+    visit: impl FnMut(u32, &RecordRef<'_>) -> Result<(), E>,
+) -> Result<(), E> {
+    check_each_record_within(batch, RecordLimit::DEFAULT, visit)
+}
+
+/// Like [`check_each_record`], with a topic's own size limit.
+///
+/// # Errors
+/// The first violation, or the error from `visit`.
+pub fn check_each_record_within<E: From<DecodeError>>(
+    batch: &Batch,
+    limit: RecordLimit,
     mut visit: impl FnMut(u32, &RecordRef<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
     let h = &batch.header;
@@ -399,16 +425,9 @@ pub fn check_each_record<E: From<DecodeError>>(
     if count == 0 {
         return Err(DecodeError::Value { field: "record count", value: count as u64 }.into());
     }
-    records(batch, |index, record| {
-        at_most("payload", record.payload.len(), limits::PAYLOAD_SIZE_MAX)?;
-        at_most("key", record.key.len(), limits::KEY_SIZE_MAX)?;
-        let mut header_count = 0;
-        for (name, value) in record.headers() {
-            header_count += 1;
-            at_most("header name", name.len(), limits::HEADER_NAME_SIZE_MAX)?;
-            at_most("header value", value.len(), limits::HEADER_VALUE_SIZE_MAX)?;
-        }
-        at_most("headers", header_count, limits::HEADER_COUNT_MAX)?;
+    records_up_to(batch, limit.record_size(), |index, record| {
+        at_most("payload", record.payload.len(), limit.payload_size())?;
+        Widths::of(record.key, record.headers()).check(record.event_type, record.extension)?;
         at_most("schema", record.schema.len(), limits::SCHEMA_SIZE_MAX)?;
         check_schema(record.schema).map_err(|_| DecodeError::Text { field: "schema" })?;
         visit(index, &record)
@@ -478,8 +497,16 @@ impl BatchBuilder {
     /// # Errors
     /// The record breaks a limit on events, or does not fit any more; nothing was added.
     pub fn push(&mut self, record: &Record) -> Result<(), DecodeError> {
+        self.push_within(record, RecordLimit::DEFAULT)
+    }
+
+    /// Like [`Self::push`], with a topic's own size limit.
+    ///
+    /// # Errors
+    /// As [`Self::push`].
+    pub fn push_within(&mut self, record: &Record, limit: RecordLimit) -> Result<(), DecodeError> {
         let parts = record.parts();
-        parts.check()?;
+        parts.check_within(limit)?;
         if !self.append(&parts) {
             let size = self.plain.len() + parts.encoded_size();
             return Err(DecodeError::TooLarge { field: "batch", size, limit: limits::BATCH_SIZE_MAX });
@@ -491,7 +518,7 @@ impl BatchBuilder {
     /// more. The first always fits.
     pub fn append(&mut self, record: &RecordParts<'_>) -> bool {
         let size = record.encoded_size();
-        assert!(size <= limits::RECORD_SIZE_MAX, "a record is checked before it is added");
+        assert!(size <= limits::LARGE_RECORD_SIZE_MAX, "a record is checked before it is added");
         if self.count > 0 && !self.has_room(size) {
             return false;
         }

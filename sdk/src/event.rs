@@ -3,8 +3,8 @@
 use std::{collections::HashMap, sync::Arc};
 
 use arqon_proto::{
-    Batch, DecodeError, EventType, JOB_ID_HEADER, LARGE_PAYLOAD_HEADER, RecordCursor, RecordParts, StampIndex,
-    StampView, TOMBSTONE_EXTENSION, may_have_causes, wire,
+    Batch, DecodeError, EventType, JOB_ID_HEADER, LARGE_PAYLOAD_HEADER, RETRY_OF_HEADER, RecordCursor, RecordLimit,
+    RecordParts, StampIndex, StampView, TOMBSTONE_EXTENSION, headers::WIDE_EXTENSION, may_have_causes, wire,
 };
 use bytes::Bytes;
 use uuid::Builder;
@@ -171,7 +171,7 @@ pub struct NewEvent {
     pub schema: String,
     /// Events with the same key go to the same partition, in order. Empty: any partition.
     pub key: Bytes,
-    /// The payload, opaque to the bus; 1 MiB at most.
+    /// The payload, opaque to the bus; 1 MiB at most, unless the topic has another maximum message size.
     pub payload: Bytes,
     /// Names and values.
     pub headers: Vec<(String, String)>,
@@ -263,6 +263,15 @@ impl NewEvent {
     /// # Errors
     /// [`Error::Invalid`] naming the field over its limit.
     pub(crate) fn checked<T>(&self, with: impl FnOnce(RecordParts<'_>) -> T) -> Result<T, Error> {
+        self.checked_within(RecordLimit::DEFAULT, with)
+    }
+
+    /// Like [`Self::checked`], with a topic's own size limit.
+    pub(crate) fn checked_within<T>(
+        &self,
+        limit: RecordLimit,
+        with: impl FnOnce(RecordParts<'_>) -> T,
+    ) -> Result<T, Error> {
         let mut record = RecordParts {
             id: self.id.unwrap_or_default(),
             event_type: self.event_type as u8,
@@ -284,7 +293,13 @@ impl NewEvent {
             record.headers = &stored;
             record.extension = TOMBSTONE_EXTENSION;
         }
-        record.check().map_err(|error| invalid_event(error, record.headers))?;
+        // A retry keeps the headers of its job, which may come from a Kafka producer.
+        let widened: Vec<u8>;
+        if record.exceeds_native_limits() && self.headers.iter().any(|(name, _)| name == RETRY_OF_HEADER) {
+            widened = [record.extension, WIDE_EXTENSION].concat();
+            record.extension = &widened;
+        }
+        record.check_within(limit).map_err(|error| invalid_event(error, record.headers))?;
         Ok(with(record))
     }
 }
@@ -416,6 +431,9 @@ impl Events {
             } else {
                 event.headers.insert(name.to_owned(), value.to_owned());
             }
+        }
+        if !record.extension.is_empty() {
+            event.headers.extend(record.excess_headers());
         }
         if record.is_tombstone() {
             event.headers.insert(TOMBSTONE_HEADER.to_owned(), "true".to_owned());

@@ -31,7 +31,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{Compression, Feature, RecordParts, TopicClass, limits::PAYLOAD_SIZE_MAX, wire};
+use arqon_proto::{Compression, Feature, RecordLimit, RecordParts, TopicClass, limits::PAYLOAD_SIZE_MAX, wire};
 use futures_util::future::BoxFuture;
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
@@ -193,6 +193,7 @@ struct Inner {
     /// The cluster format version at the last lookup; `None` if this is not a jobs topic.
     jobs_format: Option<AtomicU32>,
     is_compacted: bool,
+    is_events_topic: bool,
 }
 
 impl Drop for Inner {
@@ -229,6 +230,7 @@ impl Producer {
         shared.partitioner = description.partitioner();
         shared.client_compression = client_compression.filter(|_| description.artifacts_of.is_empty());
         shared.topic_compression = AtomicU32::new(description.compression);
+        shared.message_size_max = AtomicU32::new(description.message_size_max);
         shared.spreads_jobs =
             description.queue.as_ref().is_some_and(|queue| queue.concurrency > 0 || queue.rate.is_some());
         let layouts = Arc::new(Layouts::new(router.clone(), Arc::new(shared), partition_count));
@@ -238,7 +240,9 @@ impl Producer {
         let holds_jobs = description.class == TopicClass::Jobs.name();
         let jobs_format = holds_jobs.then(|| AtomicU32::new(description.format));
         let is_compacted = description.compaction.is_some();
-        Ok(Self { inner: Arc::new(Inner { router, results, layouts, jobs_format, is_compacted }), store: None })
+        let is_events_topic = description.class == TopicClass::Events.name();
+        let inner = Inner { router, results, layouts, jobs_format, is_compacted, is_events_topic };
+        Ok(Self { inner: Arc::new(inner), store: None })
     }
 
     pub(crate) fn with_store(self, store: StorePayload) -> Self {
@@ -328,6 +332,13 @@ impl Producer {
         store(topic.clone(), job).await
     }
 
+    /// Looks up the topic's limit again, because it may have been raised.
+    async fn refresh_limit(&self) -> Result<RecordLimit, Error> {
+        let setting = self.inner.router.describe_fresh(&self.shared().topic).await?.message_size_max;
+        self.shared().message_size_max.store(setting, Ordering::Relaxed);
+        Ok(RecordLimit::of(setting))
+    }
+
     async fn queue(&self, event: &NewEvent) -> Result<Delivery, Error> {
         // The broker would reject the whole batch.
         if self.inner.is_compacted && event.key.is_empty() {
@@ -337,8 +348,12 @@ impl Producer {
         if event.has_job_options() {
             self.check_job_options(event).await?;
         }
+        let mut limit = RecordLimit::of(self.shared().message_size_max.load(Ordering::Relaxed));
+        if event.payload.len() > limit.payload_size() && self.inner.is_events_topic {
+            limit = Box::pin(self.refresh_limit()).await?;
+        }
         let buffer_space = &self.shared().buffer_space;
-        let taken = event.checked(|record| {
+        let taken = event.checked_within(limit, |record| {
             let size = record.encoded_size();
             match buffer_space.try_acquire_many(size as u32) {
                 Ok(permit) => Ok(self.add(event, &record, permit)),
@@ -347,9 +362,16 @@ impl Producer {
         })?;
         match taken {
             Ok(delivery) => delivery,
+            Err(size) if size > self.shared().options.buffer_size => {
+                let buffer_size = self.shared().options.buffer_size;
+                Err(Error::invalid(
+                    "buffer_size",
+                    format!("is {buffer_size} bytes, but the event has {size}; raise it"),
+                ))
+            }
             Err(size) => {
                 let permit = buffer_space.acquire_many(size as u32).await.map_err(|_| Error::Closed)?;
-                event.checked(|record| self.add(event, &record, permit)).flatten()
+                event.checked_within(limit, |record| self.add(event, &record, permit)).flatten()
             }
         }
     }

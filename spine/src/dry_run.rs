@@ -61,6 +61,7 @@ impl DryRun {
                 for edge in &circuit.edges {
                     self.0.check_edge_format(edge)?;
                     self.0.check_edge_deletions(&circuit.tenant, edge)?;
+                    self.0.check_edge_sizes(&circuit.tenant, edge)?;
                     job_options::check(&self.0, &circuit.tenant, edge)?;
                     warnings.extend(job_options::warning(&self.0, &circuit.tenant, edge));
                 }

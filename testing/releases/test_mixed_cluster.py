@@ -1,4 +1,4 @@
-"""Apps and pipelines during a rolling upgrade from the last release."""
+"""Apps, pipelines and large records during a rolling upgrade from the last release."""
 
 import json
 import subprocess
@@ -46,9 +46,9 @@ class Cluster(ExitStack):
         for number in numbers:
             self.succeed(f"health --config={self._data}/node-{number}.toml")
 
-    def run(self, line, server=None):
+    def run(self, line, server=None, program=None):
         environment = {"ARQON_SERVER": server or self.servers, "ARQON_TOKEN": self._token}
-        command = [find_program(), *line.split()]
+        command = [program or find_program(), *line.split()]
         return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=TIMEOUT, check=False)
 
     def succeed(self, line):
@@ -79,6 +79,26 @@ class Cluster(ExitStack):
 
 def join(app):
     return app.tasks["total"].join(map(app.tasks["first"].call, (1, 2))).submit()
+
+
+def test_large_records_need_the_upgrade_and_stop_a_released_consumer(client, tmp_path):
+    alter = "topic alter large --max-message-size 3MiB"
+    with Cluster(client.program, tmp_path / "data") as cluster:
+        cluster.start(client.program, *NODES)
+        cluster.start(find_program(), 1)
+        cluster.succeed("topic create large")
+        for server in cluster.servers.split(","):
+            assert "UPGRADE_UNFINISHED" in cluster.run(alter, server).stderr
+        for number in NODES[1:]:
+            cluster.start(find_program(), number)
+        cluster.succeed("cluster finish-upgrade")
+        cluster.succeed(alter)
+        (tmp_path / "lines").write_text(f"before\n{'x' * 2_000_000}\nafter\n")
+        cluster.succeed(f"publish large --file {tmp_path}/lines")
+        # The second member of the group shows that the first has not committed past the record.
+        for group in "", "--group old", "--group old":
+            done = cluster.run(f"consume large --from earliest {group}", program=client.program)
+            assert done.returncode == 1 and "the limit is 1179648" in done.stderr and "after" not in done.stdout
 
 
 def test_handovers_keep_working_and_new_features_are_refused_until_the_upgrade_is_finished(client, tmp_path):

@@ -15,7 +15,7 @@ mod trim;
 
 use std::time::Duration;
 
-use arqon_proto::{Compression, Feature, TopicClass, wire};
+use arqon_proto::{Compression, Feature, RecordLimit, TopicClass, wire};
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
@@ -108,6 +108,25 @@ fn check_compression(wanted: Option<Compression>, topic: &wire::TopicDescription
     Ok(())
 }
 
+fn print_message_size(topic: &wire::TopicDescription) -> Result<(), Failure> {
+    let size = topic.message_size_max;
+    if size == 0 {
+        return Ok(());
+    }
+    let payload_size = RecordLimit::of(size).payload_size();
+    let cap =
+        if payload_size < size as usize { format!(" (a payload has at most {payload_size})") } else { String::new() };
+    crate::output::line(format_args!("maximum message size: {size} bytes{cap}"))
+}
+
+/// Fails if an older node has ignored `--max-message-size`.
+fn check_message_size(wanted: Option<u32>, topic: &wire::TopicDescription) -> Result<(), Failure> {
+    if wanted.is_some_and(|wanted| wanted != topic.message_size_max) {
+        return Err(Failure::failed("UPGRADE_UNFINISHED: the node's version has ignored --max-message-size"));
+    }
+    Ok(())
+}
+
 /// Says so if the topic keeps key order.
 fn print_key_order(topic: &wire::TopicDescription) -> Result<(), Failure> {
     if !topic.keep_key_order {
@@ -196,6 +215,7 @@ fn description(topic: &wire::TopicDescription) -> Value {
         "keep_key_order": topic.keep_key_order,
         "compaction": topic.compaction.as_deref().map(compaction::settings_document),
         "partitioner": topic.partitioner().name(),
+        "max_message_size": (topic.message_size_max > 0).then_some(topic.message_size_max),
         "compression": Compression::of_setting(topic.compression).name(),
         "queue": (topic.class == TopicClass::Jobs.name()).then(|| super::queue::settings::document(&topic.queue.as_deref().copied().unwrap_or_default())),
         "schemas": arqon_admin::schemas::names(&topic.schemas),

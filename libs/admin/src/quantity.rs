@@ -1,9 +1,9 @@
-//! The limits of a queue, as flags and manifests write them. A parser's error says what it expects.
+//! The limits of a topic or queue, as flags and manifests write them. A parser's error says what it expects.
 
 use std::time::Duration;
 
 use arqon_proto::limits::RATE_PERIOD_MS_MAX;
-use arqon_proto::quantity::parse_span as parse_duration;
+use arqon_proto::quantity::{parse_size, parse_span as parse_duration};
 use arqon_proto::wire::Rate;
 
 use crate::format_duration;
@@ -12,6 +12,14 @@ use crate::format_duration;
 pub const MICRO: f64 = 1e6;
 /// On the wire, this removes a limit.
 pub const UNLIMITED: u64 = u64::MAX;
+
+/// Parses a topic's maximum message size. 0 selects the default.
+///
+/// # Errors
+/// It is not a size, or more than Kafka can represent.
+pub fn parse_message_size(text: &str) -> Result<u32, String> {
+    i32::try_from(parse_size(text)?).map(i32::unsigned_abs).map_err(|_| "must be below 2GiB, such as 3MiB".to_owned())
+}
 
 pub fn parse_runs(text: &str) -> Result<u64, String> {
     if text == "none" {

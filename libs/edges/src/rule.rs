@@ -2,8 +2,8 @@
 
 use arqon_expressions::{CompileError, Expression, ResultType, Value};
 use arqon_proto::{
-    ARTIFACTS_HEADER, EventType, LARGE_PAYLOAD_HEADER, Outcome, Record, TopicClass, is_job_header, is_tombstone,
-    retried_run,
+    ARTIFACTS_HEADER, EventType, LARGE_PAYLOAD_HEADER, Outcome, Record, RecordLimit, TopicClass, is_job_header,
+    is_tombstone, retried_run,
     wire::{EdgeDefinition, EdgeTarget, RecordExtension},
 };
 use bytes::Bytes;
@@ -185,7 +185,8 @@ impl Rule {
             }
             None => partition_for(&record.key, event.offset, self.definition.target.as_ref()),
         };
-        record.check().map_err(|cause| format!("the event that it makes is refused: {cause}"))?;
+        let limit = RecordLimit::of(self.definition.target.as_ref().map_or(0, |target| target.message_size_max));
+        record.parts().check_within(limit).map_err(|cause| format!("the event that it makes is refused: {cause}"))?;
         Ok(Some((partition, record)))
     }
 
@@ -212,7 +213,8 @@ impl Rule {
         let edge = format!("{}/{}", self.definition.circuit, self.definition.edge);
         marked.headers.push((FAILED_EDGE_HEADER.to_owned(), edge));
         marked.headers.push((FAILED_REASON_HEADER.to_owned(), reason.to_owned()));
-        let record = if marked.check().is_ok() { marked } else { plain };
+        let fits = marked.parts().check_within(RecordLimit::of_stored(&plain.parts())).is_ok();
+        let record = if fits { marked } else { plain };
         let partition = partition_for(&record.key, event.offset, self.definition.failed.as_ref());
         Transformed::Failure { partition, record }
     }

@@ -29,7 +29,7 @@ const USED_FIELDS = {
   Layout: "partition_count offset",
   DescribeTopic: "topic",
   TopicDescription: `topic class partitions results_topic topic_id first_partition_count format identified partitioner
-    retention_bytes artifacts_topic`,
+    retention_bytes artifacts_topic message_size_max`,
   PartitionDescription: "partition recoveries",
   Credit: "bytes",
   Ping: "",

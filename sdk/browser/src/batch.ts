@@ -7,7 +7,7 @@
 import { decompress } from "fzstd";
 import { decompressBlock } from "lz4js";
 import { crc32 } from "./checksum.js";
-import { badData, invalid } from "./error.js";
+import { badData, invalid, type BusError } from "./error.js";
 import { BusEvent, TOMBSTONE_HEADER, hasTombstoneForm, type Cause } from "./event.js";
 import {
   BATCH_RECORDS_SIZE_MAX,
@@ -48,13 +48,13 @@ export interface ProducerStamp {
   sequence: number;
 }
 
-export function encodeRecord(record: NewRecord): Uint8Array {
+export function encodeRecord(record: NewRecord, payloadSizeMax = PAYLOAD_SIZE_MAX): Uint8Array {
   const schema = encoder.encode(record.schema);
   const isTombstone = hasTombstoneForm({ headers: Object.fromEntries(record.headers), payload: record.payload });
   const stored = isTombstone ? record.headers.filter(([name]) => name !== TOMBSTONE_HEADER) : record.headers;
   const extension = isTombstone ? RecordExtension.encode({ nullPayload: true }).finish() : new Uint8Array();
   const headers = stored.map(([name, value]) => [name, encoder.encode(name), encoder.encode(value)] as const);
-  atMost("payload", record.payload.length, PAYLOAD_SIZE_MAX);
+  atMost("payload", record.payload.length, payloadSizeMax);
   atMost("key", record.key.length, KEY_SIZE_MAX);
   atMost("schema", schema.length, SCHEMA_SIZE_MAX);
   if (headers.length > HEADER_COUNT_MAX)
@@ -94,8 +94,12 @@ export function encodeRecord(record: NewRecord): Uint8Array {
 }
 
 function atMost(field: string, size: number, limit: number): void {
+  if (size > limit) throw tooLarge(field, size, limit);
+}
+
+export function tooLarge(field: string, size: number, limit: number): BusError {
   const advice = field === "payload" ? "; store large data as an artifact (putArtifact)" : "";
-  if (size > limit) throw invalid(field, `has ${size} bytes, the limit is ${limit}${advice}`);
+  return invalid(field, `has ${size} bytes, the limit is ${limit}${advice}`);
 }
 
 /** UUIDv7. */

@@ -6,7 +6,7 @@ import { BusError, invalid } from "./error.js";
 import { TOMBSTONE_HEADER, type BusEvent } from "./event.js";
 import { xxh128 } from "./hash.js";
 import { formatOf, JOB_OPTIONS, jobHeaders, type JobOptions } from "./job-options.js";
-import { CLOSE_MS_MAX, UNWRITTEN_SIZE_MAX } from "./limits.js";
+import { CLOSE_MS_MAX, LARGE_RECORD_PAYLOAD_SIZE_MAX, UNWRITTEN_SIZE_MAX } from "./limits.js";
 import type { Entry } from "./pipeline.js";
 import { Link, type ConnectOptions, type Status } from "./link.js";
 import { PartitionWriter } from "./partition-writer.js";
@@ -191,24 +191,20 @@ export class Client {
     const key = bytesOf(given);
     if (!key) throw invalid("key", "must be text or bytes");
     const type = topic.endsWith(".jobs") ? JOB : EVENT;
-    const record = encodeRecord({
-      type,
-      schema,
-      key,
-      headers: Object.entries(headers),
-      payload: encodePayload(payload),
-    });
+    const fields = { type, schema, key, headers: Object.entries(headers), payload: encodePayload(payload) };
+    const record = encodeRecord(fields, LARGE_RECORD_PAYLOAD_SIZE_MAX);
+    const payloadSize = fields.payload.length;
     // All submissions of a job id must reach the same partition to be deduplicated.
     const partitionKey = key.length > 0 ? key : (bytesOf(headers[JOB_OPTIONS.id.header]) ?? key);
     const format = type === JOB ? formatOf(headers) : 0;
-    return this.enqueue(topic, this.publisher(topic), { record, key: partitionKey, format }, signal);
+    return this.enqueue(topic, this.publisher(topic), { record, key: partitionKey, format, payloadSize }, signal);
   }
 
   /** Counts an event toward the send buffer until it is written. Throws at once if it is not accepted. */
   private enqueue(
     topic: string,
     sink: Publisher | PartitionWriter,
-    { record, key, format }: Pick<Entry, "record" | "key" | "format">,
+    { record, key, format, payloadSize }: Pick<Entry, "record" | "key" | "format" | "payloadSize">,
     signal?: AbortSignal,
   ): Promise<Receipt> {
     signal?.throwIfAborted();
@@ -231,6 +227,7 @@ export class Client {
         record,
         key,
         format,
+        payloadSize,
         isWithdrawn: false,
         isInFlight: false,
         written: ({ isDuplicate, timeMs, ...location }) => {

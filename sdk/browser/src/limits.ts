@@ -2,6 +2,8 @@
 
 /** The broker's limits for one event (proto/src/limits.rs). */
 export const PAYLOAD_SIZE_MAX = 1 << 20;
+export const LARGE_RECORD_PAYLOAD_SIZE_MAX = 3 << 20;
+export const KAFKA_MESSAGE_SIZE_DEFAULT = 1_048_588;
 export const KEY_SIZE_MAX = 4 << 10;
 export const SCHEMA_SIZE_MAX = 256;
 export const HEADER_COUNT_MAX = 64;

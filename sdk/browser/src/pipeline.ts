@@ -15,6 +15,8 @@ export interface Entry {
   /** The publish order. */
   readonly serial: number;
   readonly record: Uint8Array;
+  /** Present if the payload has yet to be checked against its topic's limit. */
+  readonly payloadSize?: number | undefined;
   /** The bytes to partition by. */
   readonly key: Uint8Array;
   /** The minimum cluster format that the event needs. */

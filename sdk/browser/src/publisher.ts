@@ -1,7 +1,8 @@
-import { clearType } from "./batch.js";
+import { clearType, tooLarge } from "./batch.js";
 import { Partitioner } from "./codes.js";
 import { BusError } from "./error.js";
 import { partitionOf } from "./hash.js";
+import { KAFKA_MESSAGE_SIZE_DEFAULT, LARGE_RECORD_PAYLOAD_SIZE_MAX, PAYLOAD_SIZE_MAX } from "./limits.js";
 import { Pipeline, type Entry } from "./pipeline.js";
 import type { Link } from "./link.js";
 import { sleep } from "./retry.js";
@@ -9,6 +10,12 @@ import type { TopicDescription } from "./wire.js";
 
 /** Retry delay for a server that does not know the new partitions yet. */
 const GROWTH_RETRY_MS = 250;
+
+/** As `RecordLimit::of` in proto/src/record_limit.rs. */
+function payloadLimit(messageSizeMax: number): number {
+  const stored = messageSizeMax > KAFKA_MESSAGE_SIZE_DEFAULT ? LARGE_RECORD_PAYLOAD_SIZE_MAX : PAYLOAD_SIZE_MAX;
+  return messageSizeMax > 0 ? Math.min(messageSizeMax, stored) : stored;
+}
 
 /**
  * Assigns the events of one topic to its partitions.
@@ -26,6 +33,9 @@ export class Publisher {
   /** Events that wait for the partition count. */
   private held: Entry[] = [];
   private isGrowing = false;
+  private payloadSizeMax = PAYLOAD_SIZE_MAX;
+  /** An event above the known limit and those after it, while the limit is looked up again. */
+  private readonly unchecked: Entry[] = [];
   /** The round-robin counter for events without a key. */
   private roundRobin = Math.floor(Math.random() * 1_000);
 
@@ -36,6 +46,20 @@ export class Publisher {
   ) {}
 
   add(entry: Entry): void {
+    if (this.unchecked.length === 0 && (entry.payloadSize ?? 0) <= this.payloadSizeMax) this.accept(entry);
+    else if (this.unchecked.push(entry) === 1) void this.refreshLimit();
+  }
+
+  private async refreshLimit(): Promise<void> {
+    try {
+      this.payloadSizeMax = payloadLimit((await this.describe(this.topic)).messageSizeMax);
+      for (const entry of this.unchecked.splice(0)) this.accept(entry);
+    } catch (error) {
+      for (const entry of this.unchecked.splice(0)) entry.failed(error as BusError);
+    }
+  }
+
+  private accept(entry: Entry): void {
     if (this.partitionCount > 0 && !this.isGrowing) {
       this.route(entry);
       return;
@@ -46,6 +70,7 @@ export class Publisher {
 
   end(error: BusError): void {
     this.fail(error);
+    for (const entry of this.unchecked.splice(0)) entry.failed(error);
     this.pipelines.forEach((pipeline) => {
       pipeline.end(error);
     });
@@ -63,12 +88,13 @@ export class Publisher {
   private async begin(known = 0): Promise<void> {
     try {
       for (;;) {
-        const { partitions, format, partitioner, class: topicClass } = await this.describe(this.topic);
+        const { partitions, format, partitioner, messageSizeMax, class: topicClass } = await this.describe(this.topic);
         if (partitions.length > known) {
           [this.partitionCount, this.format] = [partitions.length, format];
           // The broker refuses keys if the topic has a partitioner that this version does not know.
           this.partitioner = partitioner === Partitioner.MURMUR2 ? partitioner : Partitioner.XXH3;
           this.isEventsTopic = topicClass === "events";
+          this.payloadSizeMax = payloadLimit(messageSizeMax);
           // Not an error, because `subscribe` delivers such events.
           if (topicClass === "streams" && known === 0) {
             const problem = `publish() to ${this.topic} writes plain events, which stream readers in Python and Rust skip`;
@@ -95,6 +121,11 @@ export class Publisher {
     if (entry.format > this.format) {
       const problem = "the cluster does not support job options yet; run `arqon cluster finish-upgrade`";
       entry.failed(new BusError("UPGRADE_UNFINISHED", problem));
+      return;
+    }
+    const { payloadSize = 0 } = entry;
+    if (payloadSize > this.payloadSizeMax) {
+      entry.failed(tooLarge("payload", payloadSize, this.payloadSizeMax));
       return;
     }
     // The type was derived from the name, which may end in `.jobs`.

@@ -96,6 +96,7 @@ export class Broker {
   /** The accepted tokens. If empty, all tokens are accepted. */
   readonly tokens = new Set<string>();
   cuts = 0;
+  messageSizeMax = 0;
   /** Only fetches see it, as if retention had run just after every lookup. */
   logStart = 0;
   /** How long a connection to each host takes to open. */
@@ -134,7 +135,7 @@ export class Broker {
         const { topic } = body.value;
         const named = { topic, class: topic.replace(/.*\./, ""), artifactsTopic: "t.artifacts" };
         const value = { ...named, partitions, partitioner: 0 as const, retentionBytes: 0, ...rest };
-        return [{ $case: "topicDescription", value }];
+        return [{ $case: "topicDescription", value: { ...value, messageSizeMax: this.messageSizeMax } }];
       }
       case "listOffsets": {
         const offset = body.value.at?.$case === "latest" ? this.partitions[body.value.partition].end : 0;

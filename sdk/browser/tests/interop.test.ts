@@ -55,6 +55,20 @@ async function python(program: string): Promise<string[]> {
   return (await promisify(execFile)("python3", ["-c", source], { env })).stdout.trim().split("\n");
 }
 
+test("a page writes and reads records of 3 MiB on a topic that allows them", { skip }, async () => {
+  await cluster.arqon(["topic", "create", "large.events", "--max-message-size", "3MiB"]);
+  const sizes = [3 << 20, 1, 3 << 20, 3 << 20];
+  const read = await bus.evaluate(async (bus, sizes) => {
+    await Promise.all(sizes.map((size) => bus.publish("large.events", new Uint8Array(size))));
+    const read: number[] = [];
+    for await (const event of bus.subscribe({ topic: "large.events", from: "earliest" })) {
+      if (read.push(event.payload.length) === sizes.length) break;
+    }
+    return read;
+  }, sizes);
+  assert.deepEqual(read, sizes);
+});
+
 test("Python resumes and reads a page's stream, and the page's writer is fenced", withPython, async () => {
   const writer = await bus.evaluateHandle(async (bus) => {
     const writer = await bus.beginStream("a.streams", "microphone-é", { schema: "a.v1", headers: { rate: "8000" } });

@@ -53,6 +53,19 @@ test("close waits for in-flight events, and ends subscriptions", async () => {
   await assert.rejects(client.publish("t.events", "late"), { code: "CLOSED" });
 });
 
+test("a topic's size limit fails only the event above it, and a raised one keeps the order", async () => {
+  const broker = new Broker(randomFrom(7), 1);
+  broker.messageSizeMax = 100;
+  const client = connect(options(broker, () => "a.b.c"));
+  const publish = async (size: number) => (await client.publish("t.events", new Uint8Array(size))).offset;
+  const refused = assert.rejects(publish(101), /payload has 101 bytes, the limit is 100/);
+  assert.equal(await publish(100), 0);
+  await refused;
+  broker.messageSizeMax = 200;
+  assert.deepEqual(await Promise.all([publish(200), publish(1)]), [1, 2]);
+  await client.close();
+});
+
 test("an event aborted before it is sent is never written", async () => {
   const broker = new Broker(randomFrom(4), 1);
   const client = connect(options(broker, () => "a.b.c"));

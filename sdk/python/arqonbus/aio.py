@@ -303,11 +303,13 @@ class AsyncBusClient(
         compaction_delay: Seconds | None = None,
         compaction_lag: Seconds | None = None,
         tombstone_retention: Seconds | None = None,
+        max_message_size: int | None = None,
     ) -> Topic:
         retention_seconds = retention_of(retention, compact)
         compaction = compaction_of(compact, compaction_delay, compaction_lag, tombstone_retention)
         local_seconds = None if local_retention is None else seconds(local_retention)
-        rest = local_seconds, local_retention_size, keep_key_order, compression, partitioner, compaction
+        local = local_seconds, local_retention_size
+        rest = *local, keep_key_order, compression, partitioner, compaction, max_message_size
         pending = self._core.create_topic(
             topic, partitions, replication, retention_seconds, retention_size, attempts_max, exclusive, results, *rest
         )
@@ -332,6 +334,10 @@ class AsyncBusClient(
         event = new_event(payload, **options)
         receipt = await self._publish_result(topic, event)
         return receipt or await outcome((await self._producer(topic)).publish(child(self, topic, event)))
+
+    async def delete_key(self, topic: str, key: str | bytes) -> list[Receipt]:
+        require_effects("publish events or submit jobs", self)
+        return await outcome(self._core.delete_key(topic, new_event(b"", key=key, tombstone=True)))
 
     async def publish_many(self, topic: str, events: Iterable[Payload | NewEvent]) -> list[Receipt]:
         encoded_events = children(self, topic, events)

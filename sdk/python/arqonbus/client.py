@@ -147,6 +147,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         compaction_delay: Seconds | None = None,
         compaction_lag: Seconds | None = None,
         tombstone_retention: Seconds | None = None,
+        max_message_size: int | None = None,
     ) -> Topic:
         """Creates a topic. An existing topic is left unchanged. A topic whose name ends in `.jobs` is a queue.
 
@@ -156,6 +157,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         `local_retention` and `local_retention_size` limit the archived events that also stay on the nodes' disks.
         With `keep_key_order`, consumer groups keep each key's order when partitions are added later.
         `compression` is the default of the topic's producers.
+        `max_message_size` is the largest payload of an events topic, in bytes: 1 MiB by default, and up to 3 MiB.
         `partitioner` maps keys to partitions and cannot change: `xxh3` (the default), or `murmur2` as in Kafka clients.
 
         With `compact`, the topic keeps the last event of each key, and `retention` defaults to no limit instead of a
@@ -165,7 +167,8 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         retention_seconds = retention_of(retention, compact)
         compaction = compaction_of(compact, compaction_delay, compaction_lag, tombstone_retention)
         local_seconds = None if local_retention is None else seconds(local_retention)
-        rest = local_seconds, local_retention_size, keep_key_order, compression, partitioner, compaction
+        local = local_seconds, local_retention_size
+        rest = *local, keep_key_order, compression, partitioner, compaction, max_message_size
         pending = self._core.create_topic(
             topic, partitions, replication, retention_seconds, retention_size, attempts_max, exclusive, results, *rest
         )
@@ -197,6 +200,14 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         """
         event = new_event(payload, **options)
         return self._publish_result(topic, event) or self._producer(topic).publish(child(self, topic, event)).wait()
+
+    def delete_key(self, topic: str, key: str | bytes) -> list[Receipt]:
+        """Publishes a tombstone to each partition of a compacted topic that has `key`, or else to the usual one.
+
+        Kafka producers may put a key in any partition of a murmur2 topic, so this first reads all of such a topic.
+        """
+        require_effects("publish events or submit jobs", self)
+        return self._core.delete_key(topic, new_event(b"", key=key, tombstone=True)).wait()
 
     def publish_many(self, topic: str, events: Iterable[Payload | NewEvent]) -> list[Receipt]:
         """Publishes payloads, or events from `new_event`, in batches and waits for all of them.

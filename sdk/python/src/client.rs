@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     consumer::Consumer,
     error,
+    event::NewEvent,
     gateway::Gateway,
     group::GroupConsumer,
     handle::JobHandle,
@@ -21,6 +22,7 @@ use crate::{
     presence::Presence,
     process::ProcessLocal,
     producer::Producer,
+    receipt::Receipt,
     silence::Silence,
     token::TokenCalls,
     topic::Topic,
@@ -174,6 +176,7 @@ impl Client {
         compression: Option<String>,
         partitioner: Option<String>,
         compaction: Option<[Option<f64>; 3]>,
+        max_message_size: Option<u32>,
     ) -> PyResult<Pending> {
         let client = self.0.get()?.clone();
         let retention = retention.map(|seconds| seconds_of("retention", seconds)).transpose()?;
@@ -204,12 +207,22 @@ impl Client {
             compression_of(compression)?,
             partitioner,
             compacted,
+            max_message_size,
         )))
     }
 
     fn offset_at(&self, topic: String, partition: u32, start: &Bound<'_, PyAny>) -> PyResult<Pending> {
         let (client, start) = (self.0.get()?.clone(), From::without_position(&topic, start)?);
         Ok(Pending::new(async move { client.list_offsets(&topic, partition, start).await }))
+    }
+
+    fn delete_key(&self, topic: String, tombstone: &NewEvent) -> PyResult<Pending> {
+        let client = self.0.get()?.clone();
+        let tombstone = tombstone.event().clone();
+        Ok(Pending::new(async move {
+            let receipts = client.delete_key(&topic, tombstone).await;
+            receipts.map(|all| all.into_iter().map(Receipt::from).collect::<Vec<_>>())
+        }))
     }
 
     fn renew_token(&self, token: String) -> PyResult<Pending> {

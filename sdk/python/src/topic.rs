@@ -24,6 +24,7 @@ pub struct Topic {
     compaction_delay: Option<f64>,
     compaction_lag: Option<f64>,
     tombstone_retention: Option<f64>,
+    max_message_size: Option<u32>,
 }
 
 /// How much of the archived events also stays on the disks.
@@ -44,6 +45,7 @@ impl Topic {
         compression: Option<Compression>,
         partitioner: Option<String>,
         compacted: Option<CompactedTopicOptions>,
+        max_message_size: Option<u32>,
     ) -> Result<Self, Error> {
         let invalid = |reason| Error::Invalid { field: "partitioner".into(), reason };
         let partitioner = partitioner.map(|name| name.parse::<Partitioner>()).transpose().map_err(invalid)?;
@@ -51,7 +53,7 @@ impl Topic {
         let has_zero = [Some(options.partitions), options.replication, options.attempts_max].contains(&Some(0));
         let has_local = local.time.is_some() || local.size.is_some();
         let has_others = keep_key_order || compression.is_some() || partitioner.is_some() || compacted.is_some();
-        if (has_local || has_others) && !has_zero {
+        if (has_local || has_others || max_message_size.is_some()) && !has_zero {
             let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
             let config = TopicConfig {
                 name: name.clone(),
@@ -68,6 +70,7 @@ impl Topic {
                 compression: compression.map_or(0, Compression::number),
                 partitioner: partitioner.unwrap_or_default().into(),
                 compaction: compacted.as_ref().map(CompactedTopicOptions::compaction),
+                message_size_max: max_message_size.unwrap_or(0),
                 ..Default::default()
             };
             client.request(Body::CreateTopic(CreateTopic { config: Some(config) }), Vec::new()).await?;
@@ -79,6 +82,11 @@ impl Topic {
         if keep_key_order && !description.keep_key_order {
             let reason = format!("is off for the existing topic; run `arqon topic alter {name} --keep-key-order`");
             return Err(Error::Invalid { field: "keep_key_order".into(), reason });
+        }
+        if let Some(size) = max_message_size.filter(|size| *size != description.message_size_max) {
+            let reason =
+                format!("differs for the existing topic; run `arqon topic alter {name} --max-message-size {size}`");
+            return Err(Error::Invalid { field: "max_message_size".into(), reason });
         }
         if partitioner.is_some_and(|wanted| wanted != description.partitioner()) {
             let actual = description.partitioner().name();
@@ -107,6 +115,7 @@ impl From<TopicDescription> for Topic {
             exclusive: description.exclusive,
             compression: Compression::of_setting(description.compression).name().to_owned(),
             format: description.format,
+            max_message_size: Some(description.message_size_max).filter(|size| *size > 0),
         }
     }
 }

@@ -43,6 +43,8 @@ pub(super) struct Shared {
     pub(super) client_compression: Option<Compression>,
     /// The topic's setting at the last lookup.
     pub(super) topic_compression: AtomicU32,
+    /// Likewise.
+    pub(super) message_size_max: AtomicU32,
     /// Free buffer space in bytes.
     pub(super) buffer_space: Semaphore,
     pub(super) dedup: Arc<DedupCache>,
@@ -67,6 +69,7 @@ impl Shared {
             partitioner: wire::Partitioner::Xxh3,
             client_compression: None,
             topic_compression: AtomicU32::new(0),
+            message_size_max: AtomicU32::new(0),
             topic: topic.into(),
             producer_id: options.producer_id.unwrap_or_else(|| Uuid::new_v4().into_bytes()),
             request_timeout,

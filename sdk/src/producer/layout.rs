@@ -292,6 +292,7 @@ impl Layouts {
     async fn partition_count(&self) -> Result<u32, Error> {
         let topic = self.router.refresh_topic(&self.shared.topic).await?;
         self.shared.topic_compression.store(topic.compression, Ordering::Relaxed);
+        self.shared.message_size_max.store(topic.message_size_max, Ordering::Relaxed);
         Ok(topic.partitions.len() as u32)
     }
 

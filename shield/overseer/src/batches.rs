@@ -6,7 +6,7 @@ use std::{
 };
 
 use arqon_proto::{
-    Batch, BatchBuilder, BatchVerdict, DecodeError, ProducerStamp, Record, records,
+    Batch, BatchBuilder, BatchVerdict, DecodeError, ProducerStamp, Record, RecordLimit, records,
     wire::{self, PolicyState},
 };
 use bytes::Bytes;
@@ -84,7 +84,9 @@ pub(crate) fn evaluate_batch(
         if spent > BATCH_TIME_MAX || wasted > WASTED_TIME_MAX {
             return Err(Abort::TimedOut);
         }
-        let event = Event::of(topic, &record);
+        let excess = record.excess_headers();
+        let mut event = Event::of(topic, &record);
+        event.headers.extend(excess.iter().map(|(name, value)| (name.as_str(), value.as_str())));
         let evaluation = policy.try_evaluate(&state.tenant, &event).map_err(Abort::Engine)?;
         let duration = started_at.elapsed() - spent;
         spent += duration;
@@ -146,9 +148,10 @@ fn rebuild(batch: &Batch, redacted: Vec<(u32, Bytes)>) -> Result<Batch, DecodeEr
     let mut builder = BatchBuilder::new();
     records(batch, |index, record| {
         let record = record.to_record();
+        let limit = RecordLimit::of_stored(&record.parts());
         match redacted.next_if(|(changed, _)| *changed == index) {
-            Some((_, payload)) => builder.push(&Record { payload, ..record }),
-            None => builder.push(&record),
+            Some((_, payload)) => builder.push_within(&Record { payload, ..record }, limit),
+            None => builder.push_within(&record, limit),
         }
     })?;
     let header = &batch.header;

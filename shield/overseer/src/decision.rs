@@ -14,7 +14,6 @@
 
 use std::collections::BTreeMap;
 
-use arqon_proto::limits::PAYLOAD_SIZE_MAX;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -98,10 +97,6 @@ fn decision(object: &Object<'_>) -> Option<Evaluation> {
     if let Some(verdict) = object.get("verdict") {
         let name: String = serde_json::from_str(verdict.get()).ok()?;
         return Some(match parse_verdict(&name, payload) {
-            Some(Verdict::Redact(payload)) if payload.len() > PAYLOAD_SIZE_MAX => {
-                let size = payload.len();
-                Evaluation::block(format!("the redacted payload is {size} bytes, the limit is {PAYLOAD_SIZE_MAX}"))
-            }
             Some(verdict) => Evaluation::new(verdict, reasons),
             None if name.eq_ignore_ascii_case("ALLOW_WITH_REDACTION") => {
                 Evaluation::block("ALLOW_WITH_REDACTION requires a payload")

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use arqon_proto::PolicyError;
+use arqon_proto::limits::{LARGE_RECORD_PAYLOAD_SIZE_MAX, PAYLOAD_SIZE_MAX};
 use ring::digest::{SHA256, digest};
 use serde_json::value::RawValue;
 use wasmtime::Module;
@@ -38,7 +39,7 @@ pub struct Settings {
     pub entrypoint: Option<String>,
     /// The `input` document of an OPA policy.
     pub input: Input,
-    /// Fuel per event, roughly in instructions. Each payload byte adds to it.
+    /// Fuel per event, roughly in instructions. Each of its bytes adds to it.
     pub fuel: u64,
     /// CPU time per event. Fuel is usually the stricter limit.
     pub time_ms: u32,
@@ -105,7 +106,7 @@ impl Policy {
 
     /// Whether the evaluation of `event`, which lasted `elapsed`, ran out of fuel, time or memory.
     pub(crate) fn hit_limit(&self, event: &Event<'_>, evaluation: &Evaluation, elapsed: Duration) -> bool {
-        let Limits { fuel, time_ms, memory_size } = self.0.limits.with_payload(event.payload.len());
+        let Limits { fuel, time_ms, memory_size } = self.0.limits.with_size(event.size());
         evaluation.verdict == Verdict::Block
             && (evaluation.fuel >= fuel
                 || elapsed >= Duration::from_millis(time_ms.into())
@@ -133,6 +134,15 @@ impl Policy {
         if event.is_tombstone && matches!(evaluation.verdict, Verdict::Redact(_)) {
             evaluation.verdict = Verdict::Allow;
         }
+        if let Verdict::Redact(payload) = &evaluation.verdict {
+            // Only a large original shows that the topic takes large records.
+            let limit =
+                if event.payload.len() > PAYLOAD_SIZE_MAX { LARGE_RECORD_PAYLOAD_SIZE_MAX } else { PAYLOAD_SIZE_MAX };
+            if payload.len() > limit {
+                let reason = format!("the redacted payload is {} bytes, the limit is {limit}", payload.len());
+                return Ok(Evaluation { fuel: evaluation.fuel, ..Evaluation::block(reason) });
+            }
+        }
         Ok(evaluation)
     }
 
@@ -147,7 +157,7 @@ impl Policy {
         if event.headers.iter().any(|(name, _)| *name == arqon_proto::LARGE_PAYLOAD_HEADER) {
             return Ok(Evaluation::block("a policy cannot read a large payload, which is stored as an artifact"));
         }
-        let limits = &self.0.limits.with_payload(event.payload.len());
+        let limits = &self.0.limits.with_size(event.size());
         match &self.0.guest {
             Guest::Transform(program) => program.evaluate(event, limits),
             Guest::Opa { program, is_reusable, idle_pool } => {

@@ -76,6 +76,7 @@ impl CircuitApi {
             check_expressions(edge)?;
             published.state.check_edge_format(edge)?;
             published.state.check_edge_deletions(&session.tenant, edge)?;
+            published.state.check_edge_sizes(&session.tenant, edge)?;
             job_options::check(&published.state, &session.tenant, edge)?;
             if is_broker_edge(edge) {
                 authorize(session, &Need::Topic(Verb::Subscribe, &edge.from))?;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use arqon_proto::{
-    Batch, DecodeError, Feature, JOB_ID_HEADER, Need, OPERATOR_TOPIC, QuotaKind, Session, TopicClass, Verb, records,
-    wire,
+    Batch, DecodeError, Feature, JOB_ID_HEADER, Need, OPERATOR_TOPIC, QuotaKind, RecordLimit, Session, TopicClass,
+    Verb, check_each_record_within, records, wire,
 };
 use bytes::Bytes;
 
@@ -69,6 +69,20 @@ fn check_key_partitions(topic: &wire::TopicConfig, partition: u32, batch: &Batch
     Err(invalid("key", problem))
 }
 
+/// Applies a topic's maximum message size to each payload of a native producer, where it is stricter than the limit
+/// that the partition checks.
+fn check_payload_sizes(partition: &Partition, batch: &Batch) -> Result<(), Error> {
+    let setting = partition.message_size_max();
+    let limit = RecordLimit::of(setting);
+    if limit == RecordLimit::stored(setting) || batch.header.records_size_plain as usize <= limit.payload_size() {
+        return Ok(());
+    }
+    match check_each_record_within::<DecodeError>(batch, limit, |_, _| Ok(())) {
+        Err(cause) if !partition.is_repeated(batch) => Err(bad_batch(&cause)),
+        _ => Ok(()),
+    }
+}
+
 /// Serves client requests for records and offsets.
 pub(crate) struct RecordApi {
     pub(super) router: Arc<Router>,
@@ -97,6 +111,7 @@ impl RecordApi {
         if !body.is_empty() {
             return Err(invalid("batch", "a produce request must carry exactly one batch"));
         }
+        check_payload_sizes(&partition, &batch)?;
         self.submit(session, quota, &partition, request, batch)
     }
 

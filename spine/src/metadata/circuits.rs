@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use arqon_expressions::{Expression, ResultType};
 use arqon_proto::{
-    Feature, TopicClass, check_schema, check_tenant, check_topic,
+    Feature, RecordLimit, TopicClass, check_schema, check_tenant, check_topic,
     wire::{self, CircuitEdge, CircuitRevision, CircuitState, EdgeSpec},
 };
 
@@ -172,6 +172,32 @@ impl MetadataState {
             edge.name, edge.to
         );
         Err(invalid(&format!("edges.{}.key", edge.name), problem))
+    }
+
+    /// Rejects an edge that copies every event of a topic with large records to a topic that cannot take them.
+    pub(crate) fn check_edge_sizes(&self, tenant: &str, edge: &EdgeSpec) -> Result<(), Error> {
+        let limit = |name: &str| self.topic(tenant, name).map(|topic| RecordLimit::of(topic.config.message_size_max));
+        let Some((from, to)) = limit(&edge.from).zip(limit(&edge.to)) else { return Ok(()) };
+        if from <= to.max(RecordLimit::DEFAULT) || !edge.when.is_empty() || !edge.map.is_empty() {
+            return Ok(());
+        }
+        let size = to.payload_size();
+        let problem = format!(
+            "{:?} takes payloads of {} bytes, but {:?} only of {size}; raise --max-message-size of an events topic, \
+             shorten them with `map`, or skip them with `when: \"size(event.payload) <= {size}\"`",
+            edge.from,
+            from.payload_size(),
+            edge.to
+        );
+        Err(about(edge, "to", problem))
+    }
+
+    /// Makes the edges into `target` record a new definition, because their outputs depend on its size limit.
+    pub(super) fn count_limit_change(&mut self, target: &Topic) {
+        let Some(circuits) = self.circuits.by_tenant.get_mut(&target.config.tenant) else { return };
+        for edge in circuits.values_mut().flat_map(|circuit| &mut circuit.edges) {
+            edge.limit_changes += u64::from(edge.to_topic == target.id);
+        }
     }
 
     /// Rejects a compacted topic as the destination of `records`, which may lack keys and must all be kept.

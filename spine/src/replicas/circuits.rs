@@ -34,6 +34,7 @@ fn edge_settings(state: &MetadataState, circuit: &CircuitState, edge: &wire::Cir
         partitioner: topic.config.partitioner,
         is_class_overridden: TopicClass::is_overridden(&topic.config.name, &topic.config.class),
         is_compacted: topic.config.compaction.is_some(),
+        ..Default::default()
     };
     let losses = |topic: &Arc<Topic>| topic.partitions.iter().map(|at| u64::from(at.recoveries)).sum::<u64>();
     let spec = current(circuit).edges.iter().find(|spec| spec.name == edge.name)?;
@@ -42,7 +43,11 @@ fn edge_settings(state: &MetadataState, circuit: &CircuitState, edge: &wire::Cir
         revision: edge.revision,
         circuit: circuit.name.clone(),
         edge: edge.name.clone(),
-        target: Some(target(to)),
+        target: Some(wire::EdgeTarget {
+            message_size_max: to.config.message_size_max,
+            limit_changes: edge.limit_changes,
+            ..target(to)
+        }),
         failed: topic(&failed_topic(&circuit.name)).map(target),
         // Existing edges switch too, at the entry that the leader of their source writes after the upgrade.
         language: if state.format() >= Feature::EdgeOptions.format() { LANGUAGE } else { 1 },

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use arqon_proto::{Batch, BatchBuilder, Compression, Header, RecordRef, StampView, limits, records};
+use arqon_proto::{Batch, BatchBuilder, Compression, Header, RecordLimit, RecordRef, StampView, limits, records};
 use ring::digest::{Context, SHA256};
 
 const TRACEPARENT: &str = "traceparent";
@@ -157,11 +157,12 @@ pub(crate) fn with_traceparents(batch: &Batch, mut headers: BTreeMap<u32, String
     let mut builder = BatchBuilder::new();
     let copied = records(batch, |index, record| {
         let mut record = record.to_record();
+        let limit = RecordLimit::of_stored(&record.parts());
         if let Some(value) = headers.remove(&index) {
             record.headers.retain(|(name, _)| name != TRACEPARENT);
             record.headers.push((TRACEPARENT.to_owned(), value));
         }
-        builder.push(&record)
+        builder.push_within(&record, limit)
     });
     copied.ok()?;
     let is_plain = batch.header.compression == Compression::None;

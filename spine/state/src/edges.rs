@@ -122,12 +122,20 @@ impl Edge {
     }
 }
 
-/// Whether `definition` supersedes `known`: its revision is later, partitions were added to its targets, or the
-/// cluster was upgraded to a newer language. Languages above 1 appear only in logs of format 7.
+/// Whether `definition` supersedes `known`: its revision is later, partitions were added to its targets, the
+/// cluster was upgraded to a newer language, or the target's size limit has changed. Languages above 1 appear only in
+/// logs of format 7.
 pub fn is_newer(definition: &EdgeDefinition, known: &EdgeDefinition) -> bool {
     let version_of = |definition: &EdgeDefinition| {
         let count = |target: &Option<wire::EdgeTarget>| target.as_ref().map_or(0, |target| target.partition_count);
-        (definition.revision, count(&definition.target), count(&definition.failed), definition.language.max(1))
+        let limit_changes = definition.target.as_ref().map_or(0, |target| target.limit_changes);
+        (
+            definition.revision,
+            count(&definition.target),
+            count(&definition.failed),
+            definition.language.max(1),
+            limit_changes,
+        )
     };
     version_of(definition) > version_of(known)
 }

@@ -4,7 +4,7 @@ use std::io::{self, SeekFrom};
 use std::path::Path;
 use std::time::Duration;
 
-use arqon_proto::{DecodeError, TopicClass, limits, wire};
+use arqon_proto::{DecodeError, RecordLimit, TopicClass, limits, wire};
 use bytes::Bytes;
 use serde::de::IgnoredAny;
 use tokio::fs::File;
@@ -67,6 +67,11 @@ impl SizeLimit {
             limit.size_max = arqon_sdk::LARGE_PAYLOAD_SIZE_MAX as usize;
         } else if topic.class == TopicClass::Jobs.name() {
             limit.advice = format!(", or run `arqon queue set {} --large-payloads`", topic.topic);
+        } else if topic.class == TopicClass::Events.name() {
+            limit.size_max = RecordLimit::of(topic.message_size_max).payload_size();
+            if limit.size_max < RecordLimit::LARGEST.payload_size() {
+                limit.advice = format!(", or run `arqon topic alter {} --max-message-size 3MiB`", topic.topic);
+            }
         }
         limit
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use arqon_admin::quantity::parse_message_size;
 use arqon_proto::{Compression, limits::RETENTION_MS_DEFAULT, quantity::parse_size, wire};
 
 use super::compaction::{self, CompactionArgs};
@@ -47,6 +48,9 @@ pub struct CreateArgs {
     /// Default compression of new events, which a producer may override: none, lz4 or zstd
     #[arg(long, value_name = "CODEC")]
     compression: Option<Compression>,
+    /// Largest payload of an events topic, which takes effect up to 3MiB; Kafka's max.message.bytes [default: 1MiB]
+    #[arg(long, value_name = "SIZE", value_parser = parse_message_size)]
+    max_message_size: Option<u32>,
     /// Maximum attempts before a job is dead-lettered
     #[arg(long, value_name = "N", value_parser = parse_count)]
     attempts_max: Option<u32>,
@@ -110,6 +114,7 @@ pub async fn create(args: CreateArgs) -> Result<(), Failure> {
         exclusive: args.exclusive,
         keep_key_order: args.keep_key_order,
         compression: args.compression.map_or(0, Compression::number),
+        message_size_max: args.max_message_size.unwrap_or(0),
         results_topic: args.results,
         ..Default::default()
     };
@@ -127,6 +132,7 @@ pub async fn create(args: CreateArgs) -> Result<(), Failure> {
     };
     super::check_key_order(args.keep_key_order, &topic)?;
     super::check_compression(args.compression, &topic)?;
+    super::check_message_size(args.max_message_size, &topic)?;
     if args.partitioner != topic.partitioner() {
         return Err(Failure::failed(format!(
             "{name} was created with the partitioner xxh3, because the node runs an older version; delete the topic and upgrade the cluster"
@@ -159,6 +165,7 @@ pub async fn create(args: CreateArgs) -> Result<(), Failure> {
         topic.replication
     ))?;
     compaction::print_settings(&topic)?;
+    super::print_message_size(&topic)?;
     if topic.class == "jobs" && !topic.results_topic.is_empty() {
         output::line(format_args!("results go to {}, and dead letters to {}.dead", topic.results_topic, topic.topic))?;
     }

@@ -6,6 +6,7 @@
 
 mod fired;
 mod merge;
+mod message_size;
 mod references;
 mod restored;
 mod rewrite;
@@ -125,11 +126,13 @@ impl Restore {
         progress: ProgressFn<'_>,
     ) -> Result<RestoreReport, Error> {
         let (manifest, name) = (&self.manifest, self.topic.as_str());
-        let config = topic_config(manifest, name, self.options.replication);
+        let mut config = topic_config(manifest, name, self.options.replication);
         let class = config.class.clone();
         let keep_key_order = config.keep_key_order;
         let planned = wire::TopicDescription { topic: name.to_owned(), class, keep_key_order, ..Default::default() };
-        let target = client.describe_topic(name).await.unwrap_or(planned);
+        let existing = client.describe_topic(name).await.ok();
+        config.message_size_max = message_size::choose(&self.dir, manifest, &config, existing.as_ref(), progress)?;
+        let target = existing.unwrap_or(planned);
         if target.compaction.is_some() {
             let problem = "cannot restore into a compacted topic; restore under another name with --as, and copy the \
                            events with a circuit";

@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use arqon_proto::{
-    Batch, BatchBuilder, DecodeError, records,
+    Batch, BatchBuilder, DecodeError, RecordLimit, records,
     wire::{BlockedRecord, ErrorCode},
 };
 
@@ -33,7 +33,7 @@ impl Remainder {
         let mut builder = BatchBuilder::new();
         let read = records(whole, |index, record| match blocked.next_if(|blocked| blocked.record == index) {
             Some(_) => Ok::<_, DecodeError>(()),
-            None => builder.push(&record.to_record()),
+            None => builder.push_within(&record.to_record(), RecordLimit::LARGEST),
         });
         let batch = builder.build(whole.header.compression, None);
         (read.is_ok() && blocked.next().is_none()).then(|| Self { batch, blocked: details.blocked.clone() })

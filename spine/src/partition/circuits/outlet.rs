@@ -7,7 +7,7 @@
 use std::{collections::VecDeque, time::Duration};
 
 use arqon_proto::{
-    Batch, BatchBuilder, Compression, Record, limits,
+    Batch, BatchBuilder, Compression, Record, RecordLimit, limits,
     wire::{self, Stamp, StampSource, Stamps},
 };
 use bytes::BytesMut;
@@ -173,7 +173,7 @@ impl Outlet {
             if size > 0 && (builder.size() >= BATCH_SIZE_MAX || !builder.fits(record)) {
                 break;
             }
-            builder.push(record).expect("the rule has checked the record");
+            builder.push_within(record, RecordLimit::LARGEST).expect("the rule has checked the record");
             size += record.encoded_size();
             next = offset + 1;
             // Most outputs have the same source stamp as the previous one.

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::path::Path;
 
 use arqon_proto::{
-    Batch, BatchBuilder, Compression, DecodeError, Offset, RaftIndex, Record, Term, limits, records, wire,
+    Batch, BatchBuilder, Compression, DecodeError, Offset, RaftIndex, Record, RecordLimit, Term, limits, records, wire,
 };
 use arqon_sdk::Submitted;
 use bytes::{Bytes, BytesMut};
@@ -102,7 +102,7 @@ impl<'a> PartitionWriter<'a> {
                         break;
                     };
                     let mut builder = BatchBuilder::new();
-                    builder.push(&record).map_err(failed)?;
+                    builder.push_within(&record, RecordLimit::LARGEST).map_err(failed)?;
                     builder.build(compression, None)
                 }
             };

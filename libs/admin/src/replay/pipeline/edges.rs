@@ -5,7 +5,8 @@ use std::collections::{BTreeSet, HashMap};
 use arqon_edges::{LANGUAGE, Rule, SourceEvent, Transformed};
 use arqon_proto::provenance::HANDOVER_SCHEMA;
 use arqon_proto::{
-    BatchBuilder, Compression, DecodeError, EventType, Record, TOMBSTONE_EXTENSION, is_tombstone, records, wire,
+    BatchBuilder, Compression, DecodeError, EventType, Record, RecordLimit, TOMBSTONE_EXTENSION, is_tombstone, records,
+    wire,
 };
 use arqon_sdk::{Event, TOMBSTONE_HEADER};
 use bytes::Bytes;
@@ -69,9 +70,10 @@ impl Edges {
     }
 
     fn derive(&self, rules: &[Rule], topic: &str, event: &Event) -> Result<Vec<(Via, Event)>, DecodeError> {
-        let stored = record_of(event);
+        let stored = record_of(event).widened();
         let mut builder = BatchBuilder::new();
-        builder.push(&stored)?;
+        let is_result = self.results_topics.contains(topic) || event.is_result();
+        builder.push_within(&stored, if is_result { RecordLimit::DEFAULT } else { RecordLimit::LARGEST })?;
         let mut outputs = Vec::new();
         records(&builder.build(Compression::None, None), |_, record| {
             let mut input = expression_input(event);
@@ -82,7 +84,7 @@ impl Edges {
                 identity: &event.id,
                 offset: event.offset,
                 hops: 0,
-                is_result: self.results_topics.contains(topic) || event.is_result(),
+                is_result,
                 stated_outcome: event.outcome().into(),
                 record,
                 payload: stored.payload.clone(),
@@ -121,6 +123,7 @@ fn definition(circuit: &str, edge: &Edge) -> Result<wire::EdgeDefinition, Error>
             topic: edge.to.clone(),
             partition_count: 1,
             is_compacted: edge.is_compacted,
+            message_size_max: edge.message_size_max,
             ..Default::default()
         }),
         language: LANGUAGE,
@@ -155,7 +158,20 @@ impl From<&wire::EdgeSpec> for Edge {
         let mut options = job.unwrap_or_default();
         let stated = job_fields(&mut options).into_iter().filter(|(_, value)| !value.is_empty());
         let job = stated.map(|(name, value)| (name.to_owned(), std::mem::take(value))).collect();
-        Self { name, from, to, when, map, key, schema, results, operator, job, is_compacted: false }
+        Self {
+            name,
+            from,
+            to,
+            when,
+            map,
+            key,
+            schema,
+            results,
+            operator,
+            job,
+            is_compacted: false,
+            message_size_max: 0,
+        }
     }
 }
 

@@ -73,6 +73,8 @@ pub struct Edge {
     pub job: BTreeMap<String, String>,
     /// Whether its target is a compacted topic, where a null payload deletes the key.
     pub is_compacted: bool,
+    /// The maximum message size of its target; 0 for the default.
+    pub message_size_max: u32,
 }
 
 /// All that a driver needs. The replay stores it as JSON.

@@ -36,6 +36,7 @@ impl Shape {
         }
         for edge in &mut shape.edges {
             edge.is_compacted = topics[&edge.to].compaction.is_some();
+            edge.message_size_max = topics[&edge.to].message_size_max;
         }
         if source.is_empty() {
             shape.source = shape.only_source(&topics)?;
