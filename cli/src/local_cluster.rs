@@ -202,6 +202,7 @@ impl Layout {
             "server": self.servers(),
             "shield": self.shield,
             "kafka": self.kafka(),
+            "kafka_bootstrap": self.kafka_bootstrap(),
             "console": console,
             "token": self.token,
             "data": self.data.display().to_string(),

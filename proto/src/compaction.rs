@@ -2,7 +2,10 @@
 
 use prost::Message;
 
-use crate::{RecordRef, wire::RecordExtension};
+use crate::{
+    RecordRef,
+    wire::{Partitioner, RecordExtension, TopicDescription},
+};
 
 /// The extension that makes a record with an empty payload a tombstone. It can be appended to another extension.
 pub const TOMBSTONE_EXTENSION: &[u8] = &[0x88, 0x01, 0x01];
@@ -24,6 +27,14 @@ impl RecordRef<'_> {
     #[must_use]
     pub fn has_key(&self) -> bool {
         !self.key.is_empty() || RecordExtension::decode(self.extension).is_ok_and(|extension| extension.empty_key)
+    }
+}
+
+impl TopicDescription {
+    /// Whether a tombstone in the partitioner's partition may miss its key, because Kafka producers may choose any other.
+    #[must_use]
+    pub fn may_have_misplaced_keys(&self) -> bool {
+        self.compaction.is_some() && self.partitions.len() > 1 && self.partitioner() == Partitioner::Murmur2
     }
 }
 

@@ -11,6 +11,7 @@ mod rigs;
 pub(crate) mod schedules;
 pub(crate) mod shared;
 mod streams;
+mod tombstones;
 mod topics;
 
 use std::{

@@ -82,6 +82,32 @@ def test_a_member_needs_permission_for_every_topic_of_its_group(kafka, brokers, 
         receive(connect(brokers, brokers.issue(f"subscribe:{topic}")).member(topic, group))
 
 
+def test_a_token_for_another_topic_cannot_occupy_an_idle_group(kafka, brokers, connect, topic, group):
+    def join(clients, topic):
+        with clients.member(topic, group) as member:
+            receive(member)
+        wait_until(lambda: not kafka.describe(group).members, "the member to leave")
+
+    other = f"{topic}-other"
+    kafka.write(topic, b"a")
+    kafka.write(other, b"a")
+    owner = connect(brokers, brokers.issue(f"subscribe:{topic}/{group}"))
+    intruder = connect(brokers, brokers.issue(f"subscribe:{other}"))
+    # As after a migration, it has offsets and has never had members.
+    kafka.commit(topic, group, 0)
+    with refused("GROUP_AUTHORIZATION_FAILED"):
+        join(intruder, other)
+    join(owner, topic)
+    # Offsets of its own neither admit the intruder nor exclude the owner.
+    intruder.commit(other, group, 0)
+    with refused("GROUP_AUTHORIZATION_FAILED"):
+        join(intruder, other)
+    join(owner, topic)
+
+    result(kafka.admin.delete_consumer_groups([group]))
+    join(intruder, other)
+
+
 def test_a_worker_needs_permission_and_a_result_needs_its_lease(brokers, bus, connect, jobs, results):
     bus.submit(jobs, b"job")
     with pytest.raises(KafkaException, match="(?i)authorization"):

@@ -58,7 +58,7 @@ pub struct PublishArgs {
     /// Event key; events with the same key stay in order
     #[arg(long, default_value = "", hide_default_value = true)]
     key: String,
-    /// Publish one tombstone, which deletes --key from a compacted topic; reads no input
+    /// Delete --key from a compacted topic, with a tombstone in each partition that has it; reads no input
     #[arg(long, requires = "key", conflicts_with_all = ["file", "whole", "format"])]
     tombstone: bool,
     /// Versioned schema name, e.g. example.job.v1
@@ -131,6 +131,14 @@ pub async fn publish(args: PublishArgs) -> Result<(), Failure> {
             () = signals.wait() => Err(stopped().followed_by("; the jobs keep running")),
         };
     }
+    if args.tombstone && topic.class == TopicClass::Jobs.name() {
+        eprintln!("arqon: warning: {} is a queue, so the tombstone erases nothing; it is an empty job", args.topic);
+    } else if args.tombstone {
+        return select! {
+            published = publish_tombstone(&client, &args, template) => published,
+            () = signals.wait() => Err(stopped()),
+        };
+    }
     let producer = client.producer(&args.topic, ProducerOptions::default()).await?;
     let results = args.job_options.wait.then(|| PendingResults::new(client, &args.job_options, args.json));
     let mut run = Run {
@@ -187,6 +195,17 @@ pub async fn publish(args: PublishArgs) -> Result<(), Failure> {
         return Ok(());
     }
     output::line(format_args!("published {} to {}", run.published - run.duplicates, args.topic))
+}
+
+async fn publish_tombstone(client: &Client, args: &PublishArgs, tombstone: NewEvent) -> Result<(), Failure> {
+    let (receipts, warning) = arqon_admin::tombstone::publish(client, &args.topic, tombstone).await?;
+    if let Some(warning) = warning {
+        eprintln!("arqon: warning: {warning}");
+    }
+    if args.json {
+        return receipts.iter().try_for_each(|receipt| output::json(&receipt_document(1, receipt)));
+    }
+    output::line(format_args!("published {} to {}", receipts.len(), args.topic))
 }
 
 /// Checks that an artifact exists. A job with a missing artifact would fail on every attempt.

@@ -185,7 +185,7 @@ fn announce(layout: &Layout, pids: &[u32], console: Option<&Console>, json: bool
     }
     let console = login.map(|link| format!("  console  {link}  (signs you in once)\n")).unwrap_or_default();
     let admin = layout.addresses().first().map(|node| node.admin.as_str()).unwrap_or_default();
-    let kafka = layout.kafka();
+    let kafka = layout.kafka_bootstrap();
     output::line(format_args!(
         "{} in {}\n\n{console}  nodes    {}\n  shield   {}\n  metrics  http://{admin}/metrics\n  kafka    {kafka}\n\n\
          In another terminal:\n\n  export ARQON_SERVER={}\n  export ARQON_TOKEN={}\n  \

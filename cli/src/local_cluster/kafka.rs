@@ -39,7 +39,13 @@ impl Layout {
         Ok(())
     }
 
-    /// The bootstrap address for Kafka clients.
+    /// The listeners of all nodes, as Kafka's `bootstrap.servers`.
+    #[must_use]
+    pub fn kafka_bootstrap(&self) -> String {
+        self.addresses.iter().map(|node| node.kafka.as_str()).collect::<Vec<_>>().join(",")
+    }
+
+    /// The listener of the first node.
     #[must_use]
     pub fn kafka(&self) -> &str {
         self.addresses.first().map_or("", |node| &node.kafka)

@@ -26,7 +26,8 @@ fn every_node_gets_a_listener_and_keeps_it() {
         TcpStream::connect(kafka.listen).unwrap();
     }
     let printed = succeed(arqon(&["up", "--prepare", "--data"]).arg(data), b"");
-    assert!(printed.contains(&format!("kcat -b {} ", cluster.text("kafka"))), "{printed}");
+    assert!(printed.contains(&format!("kcat -b {} ", cluster.text("kafka_bootstrap"))), "{printed}");
+    assert_eq!(cluster.text("kafka_bootstrap"), [1, 2, 3].map(|node| section(data, node).listen).join(","));
     assert_eq!(cluster.text("kafka"), section(data, 1).listen);
 }
 

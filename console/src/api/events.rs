@@ -114,14 +114,18 @@ pub(super) async fn write(call: &Call, topic: &str, event: NewEvent) -> Result<R
 }
 
 pub(super) async fn publish(mut call: Call) -> Result<Reply, Error> {
-    let mut event = take_event(&mut call)?;
-    if call.flag("tombstone")? {
+    let event = take_event(&mut call)?;
+    let topic = call.required("topic")?;
+    let (receipts, warning) = if call.flag("tombstone")? {
         if !event.payload.is_empty() {
             return Err(Error::invalid("tombstone", "the payload must be empty"));
         }
-        event = event.header(arqon_sdk::TOMBSTONE_HEADER, "true");
-    }
-    let Receipt { topic, partition, offset, .. } = write(&call, call.required("topic")?, event).await?;
+        arqon_admin::tombstone::publish(call.client(), topic, event.header(arqon_sdk::TOMBSTONE_HEADER, "true")).await?
+    } else {
+        (vec![write(&call, topic, event).await?], None)
+    };
+    let Receipt { topic, partition, offset, .. } = &receipts[0];
+    warning.iter().for_each(|warning| call.warnings.add(warning));
     Ok(Reply::Json(StatusCode::CREATED, json!({ "position": format!("{topic}/{partition}/{offset}") })))
 }
 

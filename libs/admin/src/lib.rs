@@ -38,6 +38,7 @@ pub mod schemas;
 pub mod settings;
 mod text;
 mod time;
+pub mod tombstone;
 pub mod trace;
 
 pub use compaction::event_count;

@@ -16,6 +16,8 @@ pub struct Event<'a> {
     pub key: &'a [u8],
     /// Of duplicate headers, the last one wins.
     pub headers: Vec<(&'a str, &'a str)>,
+    /// Further headers, which a Kafka record does not store as text.
+    pub excess_headers: Vec<(String, String)>,
     pub payload: &'a [u8],
     /// Whether the payload is null, and not just empty.
     pub is_tombstone: bool,
@@ -57,7 +59,9 @@ impl Event<'_> {
 
     fn headers(&self) -> &Value {
         self.decoded.headers.get_or_init(|| {
-            let entries = self.headers.iter().map(|(name, value)| (Key::String((*name).into()), Value::from(*value)));
+            let excess = self.excess_headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+            let all = self.headers.iter().copied().chain(excess);
+            let entries = all.map(|(name, value)| (Key::String(name.into()), Value::from(value)));
             Value::Map(entries.collect::<Map>().into())
         })
     }
@@ -127,7 +131,7 @@ impl Field {
         match self {
             Self::Schema => !event.schema.is_empty(),
             Self::Key | Self::KeyBytes => !event.key.is_empty(),
-            Self::Headers => !event.headers.is_empty(),
+            Self::Headers => !event.headers.is_empty() || !event.excess_headers.is_empty(),
             Self::Payload => !event.payload().is_ok_and(<[u8]>::is_empty),
             Self::Tombstone => event.is_tombstone,
             Self::Id | Self::Topic | Self::Partition | Self::Offset | Self::Time => true,

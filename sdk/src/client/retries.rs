@@ -6,15 +6,15 @@ use std::{
 };
 
 use arqon_proto::{
-    APP_VERSION_HEADER, DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER, Outcome, limits, parse_retry_id, previous_sweep_id,
-    wire,
+    APP_VERSION_HEADER, DELAY_HEADER, DUE_HEADER, DecodeError, EXPIRES_HEADER, EventType, Outcome, RecordRef, limits,
+    parse_retry_id, previous_sweep_id, records, wire,
 };
 use wire::{ErrorCode, frame::Body};
 
 use super::Client;
 use crate::{
     error::Error,
-    event::{Event, Events, NewEvent, Origin},
+    event::{Event, NewEvent, TOMBSTONE_HEADER},
     jobs::listing,
     jobs::listing::JobFilter,
     jobs::pipeline::{Location, Skipped, location_of},
@@ -377,7 +377,9 @@ impl FailedJobs {
                 while let Some((first, _)) = offsets.range(next..).next() {
                     let jobs;
                     (jobs, next) = self.read(&phase.topic, *partition, *first, offsets).await?;
-                    for pin in jobs.iter().filter_map(|job| job.headers.get(APP_VERSION_HEADER)) {
+                    let pins =
+                        jobs.iter().filter_map(|(_, job)| job.headers.iter().rfind(|it| it.0 == APP_VERSION_HEADER));
+                    for (_, pin) in pins {
                         *counts.entry(pin.clone()).or_default() += 1;
                     }
                 }
@@ -420,7 +422,7 @@ impl FailedJobs {
                     (jobs, next) = self.read(topic, *partition, *first, offsets).await?;
                     let jobs = jobs
                         .into_iter()
-                        .map(|job| ((phase.topic.clone(), *partition, offsets[&job.offset]), job))
+                        .map(|(offset, job)| ((phase.topic.clone(), *partition, offsets[&offset]), job))
                         .collect();
                     count += self.resubmit(&producer, jobs).await?;
                 }
@@ -429,14 +431,14 @@ impl FailedJobs {
         Ok(count)
     }
 
-    /// The wanted jobs in one fetch from `offset`, and the offset at which to continue.
+    /// The wanted jobs in one fetch from `offset` with their offsets, and the offset at which to continue.
     async fn read(
         &self,
         topic: &str,
         partition: u32,
         offset: u64,
         wanted: &BTreeMap<u64, u64>,
-    ) -> Result<(Vec<Event>, u64), Error> {
+    ) -> Result<(Vec<(u64, NewEvent)>, u64), Error> {
         let fetch =
             wire::Fetch { topic: topic.to_owned(), partition, offset, bytes_max: FETCH_SIZE, ..Default::default() };
         let batches = match self.client.fetch_raw(fetch).await {
@@ -447,13 +449,16 @@ impl FailedJobs {
             fetched => fetched?.batches,
         };
         let bad = |source| Error::BadData { server: topic.to_owned(), source };
-        let origin = Origin { topic: topic.into(), tenant: self.client.router().tenant(), partition };
         let mut jobs = Vec::new();
         for batch in &batches {
-            let mut events = Events::new(origin.clone(), batch).map_err(bad)?;
-            while let Some(job) = events.next(|at| at >= offset && wanted.contains_key(&at)).map_err(bad)? {
-                jobs.push(job);
-            }
+            let read = records::<DecodeError>(batch, |index, record| {
+                let at = batch.header.base_offset.0 + u64::from(index);
+                if at >= offset && wanted.contains_key(&at) {
+                    jobs.push((at, copy_of(&record)));
+                }
+                Ok(())
+            });
+            read.map_err(bad)?;
         }
         let last = batches.last().ok_or_else(|| Error::unexpected(topic))?;
         Ok((jobs, last.header.next_offset().0))
@@ -467,27 +472,26 @@ impl FailedJobs {
             let Some(&(partition, offset)) = phase.dead_runs.get(&(letter.partition, letter.offset)) else { continue };
             if letter.headers.contains_key(APP_VERSION_HEADER) {
                 letter.headers.remove(DEAD_REASON_HEADER);
-                count += self.resubmit(producer, vec![((phase.topic.clone(), partition, offset), letter)]).await?;
+                let Event { schema, key, payload, r#type: event_type, traceparent, headers, .. } = letter;
+                let headers = headers.into_iter().collect();
+                let job =
+                    NewEvent { id: None, schema: schema.to_string(), key, payload, headers, event_type, traceparent };
+                count += self.resubmit(producer, vec![((phase.topic.clone(), partition, offset), job)]).await?;
             }
         }
         Ok(count)
     }
 
-    async fn resubmit(&self, producer: &Producer, jobs: Vec<(Location, Event)>) -> Result<u64, Error> {
+    async fn resubmit(&self, producer: &Producer, jobs: Vec<(Location, NewEvent)>) -> Result<u64, Error> {
         let mut deliveries = Vec::new();
-        for (run, job) in jobs {
-            let Event { schema, key, payload, r#type: event_type, traceparent, mut headers, .. } = job;
-            if self.live {
-                headers.remove(APP_VERSION_HEADER);
-            }
-            let times = [DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER].map(|name| headers.remove_entry(name));
-            let headers = headers.into_iter().collect();
-            let again =
-                NewEvent { id: None, schema: schema.to_string(), key, payload, headers, event_type, traceparent };
-            let again = large_payload::renew_artifacts(&self.client.session, &run.0, again).await?;
+        for (run, mut job) in jobs {
+            job.headers.retain(|(name, _)| !self.live || name != APP_VERSION_HEADER);
+            let time_headers = [DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER];
+            let times: Vec<_> = job.headers.extract_if(.., |(name, _)| time_headers.contains(&name.as_str())).collect();
+            let again = large_payload::renew_artifacts(&self.client.session, &run.0, job).await?;
             let mut again = again.retry_of((run.0.as_str(), run.1, run.2));
             if self.timed.contains(&run) {
-                again.headers.extend(times.into_iter().flatten());
+                again.headers.extend(times);
             }
             deliveries.push(producer.send(again).await?);
         }
@@ -497,4 +501,17 @@ impl FailedJobs {
         }
         Ok(count)
     }
+}
+
+/// Unlike an [`Event`], it keeps repeated headers and their order.
+fn copy_of(record: &RecordRef<'_>) -> NewEvent {
+    let stored = record.to_record();
+    let event_type = EventType::try_from(i32::from(stored.event_type)).unwrap_or_default();
+    let mut job = NewEvent::new(stored.payload).schema(stored.schema).key(stored.key).event_type(event_type);
+    job.headers = stored.headers;
+    job.headers.extend(record.excess_headers());
+    if job.is_tombstone() {
+        job.headers.retain(|(name, _)| name != TOMBSTONE_HEADER);
+    }
+    if record.is_tombstone() { job.header(TOMBSTONE_HEADER, "true") } else { job }
 }

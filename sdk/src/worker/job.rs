@@ -514,13 +514,15 @@ impl Job {
 
 fn inherit_trace(job: &Event, mut result: NewEvent) -> NewEvent {
     let headers_left = limits::HEADER_COUNT_MAX.saturating_sub(result.headers.len());
-    if headers_left == 0 || !result.traceparent.is_empty() {
+    // A Kafka producer's headers may be longer.
+    let fits = |value: &str| value.len() <= limits::HEADER_VALUE_SIZE_MAX;
+    if headers_left == 0 || !result.traceparent.is_empty() || !fits(&job.traceparent) {
         return result;
     }
     result.traceparent.clone_from(&job.traceparent);
     let is_free =
         headers_left > 1 && !job.traceparent.is_empty() && result.headers.iter().all(|(name, _)| name != TRACESTATE);
-    let state = job.headers.get(TRACESTATE).filter(|_| is_free);
+    let state = job.headers.get(TRACESTATE).filter(|state| is_free && fits(state));
     result.headers.extend(state.map(|state| (TRACESTATE.to_owned(), state.clone())));
     result
 }

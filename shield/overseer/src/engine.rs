@@ -16,8 +16,8 @@ const TICK: Duration = Duration::from_millis(10);
 const IDLE_TICK_COUNT: u32 = 100;
 /// Maximum entries in a guest's function table.
 const TABLE_SIZE_MAX: usize = 100_000;
-/// Extra fuel per payload byte: enough to parse the payload and search it a few times.
-const FUEL_PER_PAYLOAD_BYTE: u64 = 1_000;
+/// Extra fuel per byte of an event: enough to parse it and search it a few times.
+const FUEL_PER_BYTE: u64 = 1_000;
 /// Under an address-space limit an instance reserves this much, and as much again whenever it outgrows its reservation.
 const SMALL_RESERVATION_SIZE: u64 = 8 << 20;
 const SMALL_GUARD_SIZE: u64 = 64 << 10;
@@ -74,9 +74,9 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    /// For an event whose payload has `size` bytes.
-    pub(crate) fn with_payload(self, size: usize) -> Self {
-        Self { fuel: self.fuel.saturating_add(FUEL_PER_PAYLOAD_BYTE * size as u64), ..self }
+    /// For an event of `size` bytes.
+    pub(crate) fn with_size(self, size: usize) -> Self {
+        Self { fuel: self.fuel.saturating_add(FUEL_PER_BYTE * size as u64), ..self }
     }
 
     /// Sets the guest's fuel and time limits. They are enforced until the [`ClockGuard`] is dropped.

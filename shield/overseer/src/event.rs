@@ -46,6 +46,13 @@ impl<'a> Event<'a> {
         }
     }
 
+    /// The bytes that a policy has to read. Most of a Kafka record may be headers.
+    pub(crate) fn size(&self) -> usize {
+        const PUNCTUATION_SIZE: usize = 8;
+        let headers: usize = self.headers.iter().map(|(name, value)| name.len() + value.len() + PUNCTUATION_SIZE).sum();
+        self.key.len() + headers + self.payload.len()
+    }
+
     /// The whole event as JSON with the names that `arqon consume --json` uses, and with the payload as JSON.
     pub(crate) fn document(&self, tenant: &str, payload: &RawValue) -> String {
         let kind = self.event_type.as_str_name().trim_start_matches("EVENT_TYPE_").to_lowercase();
@@ -59,12 +66,44 @@ impl<'a> Event<'a> {
             Ok(key) => fields.insert("key".to_owned(), json!(key)),
             Err(_) => fields.insert("key_base64".to_owned(), json!(BASE64_STANDARD.encode(self.key))),
         };
-        fields.insert("headers".to_owned(), self.headers.iter().map(|(name, value)| (*name, *value)).collect());
+        let mut headers = Map::new();
+        let mut earlier = Vec::new();
+        for (name, value) in &self.headers {
+            if let Some(hidden) = headers.insert((*name).to_owned(), json!(value)) {
+                earlier.push(json!([name, hidden]));
+            }
+        }
+        fields.insert("headers".to_owned(), Value::Object(headers));
+        if !earlier.is_empty() {
+            fields.insert("earlier_headers".to_owned(), Value::Array(earlier));
+        }
         if self.is_tombstone {
             fields.insert("tombstone".to_owned(), json!(true));
         }
         let mut text = Value::Object(fields).to_string();
         text.pop();
         text + ",\"payload\":" + payload.get() + "}"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_header_hides_no_value() {
+        let event = Event {
+            topic: "t",
+            time_ms: 0,
+            event_type: EventType::Event,
+            schema: "",
+            key: b"",
+            headers: vec![("a", "secret"), ("b", "1"), ("a", "2")],
+            payload: b"",
+            is_tombstone: false,
+        };
+        let document: Value = serde_json::from_str(&event.document("", RawValue::NULL)).unwrap();
+        assert_eq!(document["headers"], json!({ "a": "2", "b": "1" }));
+        assert_eq!(document["earlier_headers"], json!([["a", "secret"]]));
     }
 }

@@ -73,8 +73,17 @@ async fn redaction_keeps_the_producer_and_sequence_numbers() {
 async fn largest_payload_gets_enough_fuel() {
     let policy = policy("acme", PROMPTS, "studio/prompts/verdict", PolicyInput::Event);
     let large = format!(r#"{{"prompt":"{}"}}"#, "a cat ".repeat(170_000));
-    let outcome = Evaluator::default().evaluate(policy, "x", batch(&[large.leak()])).await;
+    let evaluator = Evaluator::default();
+    let outcome = evaluator.evaluate(policy.clone(), "x", batch(&[large.leak()])).await;
     assert_eq!(outcome.refusal("prompts"), None);
+
+    // So does an excess header "a" of 1 MiB, and the policy reads it.
+    let extension = [&b"\x9a\x01\x86\x80\x40\x02a\x80\x80\x80\x01"[..], &vec![b'x'; 1 << 20][..]].concat().into();
+    let mut builder = BatchBuilder::new();
+    builder.push(&Record { payload: r#"{"prompt":"a cat"}"#.into(), extension, ..Record::default() }).unwrap();
+    let outcome = evaluator.evaluate(policy, "x", builder.build(Compression::None, None)).await;
+    assert_eq!(outcome.refusal("prompts"), None);
+    assert!(outcome.verdicts[0].fuel > 1 << 20, "{outcome:?}");
 }
 
 #[tokio::test]

@@ -175,7 +175,9 @@ fn event_fields(batch: &Batch, number: u32, record: &RecordRef<'_>) -> Vec<Field
     if !record.key.is_empty() {
         fields.push(printable("key", record.key));
     }
-    let headers: Vec<_> = record.headers().collect();
+    let excess = record.excess_headers();
+    let mut headers: Vec<_> = record.headers().collect();
+    headers.extend(excess.iter().map(|(name, value)| (name.as_str(), value.as_str())));
     if !headers.is_empty() {
         fields.push(field("headers", json!(headers)));
     }

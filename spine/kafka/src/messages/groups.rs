@@ -14,6 +14,7 @@ messages! {
         instance: Option<String> [5..],
         protocol_type: String,
         protocols: Vec<Protocol>,
+        reason: Option<String> [8..],
     }
     decode Protocol { name: String, metadata: Bytes }
     encode JoinGroupResponse {
@@ -23,6 +24,7 @@ messages! {
         protocol_type: Option<String> [7..],
         protocol: String,
         leader: String,
+        skip_assignment: bool [9..],
         member: String,
         members: Vec<JoinedMember>,
     }

@@ -67,6 +67,7 @@ impl Source {
             schema: record.schema,
             key: record.key,
             headers: record.headers().collect(),
+            excess_headers: record.excess_headers(),
             payload: record.payload,
             is_tombstone: record.is_tombstone(),
             ..Default::default()

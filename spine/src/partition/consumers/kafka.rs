@@ -76,18 +76,17 @@ impl KafkaGroups {
         self.inbox.call(&self.replica, boxed).await.unwrap_or(Err(Code::NotCoordinator))
     }
 
-    /// Waits for the next generation. `member` has the id that a new member gets. With `confirms_id`, that member is only
-    /// told its id, so that a lost response leaves no member behind.
+    /// Waits for the next generation. `member` has the id that a new member gets. `version` is that of the request.
     pub(crate) async fn join(
         &self,
         caller: GroupCaller,
         protocol_type: String,
         member: wire::KafkaMember,
-        confirms_id: bool,
+        version: i16,
     ) -> Result<JoinGroupResponse, Code> {
         self.call(move |coordinator, reply| match coordinator.check_join(&caller, &member) {
             Ok(()) => coordinator.with_group(&caller, |group, out| {
-                group.join(&caller, (protocol_type, member), confirms_id, reply, Instant::now(), out);
+                group.join(&caller, (protocol_type, member), version, reply, Instant::now(), out);
             }),
             Err(code) => drop(reply.send(Err(code))),
         })

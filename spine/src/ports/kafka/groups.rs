@@ -94,7 +94,7 @@ impl Client {
         // They keep the whole frame in memory.
         drop(protocols);
         let (coordinator, caller) = (self.coordinator(&group), self.caller(group, member.clone(), instance, -1));
-        let joined = async { coordinator?.kafka_groups().join(caller, protocol_type, new?, header.version >= 4).await };
+        let joined = async { coordinator?.kafka_groups().join(caller, protocol_type, new?, header.version).await };
         joined.await.unwrap_or_else(|code| JoinGroupResponse { code, member, ..Default::default() })
     }
 

@@ -83,7 +83,8 @@ impl<'a> Rewriter<'a> {
         }
         // Only the Spine writes stamps, so a restored result has its outcome in a header.
         if let Some(outcome) = stamp.map(|stamp| stamp.outcome).filter(|outcome| *outcome != wire::Outcome::Unspecified)
-            && record.headers.len() < limits::HEADER_COUNT_MAX
+            // A record with more headers is wide, and has room.
+            && record.headers.len() != limits::HEADER_COUNT_MAX
         {
             set(record, OUTCOME_HEADER, &Outcome::of(outcome, "", &[]));
         }

@@ -251,13 +251,14 @@ impl Child {
 /// The Spine's checks. A job that it refused would block all later ones.
 fn check(job: &Event) -> Result<(), Error> {
     let record = Record {
+        event_type: arqon_proto::EventType::Job as u8,
         schema: job.schema.to_string(),
         key: job.key.clone(),
         headers: job.headers.clone().into_iter().collect(),
         payload: job.payload.clone(),
         ..Default::default()
     };
-    record.check().map_err(Error::invalid_argument)?;
+    record.widened().check().map_err(Error::invalid_argument)?;
     let headers = [LARGE_PAYLOAD_HEADER, NEEDS_HEADER].map(|name| Some((name, job.headers.get(name)?.as_str())));
     job_stamp_of(&job.key, headers.into_iter().flatten(), 0).map(drop).map_err(Error::invalid_argument)
 }

@@ -1,10 +1,13 @@
 //! The task that owns the Kafka groups of a partition for one term. At most one of its entries is in flight.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use arqon_kafka::Code;
 use arqon_proto::{
-    limits,
+    Feature, Need, Verb, limits,
     wire::{self, kafka_group_change::Change},
 };
 use arqon_raft::ProposeError;
@@ -53,6 +56,20 @@ impl GroupCaller {
         GroupKey::of(&self.session.tenant, topic_id, &self.group)
     }
 
+    /// Whether it may be the first member. Later members need permission for its topics, so a token for unrelated ones
+    /// would lock the group's owner out.
+    fn may_resume(&self, all: &Consumers) -> bool {
+        let tenant = &self.session.tenant;
+        let mut topics: Vec<_> = all.kafka_group(tenant, &self.group).into_iter().flat_map(|it| &it.topics).collect();
+        if topics.is_empty() {
+            // It may have offsets without ever having had members, as after a migration.
+            let named = all.iter().filter(|(key, _)| key.name == self.group && key.tenant == *tenant);
+            topics.extend(named.filter(|(_, group)| !group.has_native_members()).map(|(_, group)| &group.topic));
+        }
+        topics.is_empty()
+            || topics.iter().any(|topic| Need::Group(Verb::Subscribe, topic, &self.group).is_met_by(&self.session))
+    }
+
     /// Whether the group may get offsets for these topics, given by id and partition count.
     fn has_room<'a>(&self, all: &Consumers, topics: impl Iterator<Item = (&'a bytes::Bytes, u32)>) -> bool {
         let new: Vec<_> =
@@ -75,7 +92,7 @@ impl Coordinator {
         let (mut tick_at, mut cleanup_at) = (None, Instant::now() + CLEANUP_INTERVAL);
         loop {
             if in_flight.is_none() && self.outbox.len() > 0 {
-                let record = wire::ControlRecord { kafka_groups: self.outbox.take_changes(), ..Default::default() };
+                let record = wire::ControlRecord { kafka_groups: self.take_changes(), ..Default::default() };
                 in_flight = Some(Box::pin(leading.propose(record)));
             }
             tick_at = tick_at.or_else(|| (!self.groups.is_empty()).then(|| Instant::now() + TICK_INTERVAL));
@@ -110,14 +127,29 @@ impl Coordinator {
         }
     }
 
+    /// The changes for the next entry, without the fields that an older node would drop.
+    fn take_changes(&mut self) -> Vec<wire::KafkaGroupChange> {
+        let mut changes = self.outbox.take_changes();
+        for change in &mut changes {
+            if let Some(Change::Store(group)) = &mut change.change
+                && self.replica.require_feature(Feature::KafkaGroupTopics).is_err()
+            {
+                group.topics.clear();
+            }
+        }
+        changes
+    }
+
     /// Calls `act` with the caller's group, which is empty if it does not exist.
     pub(super) fn with_group<T>(&mut self, caller: &GroupCaller, act: impl FnOnce(&mut Group, &mut Outbox) -> T) -> T {
         let group = self.groups.entry(caller.name()).or_insert_with(|| {
             // The stored members may be ones whose removal is in flight.
             let ((tenant, name), shared) = (caller.name(), self.replica.machine.lock());
-            let generation = shared.state.consumers().kafka_group(&tenant, &name).map_or(0, |group| group.generation);
+            let stored = shared.state.consumers().kafka_group(&tenant, &name);
+            let generation = stored.map_or(0, |group| group.generation);
+            let topics = stored.map(|group| group.topics.clone()).unwrap_or_default();
             Group::new(
-                wire::KafkaGroup { tenant, name, generation, stable: true, ..Default::default() },
+                wire::KafkaGroup { tenant, name, generation, topics, stable: true, ..Default::default() },
                 Instant::now(),
             )
         });
@@ -132,12 +164,16 @@ impl Coordinator {
     pub(super) fn check_join(&self, caller: &GroupCaller, member: &wire::KafkaMember) -> Result<(), Code> {
         let shared = self.replica.machine.lock();
         let all = shared.state.consumers();
+        if !self.groups.get(&caller.name()).is_some_and(Group::has_members) && !caller.may_resume(all) {
+            return Err(Code::GroupAuthorizationFailed);
+        }
         let mut groups = member.topics.iter().filter_map(|topic| all.get(&caller.key(&topic.topic_id)));
         if groups.any(ConsumerGroup::has_native_members) {
             return Err(Code::InconsistentGroupProtocol);
         }
         let has_room_for_group = || {
-            self.groups.len().max(all.kafka_groups().len()) < limits::CONSUMER_GROUP_COUNT_MAX
+            let exists = all.kafka_group(&caller.session.tenant, &caller.group).is_some();
+            (exists || self.groups.len().max(all.kafka_groups().len()) < limits::CONSUMER_GROUP_COUNT_MAX)
                 && self.groups.values().map(Group::size).sum::<usize>() < limits::KAFKA_GROUP_SIZE_TOTAL
         };
         let topics = member.topics.iter().map(|topic| (&topic.topic_id, topic.partition_count));
@@ -186,12 +222,16 @@ impl Coordinator {
         views
     }
 
-    /// Their offsets stay, and expire as those of native groups do.
+    /// A group stays while it has offsets for its topics. Those expire as the offsets of native groups do.
     fn delete_unused(&mut self) {
         let before_ms = self.replica.services.now_ms().saturating_sub(EMPTY_MS_MAX);
-        for group in self.replica.machine.lock().state.consumers().kafka_groups() {
+        let shared = self.replica.machine.lock();
+        let all = shared.state.consumers();
+        let used: BTreeSet<_> = all.iter().map(|(key, group)| (&key.tenant, &key.name, &group.topic)).collect();
+        for group in all.kafka_groups() {
+            let has_offsets = group.topics.iter().any(|topic| used.contains(&(&group.tenant, &group.name, topic)));
             let name = (group.tenant.clone(), group.name.clone());
-            if group.time_ms < before_ms && !self.groups.contains_key(&name) {
+            if group.time_ms < before_ms && !has_offsets && !self.groups.contains_key(&name) {
                 self.outbox.change(name, Change::Delete(false), None);
             }
         }

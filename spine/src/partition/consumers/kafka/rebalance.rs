@@ -7,7 +7,10 @@
 //!      '------------------------------ the leader has sent the assignments ------------------'
 //! ```
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use arqon_kafka::{
     Code, consumer,
@@ -28,6 +31,12 @@ use super::{
 
 /// The state of a group without members.
 pub(super) const EMPTY: &str = "Empty";
+/// From this version of JoinGroup, a new member first gets only its id, so that a lost response leaves no member behind.
+const CONFIRMS_ID_VERSION: i16 = 4;
+/// From this version, a restarted static leader learns that it leads, and so watches for added partitions (KIP-814).
+const SKIPS_ASSIGNMENT_VERSION: i16 = 9;
+/// Topics that an idle group remembers.
+const TOPIC_COUNT_MAX: usize = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
@@ -115,6 +124,10 @@ impl Group {
         self.members.is_empty() && self.issued.is_empty()
     }
 
+    pub(super) fn has_members(&self) -> bool {
+        !self.members.is_empty()
+    }
+
     /// The stored size of its members, in bytes.
     pub(super) fn size(&self) -> usize {
         self.members.iter().map(|member| member.stored.encoded_len()).sum()
@@ -134,7 +147,14 @@ impl Group {
         wire::KafkaGroup { members, stable: self.phase == Phase::Stable, ..self.stored.clone() }
     }
 
-    fn store(&self, out: &mut Outbox) {
+    fn store(&mut self, out: &mut Outbox) {
+        let subscribed = self.members.iter().flat_map(|member| &member.stored.topics);
+        let topics: BTreeSet<_> = subscribed.filter(|it| !it.topic_id.is_empty()).map(|it| &it.topic).collect();
+        if self.stored.protocol_type != consumer::PROTOCOL_TYPE {
+            self.stored.topics = vec![Need::GROUPS.to_owned()];
+        } else if !topics.is_empty() {
+            self.stored.topics = topics.into_iter().take(TOPIC_COUNT_MAX).cloned().collect();
+        }
         out.change(self.name(), Change::Store(self.to_wire()), None);
     }
 
@@ -209,7 +229,7 @@ impl Group {
         &mut self,
         caller: &GroupCaller,
         (protocol_type, mut new): (String, wire::KafkaMember),
-        confirms_id: bool,
+        version: i16,
         reply: Reply<JoinGroupResponse>,
         now: Instant,
         out: &mut Outbox,
@@ -221,7 +241,7 @@ impl Group {
         if !caller.member.is_empty() {
             new.id.clone_from(&caller.member);
             self.issued.remove(&new.id);
-        } else if confirms_id && caller.instance.is_none() {
+        } else if version >= CONFIRMS_ID_VERSION && caller.instance.is_none() {
             self.issued.insert(new.id.clone(), now + millis(new.session_ms));
             let response = JoinGroupResponse { code: Code::MemberIdRequired, member: new.id, ..Default::default() };
             return out.respond(reply, Ok(response));
@@ -257,8 +277,10 @@ impl Group {
                 wire::KafkaMember { protocols, topics, assignment: member.stored.assignment.clone(), ..new };
             self.store(out);
         }
-        // A restarted leader is told its old id as the leader's, so that it does not assign.
-        out.respond(reply, Ok(self.joined(index, leader)));
+        let skip_assignment = has_restarted && index == 0 && version >= SKIPS_ASSIGNMENT_VERSION;
+        // An older client gets its old id as the leader's, so that it does not assign.
+        let leader = if skip_assignment { self.members[0].stored.id.clone() } else { leader };
+        out.respond(reply, Ok(JoinGroupResponse { skip_assignment, ..self.joined(index, leader) }));
     }
 
     fn joined(&self, index: usize, leader: String) -> JoinGroupResponse {

@@ -17,6 +17,8 @@ struct Fixture {
     group: Group,
     out: Outbox,
     now: Instant,
+    /// Of JoinGroup.
+    version: i16,
 }
 
 fn caller(member: &str, generation: i32) -> GroupCaller {
@@ -33,7 +35,7 @@ impl Fixture {
     fn new(first: GroupCaller) -> Self {
         let now = Instant::now();
         let group = Group::new(wire::KafkaGroup { stable: true, ..Default::default() }, now);
-        let mut it = Self { group, out: Outbox::default(), now };
+        let mut it = Self { group, out: Outbox::default(), now, version: 3 };
         let _responses = (it.join(&first, "a", "t"), it.sync(&caller("a", 1)));
         it
     }
@@ -49,7 +51,7 @@ impl Fixture {
             ..Default::default()
         };
         let (reply, response) = oneshot::channel();
-        self.group.join(caller, ("consumer".into(), member), false, reply, self.now, &mut self.out);
+        self.group.join(caller, ("consumer".into(), member), self.version, reply, self.now, &mut self.out);
         response
     }
 
@@ -122,4 +124,20 @@ fn a_token_for_another_topic_cannot_disturb_the_group() {
     assert_eq!(it.take(joined).err(), Some(Code::GroupAuthorizationFailed));
     let left = it.group.leave(&GroupCaller { session, ..caller("a", 1) }, it.now, &mut it.out);
     assert_eq!((left, it.group.state()), (Err(Code::GroupAuthorizationFailed), "Stable"));
+}
+
+#[test]
+fn a_restarted_static_leader_learns_that_it_leads_if_it_can_skip_the_assignment() {
+    for (version, expected) in [(8, ("a", false, 0)), (9, ("b", true, 1))] {
+        let mut it = Fixture { version, ..Fixture::new(of_instance(caller("", -1))) };
+        let joined = it.join(&of_instance(caller("", -1)), "b", "t");
+        let joined = it.take(joined).unwrap();
+        assert_eq!((&*joined.leader, joined.skip_assignment, joined.members.len()), expected);
+        let synced = it.sync(&of_instance(caller("b", 1)));
+        assert_eq!(it.take(synced).unwrap().assignment, "a");
+        // It has seen added partitions.
+        let joined = it.join(&of_instance(caller("b", -1)), "", "t");
+        let joined = it.take(joined).unwrap();
+        assert_eq!((joined.generation, joined.skip_assignment), (2, false));
+    }
 }

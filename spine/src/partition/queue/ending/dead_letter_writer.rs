@@ -224,13 +224,12 @@ impl DeadLetterWriter<'_> {
     }
 
     fn result_record(&self, job: &EndedJob, record: &Record, reason: &str) -> Record {
-        let headers = record.headers.iter().filter(|(name, _)| name == "traceparent").cloned().collect();
         Record {
             id: self.derived_id(job, "result"),
             event_type: EventType::JobResult as u8,
             schema: DEAD_SCHEMA.to_owned(),
             key: record.key.clone(),
-            headers,
+            headers: record.trace_headers(),
             extension: Bytes::new(),
             payload: result_payload(&record.payload, reason).into(),
         }

@@ -59,8 +59,8 @@ impl<'a> HeldLeases<'a> {
         let result = Record {
             id: uuid::Uuid::now_v7().into_bytes(),
             event_type: EventType::JobResult as u8,
+            headers: job.trace_headers(),
             key: job.key,
-            headers: job.headers.into_iter().filter(|(name, _)| name == "traceparent").collect(),
             payload: REJECTED.into(),
             ..Record::default()
         };

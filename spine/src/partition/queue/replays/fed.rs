@@ -69,6 +69,7 @@ impl FedJob {
             ..Default::default()
         };
         record.headers.sort_unstable();
+        let record = record.widened();
         let mut builder = BatchBuilder::new();
         builder.push(&record).map_err(|cause| invalid("jobs", cause))?;
         let mut batch = builder.build(Compression::None, None);

@@ -1,0 +1,37 @@
+"""Deleting keys that Kafka producers have placed."""
+
+import subprocess
+
+import pytest
+from arqonbus import Invalid
+from clients import latest, send
+from cluster import TIMEOUT
+
+
+def delete(brokers, topic, key, token=None):
+    """Returns the warnings."""
+    command = [brokers.program, "publish", topic, "--key", key, "--tombstone"]
+    environment = brokers.environment | {"ARQON_TOKEN": token or brokers.token}
+    return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=TIMEOUT, check=True).stderr
+
+
+def test_a_key_is_deleted_in_exactly_the_partitions_that_have_it(kafka, brokers, bus, name):
+    kafka.create(name, 3, {"cleanup.policy": "compact"})
+    # With murmur2, "a" belongs in partition 1.
+    placed = [(b"a", 0), (b"a", 2), (b"b", 0), (b"b", 1), (b"kept", 0)]
+    send(kafka.producer(), name, *({"key": key, "value": b"1", "partition": at} for key, at in placed))
+    assert delete(brokers, name, "a") == ""
+    assert [receipt.partition for receipt in bus.delete_key(name, "b")] == [0, 1]
+    records = kafka.read_all(name)
+    assert latest(records) == {"kept": "1"}
+    assert sorted((it.key(), it.partition()) for it in records if it.value() is None) == placed[:4]
+
+    assert len(bus.delete_key(name, "absent")) == 1
+    assert "unknown whether the key is deleted" in delete(brokers, name, "kept", brokers.issue(f"publish:{name}"))
+
+
+def test_a_tombstone_on_a_plain_topic_says_that_it_erases_nothing(kafka, brokers, bus, topic):
+    assert "erases nothing" in delete(brokers, topic, "a")
+    assert kafka.read(topic, 1)[0].value() is None
+    with pytest.raises(Invalid, match="not compacted"):
+        bus.delete_key(topic, "a")
