@@ -70,7 +70,7 @@ pub struct Cause {
     #[prost(uint64, optional, tag = "16")]
     pub run_us: ::core::option::Option<u64>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecordExtension {
     #[prost(sint64, optional, tag = "16")]
     pub create_time_ms: ::core::option::Option<i64>,
@@ -78,6 +78,8 @@ pub struct RecordExtension {
     pub null_payload: bool,
     #[prost(bool, tag = "18")]
     pub empty_key: bool,
+    #[prost(bytes = "bytes", optional, tag = "19")]
+    pub excess_headers: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Schema {
@@ -914,6 +916,10 @@ pub struct TopicConfig {
     pub partitioner: i32,
     #[prost(message, optional, tag = "33")]
     pub compaction: ::core::option::Option<Compaction>,
+    #[prost(string, repeated, tag = "34")]
+    pub kafka_settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint32, tag = "35")]
+    pub message_size_max: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseClaims {
@@ -1457,6 +1463,10 @@ pub struct TopicDescription {
     pub schemas: ::prost::alloc::vec::Vec<Schema>,
     #[prost(message, optional, boxed, tag = "35")]
     pub app_versions: ::core::option::Option<::prost::alloc::boxed::Box<QueueVersions>>,
+    #[prost(string, repeated, tag = "36")]
+    pub kafka_settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint32, tag = "37")]
+    pub message_size_max: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueueVersions {

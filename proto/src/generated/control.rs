@@ -1030,6 +1030,10 @@ pub struct EdgeTarget {
     pub is_class_overridden: bool,
     #[prost(bool, tag = "6")]
     pub is_compacted: bool,
+    #[prost(uint32, tag = "7")]
+    pub message_size_max: u32,
+    #[prost(uint64, tag = "8")]
+    pub limit_changes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EdgeStop {
@@ -1298,6 +1302,17 @@ pub struct PartitionState {
     pub compaction: ::core::option::Option<CompactionState>,
     #[prost(message, repeated, tag = "40")]
     pub handover_targets: ::prost::alloc::vec::Vec<HandoverTarget>,
+    #[prost(message, repeated, tag = "41")]
+    pub time_index: ::prost::alloc::vec::Vec<TimeSpan>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TimeSpan {
+    #[prost(uint64, tag = "1")]
+    pub end: u64,
+    #[prost(sint64, tag = "2")]
+    pub highest_ms: i64,
+    #[prost(uint64, tag = "3")]
+    pub size: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HandoverTarget {
@@ -1599,7 +1614,7 @@ pub struct PendingState {
 pub struct MetadataCommand {
     #[prost(
         oneof = "metadata_command::Command",
-        tags = "1, 2, 3, 4, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 40, 41, 42, 43, 50, 51, 52, 53, 54, 55, 56, 57, 58, 60, 61, 62, 63, 70, 71, 72, 80, 90, 91, 100, 110, 115, 120"
+        tags = "1, 2, 3, 4, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 40, 41, 42, 43, 50, 51, 52, 53, 54, 55, 56, 57, 58, 60, 61, 62, 63, 70, 71, 72, 80, 90, 91, 100, 110, 115, 120"
     )]
     pub command: ::core::option::Option<metadata_command::Command>,
 }
@@ -1643,6 +1658,8 @@ pub mod metadata_command {
         AlterTopic(super::AlterTopicCommand),
         #[prost(message, tag = "31")]
         RaiseFormat(super::RaiseFormatCommand),
+        #[prost(message, tag = "32")]
+        ReserveTopics(super::ReservedTopics),
         #[prost(message, tag = "40")]
         ApplyCircuit(super::ApplyCircuitCommand),
         #[prost(message, tag = "41")]
@@ -2287,6 +2304,8 @@ pub struct CircuitEdge {
     pub resumes: u64,
     #[prost(enumeration = "EdgeStart", tag = "9")]
     pub resume_from: i32,
+    #[prost(uint64, tag = "10")]
+    pub limit_changes: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaiseFormatCommand {
@@ -2350,6 +2369,24 @@ pub struct AlterTopicCommand {
     pub compaction: ::core::option::Option<Compaction>,
     #[prost(message, optional, tag = "34")]
     pub schemas: ::core::option::Option<SchemasChange>,
+    #[prost(message, optional, tag = "35")]
+    pub kafka_settings: ::core::option::Option<KafkaSettingsChange>,
+    #[prost(uint32, optional, tag = "36")]
+    pub message_size_max: ::core::option::Option<u32>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KafkaSettingsChange {
+    #[prost(string, repeated, tag = "1")]
+    pub expected: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "2")]
+    pub settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReservedTopics {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddLeaseKeyCommand {
@@ -2530,6 +2567,8 @@ pub struct MetadataState {
     pub schema_digests: ::prost::alloc::vec::Vec<SchemaDigest>,
     #[prost(message, repeated, tag = "32")]
     pub apps: ::prost::alloc::vec::Vec<App>,
+    #[prost(message, repeated, tag = "33")]
+    pub reserved_topics: ::prost::alloc::vec::Vec<ReservedTopics>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SchemaDigest {
@@ -2587,6 +2626,8 @@ pub struct TopicState {
     pub strict_retention: bool,
     #[prost(message, repeated, tag = "13")]
     pub schemas: ::prost::alloc::vec::Vec<Schema>,
+    #[prost(bool, tag = "20")]
+    pub limits_timestamps: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PartitionPlacement {
@@ -2634,6 +2675,8 @@ pub struct KafkaGroup {
     pub stable: bool,
     #[prost(uint64, tag = "8")]
     pub time_ms: u64,
+    #[prost(string, repeated, tag = "9")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KafkaMember {
@@ -3543,6 +3586,10 @@ pub struct AlterTopicRequest {
     pub compaction: ::core::option::Option<Compaction>,
     #[prost(message, optional, tag = "34")]
     pub schemas: ::core::option::Option<SchemasChange>,
+    #[prost(message, optional, tag = "35")]
+    pub kafka_settings: ::core::option::Option<KafkaSettingsChange>,
+    #[prost(uint32, optional, tag = "36")]
+    pub message_size_max: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrimTopicRequest {
