@@ -58,7 +58,9 @@ class Brokers(Cluster):
                 heading = f"\n[{section}]\n"
                 before, _, after = text.partition(heading)
                 lines = "".join(f"{key} = {json.dumps(value, default=str)}\n" for key, value in settings.items())
-                text = before + heading + lines + after
+                body, bracket, rest = f"\n{after}".partition("\n[")
+                kept = "\n".join(line for line in body.split("\n") if line.partition(" = ")[0] not in settings)
+                text = before + heading + lines + kept + bracket + rest
             file.write_text(text)
 
     def connect(self):
