@@ -378,6 +378,13 @@ impl Partition {
         self.replica().machine.lock().state.offset_of_sequences(&batch.header).is_some()
     }
 
+    /// How long this replica has led; zero if it does not.
+    pub(crate) fn led_for(&self) -> std::time::Duration {
+        let elected = *self.replica().elected.borrow();
+        let current = elected.filter(|(term, _)| self.replica().leading_term() == Some(*term));
+        current.map(|(_, since)| since.elapsed()).unwrap_or_default()
+    }
+
     /// Lets a producer that the partition has forgotten continue at this sequence, during the current term.
     pub(crate) fn resume_producer(&self, producer: arqon_proto::ProducerStamp) {
         if let Some(term) = self.replica().leading_term() {

@@ -61,6 +61,18 @@ def test_a_dead_letter_and_its_retry_keep_them(kafka, brokers, bus, jobs):
     assert own_headers(*receive(worker)) == EXCESS
 
 
+def test_the_live_retry_of_a_pinned_dead_letter_keeps_them(kafka, brokers, bus, jobs):
+    headers = [("a", b"1"), ("b", b"2"), ("a", b"3")]
+    kafka.write(jobs, b"job", headers=[*headers, ("arqonbus-app-version", b"app@1")])
+    worker = kafka.worker(jobs)
+    for _ in range(2):
+        settle(worker, *receive(worker), AcknowledgeType.RELEASE)
+    wait_until(lambda: bus.failed_jobs(jobs).count and bus.dead_letters(jobs), "the dead letter")
+    brokers.run("job", "retry", jobs, "--live", "--yes")
+    [job] = receive(worker)
+    assert own_headers(job) == headers and "arqonbus-app-version" not in dict(job.headers())
+
+
 def test_the_retry_of_a_failed_job_and_a_result_keep_them(kafka, bus, jobs, results):
     kafka.write(jobs, b"job", headers=SPRING)
     worker = kafka.worker(jobs)

@@ -1,5 +1,7 @@
 """`max.message.bytes`."""
 
+import json
+
 import pytest
 from clients import alter, refused, send, settings_of, stored, values
 from cluster import wait_until
@@ -67,3 +69,15 @@ def test_a_queue_takes_only_the_default(kafka, jobs):
     alter(kafka, jobs, {SETTING: "1048576"})
     with refused("INVALID_CONFIG", "large-payloads"):
         alter(kafka, jobs, {SETTING: "2097152"})
+
+
+def test_an_edge_copies_what_an_equal_limit_accepted(kafka, brokers, name, tmp_path):
+    copy = f"{name}-copy"
+    for topic in name, copy:
+        kafka.create(topic, config={SETTING: "1000"})
+    edge = {"name": "copy", "from": name, "to": copy, "start": "earliest"}
+    circuit = {"apiVersion": "arqonbus/v1", "kind": "Circuit", "metadata": {"name": name}, "spec": {"edges": [edge]}}
+    (tmp_path / "circuit.yaml").write_text(json.dumps(circuit))
+    brokers.run("circuit", "apply", "-f", tmp_path / "circuit.yaml")
+    write(kafka.producer(compression_type="zstd"), name, 100_000)
+    assert sizes(kafka.read(copy, 1)) == [100_000]

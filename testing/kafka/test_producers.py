@@ -197,6 +197,15 @@ def test_an_unknown_producer_continues_with_its_oldest_batch(dial, first):
         assert connection.produce(*batches) == [(0, 1), (0, 2), (0, 3)]
 
 
+def test_a_connection_continues_in_a_recreated_topic_without_a_retry(kafka, topic, dial):
+    connection = dial()
+    assert connection.produce(batch(b"a", b"b", sequence=0)) == [(0, 1)]
+    result(kafka.admin.delete_topics([topic]))
+    kafka.create(topic)
+    kafka.write(topic, b"first")
+    assert connection.produce(batch(b"c", sequence=2), batch(b"d", sequence=3)) == [(0, 1), (0, 2)]
+
+
 def test_a_producer_survives_a_recreated_topic(kafka, topic):
     producer = kafka.producer(enable_idempotence=True, batch_num_messages=2)
     send(producer, topic, {"value": b"old"})

@@ -57,6 +57,19 @@ def test_log_append_time_applies_to_the_records_that_are_written_under_it(kafka,
     check_look_ups(kafka, topic, records)
 
 
+def test_a_topic_restore_keeps_timestamps_of_both_types(kafka, brokers, topic, tmp_path):
+    copy = f"{topic}-copy"
+    write(kafka, topic, 100)
+    alter(kafka, topic, {TYPE: "LogAppendTime"})
+    write(kafka, topic, 200)
+    times = [it.timestamp()[1] for it in kafka.read(topic, 2)]
+    brokers.run("topic", "backup", topic, "--out", tmp_path / "backup")
+    for _ in range(2):
+        brokers.run("topic", "restore", tmp_path / "backup", "--as", copy)
+    assert [it.timestamp()[1] for it in kafka.read(copy, 2)] == times
+    wait_until(lambda: settings_of(kafka, copy)[TYPE] == "LogAppendTime", "the setting")
+
+
 def test_a_share_consumer_gets_the_log_append_time(kafka, jobs):
     alter(kafka, jobs, {TYPE: "LogAppendTime"})
     [(_, time_ms)] = write(kafka, jobs, 100)

@@ -185,7 +185,8 @@ impl Rule {
             }
             None => partition_for(&record.key, event.offset, self.definition.target.as_ref()),
         };
-        let limit = RecordLimit::of(self.definition.target.as_ref().map_or(0, |target| target.message_size_max));
+        // A source with the same setting may have accepted the event because it was compressed.
+        let limit = RecordLimit::stored(self.definition.target.as_ref().map_or(0, |target| target.message_size_max));
         record.parts().check_within(limit).map_err(|cause| format!("the event that it makes is refused: {cause}"))?;
         Ok(Some((partition, record)))
     }

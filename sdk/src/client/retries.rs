@@ -467,16 +467,26 @@ impl FailedJobs {
     /// The broker's own retry would keep their pins. It then finds them retried, and only closes them.
     async fn resubmit_pinned_letters(&self, producer: &Producer, phase: &Phase) -> Result<u64, Error> {
         let mut count = 0;
+        let mut pinned = BTreeMap::<_, BTreeMap<u64, u64>>::new();
         let mut letters = self.client.dead_letters(&phase.topic).await?.with_payload_references();
-        while let Some(mut letter) = letters.next().await? {
-            let Some(&(partition, offset)) = phase.dead_runs.get(&(letter.partition, letter.offset)) else { continue };
-            if letter.headers.contains_key(APP_VERSION_HEADER) {
-                letter.headers.remove(DEAD_REASON_HEADER);
-                let Event { schema, key, payload, r#type: event_type, traceparent, headers, .. } = letter;
-                let headers = headers.into_iter().collect();
-                let job =
-                    NewEvent { id: None, schema: schema.to_string(), key, payload, headers, event_type, traceparent };
-                count += self.resubmit(producer, vec![((phase.topic.clone(), partition, offset), job)]).await?;
+        while let Some(Event { topic, partition, offset, headers, .. }) = letters.next().await? {
+            if headers.contains_key(APP_VERSION_HEADER) && phase.dead_runs.contains_key(&(partition, offset)) {
+                pinned.entry((topic, partition)).or_default().insert(offset, offset);
+            }
+        }
+        // They are read again as records, which keep repeated headers.
+        for ((topic, partition), offsets) in &pinned {
+            let mut next = 0;
+            while let Some((first, _)) = offsets.range(next..).next() {
+                let letters;
+                (letters, next) = self.read(topic, *partition, *first, offsets).await?;
+                let mut jobs = Vec::new();
+                for (offset, mut job) in letters {
+                    job.headers.retain(|(name, _)| name != DEAD_REASON_HEADER);
+                    let run = phase.dead_runs[&(*partition, offset)];
+                    jobs.push(((phase.topic.clone(), run.0, run.1), job));
+                }
+                count += self.resubmit(producer, jobs).await?;
             }
         }
         Ok(count)

@@ -16,6 +16,7 @@ use futures_util::FutureExt;
 use tokio::{
     sync::{Notify, watch},
     task::JoinHandle,
+    time::Instant,
 };
 
 use super::{
@@ -38,6 +39,8 @@ pub(crate) struct Replica {
     pub status: watch::Receiver<Status>,
     /// Whether this replica leads but cannot reach a quorum, so that clients must look for another leader.
     pub lacks_quorum: watch::Sender<bool>,
+    /// The last term in which this replica led, and since when.
+    pub elected: watch::Sender<Option<(Term, Instant)>>,
     /// The latest time in any lease token that was presented here. New batches get no earlier timestamp, because the
     /// search for a result starts at the time of its job, even if the clocks were wrong then.
     pub cause_time_ms: AtomicU64,
@@ -92,6 +95,7 @@ impl Replica {
             group,
             status,
             lacks_quorum: watch::Sender::new(false),
+            elected: watch::Sender::new(None),
             cause_time_ms: AtomicU64::new(0),
             non_idempotent_count: AtomicU64::new(0),
             machine,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use arqon_proto::{Term, wire};
 use arqon_raft::{Applied, ProposeError};
 use futures_util::future::BoxFuture;
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 
 use super::{
     Replica,
@@ -85,6 +85,9 @@ pub(super) async fn in_each_term(
         loop {
             status.borrow_and_update();
             if let Some(leading) = Leading::now(&replica, &submissions) {
+                if replica.elected.borrow().is_none_or(|(term, _)| term < leading.term) {
+                    replica.elected.send_replace(Some((leading.term, Instant::now())));
+                }
                 tokio::select! {
                     biased;
                     () = leading.over() => {}

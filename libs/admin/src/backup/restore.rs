@@ -10,6 +10,7 @@ mod message_size;
 mod references;
 mod restored;
 mod rewrite;
+mod timestamps;
 mod writer;
 
 use std::collections::{BTreeSet, HashMap};
@@ -158,6 +159,7 @@ impl Restore {
             uploads: HashMap::new(),
         };
         let has_large_payloads = references.is_queue() && self.check_jobs(&mut references, progress).await?;
+        let append_time = timestamps::defer_append_time(&mut config);
         create_topic(control, config).await?;
         let topic = client.describe_topic(name).await?;
         check_topic(&topic, manifest)?;
@@ -203,6 +205,7 @@ impl Restore {
             client.configure_queue(name, allow(false)).await?;
         }
         written?;
+        timestamps::enable_append_time(control, &topic, append_time).await?;
         // Last, because the events may be older than the schemas.
         let add = manifest.settings.schema_list();
         if !add.is_empty() && topic.class == manifest.settings.config.class {

@@ -13,7 +13,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{client::Client, errors::of_produce, lock, random_id};
+use super::{client::Client, errors::of_produce, gaps::partition_key, lock, random_id};
 use crate::{
     api::authorize,
     clock,
@@ -54,6 +54,8 @@ pub(super) struct Write {
     pub group: u64,
     /// Of its first record, if the producer is idempotent.
     pub sequence: Option<u64>,
+    /// Its [`partition_key`], and the stamp of the batch that follows it.
+    pub next: Option<(u64, ProducerStamp)>,
     pub log_start: i64,
     /// Where to read its timestamp, if the topic has `LogAppendTime`.
     pub timed_by: Option<Partition>,
@@ -100,6 +102,9 @@ impl Client {
         let previous = lock(&self.gaps).unknown.remove(&group);
         let converted = self.convert(sent, &target, true, usage).await?;
         let sequence = converted.producer.map(|producer| producer.base_sequence);
+        let key = partition_key(sent.name, sent.index);
+        let count = u64::from(converted.batch.header.record_count);
+        let next = converted.producer.map(|it| (key, ProducerStamp { base_sequence: it.base_sequence + count, ..it }));
         let is_result = target.event_type == EventType::JobResult;
         let task = match (&target.leader, converted.producer) {
             (_, None) if !is_result => self.write_in_order(group, converted, sent.has_acks, usage).await,
@@ -108,7 +113,12 @@ impl Client {
                 if target.topic.config.exclusive {
                     self.write_in_sequence(converted, ErrorKind::UnknownProducer, usage)
                 } else if producer.base_sequence >= converted.next_sequence {
-                    if converted.next_sequence == 0 && lock(&self.gaps).may_resume(group, previous, producer) {
+                    let may_resume = || {
+                        let led_for = leader.led_for();
+                        let mut gaps = lock(&self.gaps);
+                        gaps.may_resume(group, previous, producer) || gaps.is_oldest_open(key, producer, led_for)
+                    };
+                    if converted.next_sequence == 0 && may_resume() {
                         leader.resume_producer(producer);
                     }
                     self.write_in_sequence(converted, ErrorKind::Overloaded, usage)
@@ -128,7 +138,8 @@ impl Client {
             }
         };
         let timed_by = target.leader.ok().filter(|_| target.topic.config.kafka_timestamps().is_append_time);
-        Ok(Write { group, sequence, log_start, timed_by, task })
+        lock(&self.gaps).record_sent(key);
+        Ok(Write { group, sequence, next, log_start, timed_by, task })
     }
 
     fn write_target(&self, sent: &Sent<'_>) -> Result<Target, Error> {

@@ -138,6 +138,9 @@ impl Client {
                 Some(records) => self.write(&Sent { name, index, records, has_acks, timeout }, usage).await,
                 None => Err(too_large()),
             };
+            if write.is_err() {
+                lock(&self.gaps).has_refusals = true;
+            }
             partitions.push((index, write));
             if usage.converted_size > limits::FRAME_SIZE_MAX {
                 tokio::task::yield_now().await;
@@ -190,7 +193,7 @@ impl Client {
     /// Waits for the outcome of a write. It is called in request order.
     async fn finish(&self, index: u32, write: Result<Write, Refusal>, deadline: Instant) -> ProducedPartition {
         let failed = |Refusal { code, message }| ProducedPartition { index, code, message, ..Default::default() };
-        let Write { group, sequence, log_start, timed_by, task } = match write {
+        let Write { group, sequence, next, log_start, timed_by, task } = match write {
             Ok(write) => write,
             Err(refusal) => return failed(refusal),
         };
@@ -200,6 +203,9 @@ impl Client {
         };
         let produced = match outcome {
             Some(Ok(offset)) => {
+                if let Some((key, next)) = next {
+                    lock(&self.gaps).record_acknowledged(key, next);
+                }
                 let base_offset = offset.map_or(-1, |it| it as i64);
                 let append_time_ms = timed_by.and_then(|leader| leader.log_append_time_ms(offset?)).unwrap_or(-1);
                 ProducedPartition { index, base_offset, append_time_ms, ..Default::default() }

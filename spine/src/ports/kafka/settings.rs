@@ -47,17 +47,35 @@ pub(super) fn apply(config: &mut TopicConfig, changes: &[NamedChange<'_>], forma
         return Ok(());
     }
     // Only the native fields can be stored yet.
-    let timestamps = config.kafka_timestamps();
-    if timestamps.is_append_time || timestamps.before_ms_max.min(timestamps.after_ms_max.unwrap_or(i64::MAX)) < i64::MAX
-    {
-        let problem = "message.timestamp.*: the cluster upgrade is not finished; run `arqon cluster finish-upgrade`";
-        return Err(Code::InvalidConfig.because(problem));
-    }
     config.kafka_settings.clear();
     if config.message_size_max == limits::KAFKA_MESSAGE_SIZE_DEFAULT {
         config.message_size_max = 0;
     }
+    let kept = Settings::of(config);
+    for definition in DEFINITIONS {
+        let name = definition.name;
+        let Some(value) = settings.get(name) else { continue };
+        let is_kept = kept.get(name).or(definition.default_for(config).as_deref()) == Some(value);
+        if !is_kept && !may_be_dropped(name, value) {
+            return Err(Code::InvalidConfig.because(format_args!(
+                "{name}: \"{value:.100}\" cannot be stored during an upgrade; run `arqon cluster finish-upgrade`"
+            )));
+        }
+    }
     Ok(())
+}
+
+/// Whether 0.4.0 accepted the setting although it might not read back, or it only lifts a limit that does not exist yet.
+fn may_be_dropped(name: &str, value: &str) -> bool {
+    match name {
+        "cleanup.policy" => !value.is_empty(),
+        "max.compaction.lag.ms" | "delete.retention.ms" => true,
+        "index.interval.bytes" | "file.delete.delay.ms" | "preallocate" => true,
+        _ if name.starts_with("message.timestamp.") => value.parse() == Ok(i64::MAX),
+        _ => ["retention.", "local.retention.", "min.", "segment.", "flush.", "arqonbus."]
+            .iter()
+            .any(|prefix| name.starts_with(prefix)),
+    }
 }
 
 fn value_type(values: Values) -> i8 {
@@ -134,6 +152,9 @@ mod tests {
             [("flush.ms", "1"), ("max.message.bytes", "1048588"), ("message.timestamp.type", "CreateTime")]
         {
             assert_eq!(set(name, value).unwrap(), before);
+        }
+        for (name, value) in [("cleanup.policy", ""), ("compression.type", "gzip"), ("remote.storage.enable", "true")] {
+            assert!(set(name, value).is_err(), "{name}");
         }
         assert!(set("message.timestamp.type", "LogAppendTime").is_err() && set(TIMESTAMP_AFTER, "1").is_err());
     }

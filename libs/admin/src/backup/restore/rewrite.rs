@@ -15,11 +15,12 @@ use std::collections::{HashMap, VecDeque};
 
 use arqon_proto::{
     Batch, BatchBuilder, DELAY_HEADER, DUE_HEADER, DecodeError, EXPIRES_HEADER, FAIRNESS_KEY_HEADER, JOB_ID_HEADER,
-    JobOption, JobOptionSpec, OUTCOME_HEADER, Outcome, RESTORED_ID_PREFIX, Record, StampView, TTL_HEADER,
+    JobOption, JobOptionSpec, OUTCOME_HEADER, Outcome, RESTORED_ID_PREFIX, Record, RecordLimit, StampView, TTL_HEADER,
     decode_stamps, job_id_stamp, job_stamp_of, limits, records,
     wire::{self, JobStamp},
 };
 
+use super::timestamps::set_timestamp;
 use crate::backup::manifest::Partition;
 
 /// An expiry time that has always passed.
@@ -43,7 +44,8 @@ impl<'a> Rewriter<'a> {
     pub(super) fn rewrite(&mut self, batch: Batch) -> Result<Vec<Batch>, String> {
         let header = &batch.header;
         let stamps = decode_stamps(&batch.stamps, header.record_count).map_err(|error| error.to_string())?;
-        if stamps.is_none() && !self.is_queue {
+        let append_time_ms = header.log_append_time_ms();
+        if stamps.is_none() && !self.is_queue && append_time_ms.is_none() {
             return Ok(vec![batch]);
         }
         let (mut rewritten, mut is_changed) = (Vec::new(), false);
@@ -52,6 +54,10 @@ impl<'a> Rewriter<'a> {
             let stamp = stamps.as_ref().and_then(|stamps| stamps.at(index.into()));
             self.rewrite_record(&mut record, offset, header.time_ms, stamp);
             is_changed |= !original.headers().eq(record.headers.iter().map(|(name, value)| (&**name, &**value)));
+            if let Some(time_ms) = append_time_ms {
+                set_timestamp(&mut record, time_ms);
+                is_changed = true;
+            }
             rewritten.push((offset, record));
             Ok(())
         });
@@ -59,13 +65,14 @@ impl<'a> Rewriter<'a> {
         if !is_changed {
             return Ok(vec![batch]);
         }
+        let limit = if self.is_queue { RecordLimit::DEFAULT } else { RecordLimit::LARGEST };
         // Longer headers can push a full batch over its limit.
         let (mut batches, mut builder) = (Vec::new(), BatchBuilder::new());
         for (offset, record) in rewritten {
             if builder.record_count() > 0 && !builder.fits(&record) {
                 batches.push(std::mem::take(&mut builder).build(header.compression, None));
             }
-            builder.push(&record).map_err(|error| {
+            builder.push_within(&record, limit).map_err(|error| {
                 format!(
                     "the job at offset {offset} has no room for the headers that preserve its schedule and state \
                      ({error}); restore to an events topic with --as"
