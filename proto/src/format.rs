@@ -91,6 +91,10 @@ features! {
     18  MessageSize        "A topic's maximum message size, and records above the default limit."
     18  KafkaSettings      "The Kafka settings of topics as they were set, and reserved topic names."
     18  PipelineReplays    "Pipeline replays, their drivers and their child replays."
+    18  Rebalance          "Planned replica moves."
+    18  ReplicationChanges "Changes of a topic's replication factor."
+    18  QueueGrowth        "More partitions for a queue in use."
+    18  TopicRestores      "Restores of single topics into a live cluster."
 }
 
 /// The constants that releases up to 0.4.0 exported.

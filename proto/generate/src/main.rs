@@ -80,9 +80,14 @@ fn code(messages: FileDescriptorSet) -> Result<String, Box<dyn Error>> {
     let large = large.map(|name| format!(".arqonbus.v1.Frame.body.{name}"));
     let builder = tonic_prost_build::configure().out_dir(out.path()).bytes(".");
     // Likewise the rare fields of messages that are numerous, or among the largest frames.
-    let rare =
-        ["JobStamp.firing", "TopicDescription.queue", "TopicDescription.compaction", "TopicDescription.app_versions"]
-            .map(|name| format!("{PACKAGE}{name}"));
+    let rare = [
+        "JobStamp.firing",
+        "TopicDescription.queue",
+        "TopicDescription.compaction",
+        "TopicDescription.app_versions",
+        "TopicDescription.growth",
+    ]
+    .map(|name| format!("{PACKAGE}{name}"));
     let builder = rare.iter().fold(builder, tonic_prost_build::Builder::boxed);
     large.iter().fold(builder, tonic_prost_build::Builder::boxed).compile_fds(messages)?;
     Ok(fs::read_to_string(out.path().join("arqonbus.v1.rs"))?)

@@ -1467,6 +1467,10 @@ pub struct TopicDescription {
     pub kafka_settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint32, tag = "37")]
     pub message_size_max: u32,
+    #[prost(message, optional, boxed, tag = "60")]
+    pub growth: ::core::option::Option<::prost::alloc::boxed::Box<GrowthDescription>>,
+    #[prost(bool, tag = "61")]
+    pub restore_hold: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueueVersions {
@@ -1535,6 +1539,8 @@ pub struct Work {
     pub schemas: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "25")]
     pub marks_steps: bool,
+    #[prost(bool, tag = "60")]
+    pub sees_added_partitions: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Leased {
@@ -2356,6 +2362,17 @@ pub struct VerdictsTaken {}
 pub struct ReportRefusal {
     #[prost(bytes = "bytes", tag = "1")]
     pub frame: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GrowthDescription {
+    #[prost(uint32, tag = "1")]
+    pub key_partitions: u32,
+    #[prost(uint32, tag = "2")]
+    pub spread_partitions: u32,
+    #[prost(bool, tag = "3")]
+    pub older_workers: bool,
+    #[prost(message, repeated, tag = "4")]
+    pub added: ::prost::alloc::vec::Vec<PartitionDescription>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

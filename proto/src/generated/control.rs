@@ -916,6 +916,8 @@ pub struct ConsumerChange {
     pub forgotten: bool,
     #[prost(uint32, tag = "9")]
     pub partition_count: u32,
+    #[prost(bool, tag = "60")]
+    pub restored: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConsumerGroupKey {
@@ -1614,7 +1616,7 @@ pub struct PendingState {
 pub struct MetadataCommand {
     #[prost(
         oneof = "metadata_command::Command",
-        tags = "1, 2, 3, 4, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 40, 41, 42, 43, 50, 51, 52, 53, 54, 55, 56, 57, 58, 60, 61, 62, 63, 70, 71, 72, 80, 90, 91, 100, 110, 115, 120"
+        tags = "1, 2, 3, 4, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 40, 41, 42, 43, 50, 51, 52, 53, 54, 55, 56, 57, 58, 60, 61, 62, 63, 70, 71, 72, 80, 90, 91, 100, 110, 115, 120, 160, 161, 162, 163"
     )]
     pub command: ::core::option::Option<metadata_command::Command>,
 }
@@ -1714,6 +1716,14 @@ pub mod metadata_command {
         ReleaseRetention(super::ReleaseRetentionRequest),
         #[prost(message, tag = "120")]
         RecordSettings(super::RecordSettingsCommand),
+        #[prost(message, tag = "160")]
+        Rebalance(super::RebalanceCommand),
+        #[prost(message, tag = "161")]
+        ShrinkPartition(super::ShrinkPartitionCommand),
+        #[prost(message, tag = "162")]
+        UpdateGrowth(super::UpdateGrowthCommand),
+        #[prost(message, tag = "163")]
+        TopicRestore(super::TopicRestoreCommand),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2373,6 +2383,16 @@ pub struct AlterTopicCommand {
     pub kafka_settings: ::core::option::Option<KafkaSettingsChange>,
     #[prost(uint32, optional, tag = "36")]
     pub message_size_max: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "60")]
+    pub replication: ::core::option::Option<u32>,
+    #[prost(bool, tag = "61")]
+    pub without_companions: bool,
+    #[prost(bool, tag = "62")]
+    pub spread_keys: bool,
+    #[prost(bool, tag = "63")]
+    pub forget_job_ids: bool,
+    #[prost(bool, tag = "64")]
+    pub release_retention: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KafkaSettingsChange {
@@ -2569,6 +2589,12 @@ pub struct MetadataState {
     pub apps: ::prost::alloc::vec::Vec<App>,
     #[prost(message, repeated, tag = "33")]
     pub reserved_topics: ::prost::alloc::vec::Vec<ReservedTopics>,
+    #[prost(message, optional, tag = "60")]
+    pub rebalance: ::core::option::Option<Rebalance>,
+    #[prost(message, repeated, tag = "61")]
+    pub topic_restores: ::prost::alloc::vec::Vec<TopicRestore>,
+    #[prost(uint32, tag = "62")]
+    pub deleted_recoveries: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SchemaDigest {
@@ -2628,6 +2654,10 @@ pub struct TopicState {
     pub schemas: ::prost::alloc::vec::Vec<Schema>,
     #[prost(bool, tag = "20")]
     pub limits_timestamps: bool,
+    #[prost(message, optional, tag = "60")]
+    pub growth: ::core::option::Option<QueueGrowth>,
+    #[prost(bool, tag = "61")]
+    pub restore_hold: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PartitionPlacement {
@@ -2649,6 +2679,8 @@ pub struct PartitionPlacement {
     pub restores: u32,
     #[prost(uint64, optional, tag = "9")]
     pub restored_end: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "60")]
+    pub seed: ::core::option::Option<PartitionSeed>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseKeyState {
@@ -2757,6 +2789,150 @@ pub struct KafkaTopicCommit {
     pub partition_count: u32,
     #[prost(message, repeated, tag = "4")]
     pub partitions: ::prost::alloc::vec::Vec<ConsumerCommit>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Rebalance {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub moves: ::prost::alloc::vec::Vec<RebalanceMove>,
+    #[prost(uint64, tag = "3")]
+    pub bytes_per_second: u64,
+    #[prost(uint32, tag = "4")]
+    pub next: u32,
+    #[prost(uint32, tag = "5")]
+    pub skipped_count: u32,
+    #[prost(bool, tag = "6")]
+    pub cancelled: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RebalanceMove {
+    #[prost(uint64, repeated, tag = "1")]
+    pub groups: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, tag = "2")]
+    pub from: u64,
+    #[prost(uint64, tag = "3")]
+    pub to: u64,
+    #[prost(uint64, tag = "4")]
+    pub size: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RebalanceCommand {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(oneof = "rebalance_command::Change", tags = "2, 3, 4, 5")]
+    pub change: ::core::option::Option<rebalance_command::Change>,
+}
+/// Nested message and enum types in `RebalanceCommand`.
+pub mod rebalance_command {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Change {
+        #[prost(message, tag = "2")]
+        Start(super::Rebalance),
+        #[prost(uint32, tag = "3")]
+        Advance(u32),
+        #[prost(uint32, tag = "4")]
+        Skip(u32),
+        #[prost(bool, tag = "5")]
+        Cancel(bool),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShrinkPartitionCommand {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(uint64, tag = "2")]
+    pub node: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueGrowth {
+    #[prost(uint32, tag = "1")]
+    pub key_partitions: u32,
+    #[prost(uint32, tag = "2")]
+    pub ready_partitions: u32,
+    #[prost(bool, tag = "3")]
+    pub older_workers: bool,
+    #[prost(bool, tag = "4")]
+    pub awaits_job_ids: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateGrowthCommand {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub topic_id: u64,
+    #[prost(uint32, tag = "4")]
+    pub ready_partitions: u32,
+    #[prost(bool, optional, tag = "5")]
+    pub older_workers: ::core::option::Option<bool>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TopicRestore {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub request_id: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub url: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub backup_number: u64,
+    #[prost(uint64, tag = "6")]
+    pub backup_time_ms: u64,
+    #[prost(uint64, tag = "7")]
+    pub time_ms: u64,
+    #[prost(message, repeated, tag = "8")]
+    pub topics: ::prost::alloc::vec::Vec<TopicState>,
+    #[prost(uint64, tag = "9")]
+    pub first_group: u64,
+    #[prost(uint32, tag = "10")]
+    pub recoveries: u32,
+    #[prost(message, repeated, tag = "11")]
+    pub partitions: ::prost::alloc::vec::Vec<RestoredPartition>,
+    #[prost(enumeration = "TopicRestorePhase", tag = "12")]
+    pub phase: i32,
+    #[prost(string, tag = "13")]
+    pub failure: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoredPartition {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(message, optional, tag = "2")]
+    pub checkpoint: ::core::option::Option<ArchiveObject>,
+    #[prost(uint64, tag = "3")]
+    pub end: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PartitionSeed {
+    #[prost(message, optional, tag = "1")]
+    pub checkpoint: ::core::option::Option<ArchiveObject>,
+    #[prost(message, repeated, tag = "2")]
+    pub voters: ::prost::alloc::vec::Vec<ReplicaNode>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TopicRestoreCommand {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub request_id: ::prost::bytes::Bytes,
+    #[prost(oneof = "topic_restore_command::Change", tags = "2, 3, 4, 5")]
+    pub change: ::core::option::Option<topic_restore_command::Change>,
+}
+/// Nested message and enum types in `TopicRestoreCommand`.
+pub mod topic_restore_command {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Change {
+        #[prost(message, tag = "2")]
+        Start(super::TopicRestore),
+        #[prost(message, tag = "3")]
+        Copied(super::RestoredPartition),
+        #[prost(bool, tag = "4")]
+        Finish(bool),
+        #[prost(string, tag = "5")]
+        Fail(::prost::alloc::string::String),
+    }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -2987,6 +3163,38 @@ impl ReplayPhase {
             "REPLAY_PHASE_PAUSED" => Some(Self::Paused),
             "REPLAY_PHASE_DONE" => Some(Self::Done),
             "REPLAY_PHASE_CANCELLED" => Some(Self::Cancelled),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TopicRestorePhase {
+    Unspecified = 0,
+    Running = 1,
+    Done = 2,
+    Failed = 3,
+}
+impl TopicRestorePhase {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "TOPIC_RESTORE_PHASE_UNSPECIFIED",
+            Self::Running => "TOPIC_RESTORE_PHASE_RUNNING",
+            Self::Done => "TOPIC_RESTORE_PHASE_DONE",
+            Self::Failed => "TOPIC_RESTORE_PHASE_FAILED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TOPIC_RESTORE_PHASE_UNSPECIFIED" => Some(Self::Unspecified),
+            "TOPIC_RESTORE_PHASE_RUNNING" => Some(Self::Running),
+            "TOPIC_RESTORE_PHASE_DONE" => Some(Self::Done),
+            "TOPIC_RESTORE_PHASE_FAILED" => Some(Self::Failed),
             _ => None,
         }
     }
@@ -3590,6 +3798,16 @@ pub struct AlterTopicRequest {
     pub kafka_settings: ::core::option::Option<KafkaSettingsChange>,
     #[prost(uint32, optional, tag = "36")]
     pub message_size_max: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "60")]
+    pub replication: ::core::option::Option<u32>,
+    #[prost(bool, tag = "61")]
+    pub without_companions: bool,
+    #[prost(bool, tag = "62")]
+    pub spread_keys: bool,
+    #[prost(bool, tag = "63")]
+    pub forget_job_ids: bool,
+    #[prost(bool, tag = "64")]
+    pub release_retention: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrimTopicRequest {
@@ -3708,6 +3926,8 @@ pub struct PartitionStatus {
     pub partition_count_min: u32,
     #[prost(string, repeated, tag = "50")]
     pub handover_targets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "60")]
+    pub growth: ::core::option::Option<PartitionGrowth>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueueBacklog {
@@ -3809,6 +4029,10 @@ pub struct ClusterStatusResponse {
     pub zone_risks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, optional, tag = "13")]
     pub restore_hold: ::core::option::Option<RestoreHold>,
+    #[prost(message, optional, tag = "60")]
+    pub rebalance: ::core::option::Option<RebalanceStatus>,
+    #[prost(bool, tag = "61")]
+    pub unbalanced: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Caller {
@@ -3927,6 +4151,135 @@ pub struct ListPoliciesResponse {
 pub struct GetPolicyRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionGrowth {
+    #[prost(uint32, tag = "1")]
+    pub limited_for: u32,
+    #[prost(bool, optional, tag = "2")]
+    pub older_workers: ::core::option::Option<bool>,
+    #[prost(uint64, tag = "3")]
+    pub job_ids_ms: u64,
+    #[prost(uint64, tag = "4")]
+    pub earlier_job_ids_ms: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlanRebalanceRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RebalancePlan {
+    #[prost(message, optional, tag = "1")]
+    pub rebalance: ::core::option::Option<Rebalance>,
+    #[prost(string, repeated, tag = "2")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "3")]
+    pub before: ::prost::alloc::vec::Vec<NodeLoad>,
+    #[prost(message, repeated, tag = "4")]
+    pub after: ::prost::alloc::vec::Vec<NodeLoad>,
+    #[prost(string, repeated, tag = "5")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeLoad {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(uint32, tag = "2")]
+    pub replica_count: u32,
+    #[prost(uint64, tag = "3")]
+    pub size: u64,
+    #[prost(uint32, tag = "4")]
+    pub leader_count: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StartRebalanceRequest {
+    #[prost(message, optional, tag = "1")]
+    pub rebalance: ::core::option::Option<Rebalance>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CancelRebalanceRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RebalanceStatus {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(uint32, tag = "2")]
+    pub move_count: u32,
+    #[prost(uint32, tag = "3")]
+    pub done_count: u32,
+    #[prost(uint32, tag = "4")]
+    pub skipped_count: u32,
+    #[prost(uint64, tag = "5")]
+    pub size: u64,
+    #[prost(uint64, tag = "6")]
+    pub done_size: u64,
+    #[prost(bool, tag = "7")]
+    pub running: bool,
+    #[prost(bool, tag = "8")]
+    pub cancelled: bool,
+    #[prost(bool, tag = "9")]
+    pub balances_leaders: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreTopicRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub backup_number: u64,
+    #[prost(uint64, optional, tag = "3")]
+    pub before_ms: ::core::option::Option<u64>,
+    #[prost(string, tag = "4")]
+    pub url: ::prost::alloc::string::String,
+    #[prost(bool, tag = "5")]
+    pub dry_run: bool,
+    #[prost(bytes = "bytes", tag = "6")]
+    pub request_id: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CancelTopicRestoreRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeTopicRestoreRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopicRestoreStatus {
+    #[prost(enumeration = "TopicRestorePhase", tag = "1")]
+    pub phase: i32,
+    #[prost(uint64, tag = "2")]
+    pub backup_number: u64,
+    #[prost(uint64, tag = "3")]
+    pub backup_time_ms: u64,
+    #[prost(string, repeated, tag = "4")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint32, tag = "5")]
+    pub partition_count: u32,
+    #[prost(uint32, tag = "6")]
+    pub copied_count: u32,
+    #[prost(uint64, tag = "7")]
+    pub size: u64,
+    #[prost(string, repeated, tag = "8")]
+    pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "9")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "10")]
+    pub failure: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeTopicBackupRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopicBackupStatus {
+    #[prost(uint64, tag = "1")]
+    pub backup_number: u64,
+    #[prost(uint64, tag = "2")]
+    pub backup_time_ms: u64,
+    #[prost(uint64, tag = "3")]
+    pub until_ms: u64,
+    #[prost(string, tag = "4")]
+    pub problem: ::prost::alloc::string::String,
 }
 /// Generated client implementations.
 pub mod control_client {
@@ -4374,6 +4727,75 @@ pub mod control_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("arqonbus.v1.Control", "TransferLeader"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn plan_rebalance(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PlanRebalanceRequest>,
+        ) -> std::result::Result<tonic::Response<super::RebalancePlan>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/arqonbus.v1.Control/PlanRebalance",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("arqonbus.v1.Control", "PlanRebalance"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn start_rebalance(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StartRebalanceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ClusterChangeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/arqonbus.v1.Control/StartRebalance",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("arqonbus.v1.Control", "StartRebalance"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn cancel_rebalance(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CancelRebalanceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ClusterChangeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/arqonbus.v1.Control/CancelRebalance",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("arqonbus.v1.Control", "CancelRebalance"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn finish_upgrade(
@@ -5378,6 +5800,102 @@ pub mod control_client {
                 .insert(GrpcMethod::new("arqonbus.v1.Control", "ReadBackup"));
             self.inner.unary(req, path, codec).await
         }
+        pub async fn restore_topic(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestoreTopicRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TopicRestoreStatus>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/arqonbus.v1.Control/RestoreTopic",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("arqonbus.v1.Control", "RestoreTopic"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn cancel_topic_restore(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CancelTopicRestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TopicRestoreStatus>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/arqonbus.v1.Control/CancelTopicRestore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("arqonbus.v1.Control", "CancelTopicRestore"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn describe_topic_restore(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeTopicRestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TopicRestoreStatus>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/arqonbus.v1.Control/DescribeTopicRestore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("arqonbus.v1.Control", "DescribeTopicRestore"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn describe_topic_backup(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeTopicBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TopicBackupStatus>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/arqonbus.v1.Control/DescribeTopicBackup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("arqonbus.v1.Control", "DescribeTopicBackup"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -5491,6 +6009,24 @@ pub mod control_server {
         async fn transfer_leader(
             &self,
             request: tonic::Request<super::TransferLeaderRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ClusterChangeResponse>,
+            tonic::Status,
+        >;
+        async fn plan_rebalance(
+            &self,
+            request: tonic::Request<super::PlanRebalanceRequest>,
+        ) -> std::result::Result<tonic::Response<super::RebalancePlan>, tonic::Status>;
+        async fn start_rebalance(
+            &self,
+            request: tonic::Request<super::StartRebalanceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ClusterChangeResponse>,
+            tonic::Status,
+        >;
+        async fn cancel_rebalance(
+            &self,
+            request: tonic::Request<super::CancelRebalanceRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ClusterChangeResponse>,
             tonic::Status,
@@ -5763,6 +6299,34 @@ pub mod control_server {
             &self,
             request: tonic::Request<super::ReadBackupRequest>,
         ) -> std::result::Result<tonic::Response<super::BackupPart>, tonic::Status>;
+        async fn restore_topic(
+            &self,
+            request: tonic::Request<super::RestoreTopicRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TopicRestoreStatus>,
+            tonic::Status,
+        >;
+        async fn cancel_topic_restore(
+            &self,
+            request: tonic::Request<super::CancelTopicRestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TopicRestoreStatus>,
+            tonic::Status,
+        >;
+        async fn describe_topic_restore(
+            &self,
+            request: tonic::Request<super::DescribeTopicRestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TopicRestoreStatus>,
+            tonic::Status,
+        >;
+        async fn describe_topic_backup(
+            &self,
+            request: tonic::Request<super::DescribeTopicBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TopicBackupStatus>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct ControlServer<T> {
@@ -6492,6 +7056,141 @@ pub mod control_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TransferLeaderSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/arqonbus.v1.Control/PlanRebalance" => {
+                    #[allow(non_camel_case_types)]
+                    struct PlanRebalanceSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::PlanRebalanceRequest>
+                    for PlanRebalanceSvc<T> {
+                        type Response = super::RebalancePlan;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PlanRebalanceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::plan_rebalance(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PlanRebalanceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/arqonbus.v1.Control/StartRebalance" => {
+                    #[allow(non_camel_case_types)]
+                    struct StartRebalanceSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::StartRebalanceRequest>
+                    for StartRebalanceSvc<T> {
+                        type Response = super::ClusterChangeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::StartRebalanceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::start_rebalance(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = StartRebalanceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/arqonbus.v1.Control/CancelRebalance" => {
+                    #[allow(non_camel_case_types)]
+                    struct CancelRebalanceSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::CancelRebalanceRequest>
+                    for CancelRebalanceSvc<T> {
+                        type Response = super::ClusterChangeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CancelRebalanceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::cancel_rebalance(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CancelRebalanceSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -8432,6 +9131,187 @@ pub mod control_server {
                     };
                     Box::pin(fut)
                 }
+                "/arqonbus.v1.Control/RestoreTopic" => {
+                    #[allow(non_camel_case_types)]
+                    struct RestoreTopicSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::RestoreTopicRequest>
+                    for RestoreTopicSvc<T> {
+                        type Response = super::TopicRestoreStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RestoreTopicRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::restore_topic(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RestoreTopicSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/arqonbus.v1.Control/CancelTopicRestore" => {
+                    #[allow(non_camel_case_types)]
+                    struct CancelTopicRestoreSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::CancelTopicRestoreRequest>
+                    for CancelTopicRestoreSvc<T> {
+                        type Response = super::TopicRestoreStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CancelTopicRestoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::cancel_topic_restore(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CancelTopicRestoreSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/arqonbus.v1.Control/DescribeTopicRestore" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeTopicRestoreSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::DescribeTopicRestoreRequest>
+                    for DescribeTopicRestoreSvc<T> {
+                        type Response = super::TopicRestoreStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeTopicRestoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::describe_topic_restore(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeTopicRestoreSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/arqonbus.v1.Control/DescribeTopicBackup" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeTopicBackupSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::DescribeTopicBackupRequest>
+                    for DescribeTopicBackupSvc<T> {
+                        type Response = super::TopicBackupStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeTopicBackupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::describe_topic_backup(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeTopicBackupSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -8913,6 +9793,8 @@ pub struct ChangeConsumersRequest {
     pub resets: ::prost::alloc::vec::Vec<ConsumerCommit>,
     #[prost(bool, tag = "4")]
     pub force: bool,
+    #[prost(uint32, optional, tag = "60")]
+    pub restored_partition_count: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeConsumersAnswer {
