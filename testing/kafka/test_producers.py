@@ -3,6 +3,7 @@
 import gzip
 import socket
 import struct
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from brokers import ROOT, Brokers
@@ -152,6 +153,32 @@ def test_backpressure_loses_nothing_without_acks(node, kafka, topic, dial, set_q
     wait_until(lambda: node.gauge("arqon_quota_exceeded_total", topic) > 1, "a second attempt")
     set_quota("stored-bytes", "1GiB")
     assert values(kafka.read(topic, 100, 1)) == payloads
+
+
+def test_batches_behind_a_blocked_one_keep_their_order(node, connect, stack, name):
+    connect(node).create(name)
+    connect(node).write(name, b"first")
+    node.run("overseer", "add", ROOT / "shield/overseer/tests/policies/mask.wasm")
+    node.run("overseer", "bind", "mask", name)
+    connection = Connection(stack, node.bootstrap, node.token, name)
+    outcomes = connection.produce(*[batch(b"a passport"), *[batch(b"other")] * 20] * 3)
+    assert outcomes[::21] == [(KafkaError.POLICY_VIOLATION, -1)] * 3
+    del outcomes[::21]
+    assert outcomes == [(0, offset) for offset in range(1, 61)]
+
+
+def test_a_full_queue_holds_batches_in_order(node, connect, stack, name):
+    queue = f"{name}.jobs"
+    node.run("topic", "create", queue, "--partitions=1", "--retention-bytes=1MiB", "--unworked-jobs=keep")
+    kafka = connect(node)
+    kafka.write(queue, b"first")
+    connection = Connection(stack, node.bootstrap, node.token, queue)
+    payloads = [b"%50000d" % number for number in range(400)]
+    sent = stack.enter_context(ThreadPoolExecutor()).submit(connection.send, *map(batch, payloads), acks=0)
+    wait_until(lambda: kafka.offset(queue) > 20, "the size limit")
+    node.run("topic", "alter", queue, "--retention-bytes=0")
+    sent.result(TIMEOUT)
+    assert values(kafka.read(queue, 400, 1)) == payloads
 
 
 def test_lasting_backpressure_is_reported(dial, set_quota):

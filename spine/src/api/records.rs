@@ -14,7 +14,7 @@ use crate::{
     error::{Error, bad_batch, invalid},
     metadata::ExpectedTopic,
     operators::Operators,
-    partition::{Partition, Submitted, has_only_tombstones},
+    partition::{Chain, Partition, Submitted, has_only_tombstones},
     quotas::{Charge, ClientQuota},
     routing::Router,
 };
@@ -26,9 +26,9 @@ fn may_be_job_output(session: &Session, topic: &wire::TopicConfig) -> bool {
 }
 
 /// Refuses a batch from a client that does not use the topic's partitioner, if that could split a key over partitions.
-fn check_other_partitioner(topic: &wire::TopicConfig, batch: &Batch) -> Result<(), Error> {
+fn check_other_partitioner(topic: &wire::TopicConfig, key_partition_count: u32, batch: &Batch) -> Result<(), Error> {
     let (mut has_keys, is_queue) = (false, topic.class == TopicClass::Jobs.name());
-    if topic.partitions > 1 {
+    if key_partition_count > 1 {
         let read = records::<DecodeError>(batch, |_, record| {
             has_keys |= !record.key.is_empty() || (is_queue && record.header(JOB_ID_HEADER).is_some());
             Ok(())
@@ -112,7 +112,7 @@ impl RecordApi {
             return Err(invalid("batch", "a produce request must carry exactly one batch"));
         }
         check_payload_sizes(&partition, &batch)?;
-        self.submit(session, quota, &partition, request, batch)
+        self.submit(session, quota, &partition, request, batch, None)
     }
 
     /// Like [`Self::produce`], for a batch that the port has built.
@@ -122,10 +122,11 @@ impl RecordApi {
         quota: &ClientQuota,
         request: wire::Produce,
         batch: Batch,
+        chain: Option<Chain>,
     ) -> Result<(Submitted, Option<Charge>), Error> {
         let partition = self.produce_target(session, &request)?;
         check_key_partitions(partition.topic(), request.partition, &batch)?;
-        self.submit(session, quota, &partition, request, batch)
+        self.submit(session, quota, &partition, request, batch, chain)
     }
 
     fn produce_target(&self, session: &Session, request: &wire::Produce) -> Result<Partition, Error> {
@@ -142,11 +143,13 @@ impl RecordApi {
         partition: &Partition,
         request: wire::Produce,
         mut batch: Batch,
+        chain: Option<Chain>,
     ) -> Result<(Submitted, Option<Charge>), Error> {
         let is_result = !request.lease_tokens.is_empty();
         // A batch that was stored while the topic had one partition must not be reported as refused.
         if !is_result && request.partitioner != partition.topic().partitioner && !partition.is_repeated(&batch) {
-            check_other_partitioner(&self.router.topic(session, &request.topic)?.config, &batch)?;
+            let topic = self.router.topic(session, &request.topic)?;
+            check_other_partitioner(&topic.config, topic.key_partition_count(), &batch)?;
         }
         if request.topic == OPERATOR_TOPIC {
             authorize(session, &Need::Topic(Verb::Publish, OPERATOR_TOPIC))?;
@@ -168,7 +171,7 @@ impl RecordApi {
             },
         };
         let submitted = partition
-            .submit(Some(session), request, batch)
+            .submit_in(chain, Some(session), request, batch)
             .inspect_err(|_| charge.take().into_iter().for_each(|it| quota.refund(it)));
         Ok((submitted?, charge))
     }

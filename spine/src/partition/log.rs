@@ -59,6 +59,7 @@ mod uploader;
 
 pub use self::compaction::NodeCompaction;
 pub(crate) use self::size_limits::has_only_tombstones;
+pub(crate) use self::submit::Chain;
 pub(super) use self::{
     artifacts::ArtifactRetention,
     backup::BackupSteps,

@@ -72,6 +72,7 @@ impl EdgeSink {
                 partition_count: 0,
                 evaluation: None,
                 predecessor,
+                chain: None,
                 reply,
             };
             self.submissions.try_push(size, submission)?;

@@ -9,7 +9,7 @@ use arqon_proto::{
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
-    Author, PolicyGate, Submission, SubmitQueue, Submitted, Submitter, duplicates::DuplicateCheck, job_stamps,
+    Author, Chain, PolicyGate, Submission, SubmitQueue, Submitted, Submitter, duplicates::DuplicateCheck, job_stamps,
     lease_stamps, stamps::add_stamps, submitted::OutcomeContext,
 };
 use crate::{
@@ -40,6 +40,7 @@ impl Writer {
         submitter: Submitter<'_>,
         request: wire::Produce,
         mut batch: Batch,
+        chain: Option<Chain>,
     ) -> Result<Submitted, Error> {
         let replica = &self.context.replica;
         let term = replica.require_leader_with_quorum()?;
@@ -84,7 +85,7 @@ impl Writer {
         let evaluation = self.context.policies.start(&batch, author, &request);
         self.submissions.try_push(
             size,
-            Submission::Data { batch, stamps, partition_count, evaluation, predecessor: None, reply },
+            Submission::Data { batch, stamps, partition_count, evaluation, predecessor: None, chain, reply },
         )?;
         Ok(submitted)
     }

@@ -3,7 +3,10 @@
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
-use arqon_proto::{Batch, BatchKind, BatchTimestamps, Feature, Offset, Term, TopicClass, wire, wire::Stamps};
+use arqon_proto::{
+    Batch, BatchKind, BatchTimestamps, DecodeError, Feature, JOB_ID_HEADER, Offset, Term, TopicClass, records, wire,
+    wire::Stamps,
+};
 use arqon_raft::{Applied, Proposal, ProposeError};
 use bytes::Bytes;
 use futures_util::{FutureExt, TryFutureExt};
@@ -14,7 +17,7 @@ use super::{
     NotProposed, PolicyGate, SizeLimits, Submission, SubmitQueue,
     merged_results::MergedResults,
     policies::Evaluation,
-    submit::{Counters, Proposed},
+    submit::{Chain, Counters, Proposed},
 };
 use crate::{
     error::{Error, ErrorKind, error},
@@ -71,14 +74,20 @@ impl Proposer {
 
     async fn propose(&mut self, submission: Submission) {
         match submission {
-            Submission::Data { batch, stamps, partition_count, evaluation, predecessor, reply } => {
+            Submission::Data { batch, stamps, partition_count, evaluation, predecessor, chain, reply } => {
                 let size = batch.header.batch_size();
                 let proposed = match evaluation {
+                    _ if chain.as_ref().is_some_and(Chain::has_failed) => {
+                        Err(NotProposed::Failed(error(ErrorKind::OutOfOrder, "an earlier batch was not written")))
+                    }
                     Some(evaluation) => {
                         self.propose_after_policy(evaluation, batch, stamps.as_deref(), partition_count).await
                     }
                     None => self.propose_batch(batch, stamps.as_deref(), partition_count, predecessor, None).await,
                 };
+                if let (Some(chain), Err(_)) = (chain, &proposed) {
+                    chain.fail();
+                }
                 self.counters.release(size);
                 // The caller may have stopped waiting.
                 let _ = reply.send(proposed);
@@ -165,7 +174,7 @@ impl Proposer {
             true => self.size_limits.disk_rejection(),
             false => self.size_limits.write_rejection(&batch),
         };
-        let failure = self.check_partition_count(partition_count).err().or_else(check_limits).or(blocked);
+        let failure = self.check_partition_count(partition_count, &batch).err().or_else(check_limits).or(blocked);
         if let Some(failure) = failure {
             // A producer that retries a stored batch must still learn that it is a duplicate.
             let check = |state: &PartitionState, in_flight: &mut InFlight| match edge_outputs {
@@ -249,7 +258,7 @@ impl Proposer {
 
     /// Checks that a producer that partitioned by `partition_count` may write now. Events before the entry that records
     /// a new count are all partitioned by the old count, and events after it by the new one.
-    fn check_partition_count(&self, partition_count: u32) -> Result<(), Error> {
+    fn check_partition_count(&self, partition_count: u32, batch: &Batch) -> Result<(), Error> {
         if partition_count == 0 || self.replica.settings().format < Feature::PartitionLayouts.format() {
             return Ok(());
         }
@@ -258,15 +267,29 @@ impl Proposer {
         drop(shared);
         let current_count = self.proposed_partition_count.max(applied);
         // Other partitions can accept the new count before this one has logged it, so old routing must end now.
-        let newest_count = current_count.max(count_min).max(self.replica.settings().partition_count);
+        let newest_count = current_count.max(count_min).max(self.replica.settings().key_partition_count);
         if partition_count < newest_count {
             let message = format_args!("topic {} now has {newest_count} partitions", self.replica.topic.name);
             return Err(error(ErrorKind::PartitionsAdded, message).about("partition_count"));
         }
-        if partition_count > current_count {
+        if partition_count > current_count && !self.may_precede_mark(current_count, partition_count, batch) {
             return Err(self.replica.partition_count_pending());
         }
         Ok(())
+    }
+
+    /// While a queue spreads its keys, an added partition takes the jobs that depend on no earlier one. Otherwise an
+    /// earlier job that submits them could never end.
+    fn may_precede_mark(&self, logged_count: u32, partition_count: u32, batch: &Batch) -> bool {
+        let is_added = (1..=self.replica.partition.0).contains(&logged_count);
+        let growth = self.replica.settings().growth.filter(|it| is_added && it.key_partitions == partition_count);
+        let Some(growth) = growth else { return false };
+        let mut must_wait = false;
+        let read = records::<DecodeError>(batch, |_, job| {
+            must_wait |= !job.key.is_empty() || (growth.awaits_job_ids && job.header(JOB_ID_HEADER).is_some());
+            Ok(())
+        });
+        read.is_ok() && !must_wait
     }
 
     async fn propose_control(&mut self, term: Term, record: &wire::ControlRecord) -> Result<Proposal, ProposeError> {

@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicUsize, Ordering::Relaxed},
+    atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
 };
 
 use arqon_proto::{Batch, Offset, Term, limits, planted, wire, wire::Stamps};
@@ -23,6 +23,20 @@ use crate::{
 /// Maximum number of batches and control entries queued for the proposer.
 const SUBMISSION_COUNT_MAX: usize = 4_096;
 
+/// Batches without sequences that must keep their order. Once one of them is not proposed, the rest get OUT_OF_ORDER.
+#[derive(Clone, Default)]
+pub(crate) struct Chain(Arc<AtomicBool>);
+
+impl Chain {
+    pub(crate) fn has_failed(&self) -> bool {
+        self.0.load(Relaxed)
+    }
+
+    pub(crate) fn fail(&self) {
+        self.0.store(true, Relaxed);
+    }
+}
+
 /// Something to propose.
 pub(crate) enum Submission {
     /// A checked data batch.
@@ -35,6 +49,7 @@ pub(crate) enum Submission {
         evaluation: Option<Evaluation>,
         /// For a batch from a circuit edge: what the edge expects to precede it.
         predecessor: Option<Predecessor>,
+        chain: Option<Chain>,
         reply: oneshot::Sender<Result<Proposed, NotProposed>>,
     },
     /// Queue commands that are valid only in `term`.

@@ -9,18 +9,19 @@ use arqon_proto::{
 };
 use bytes::Bytes;
 use tokio::{
+    sync::oneshot,
     task::JoinHandle,
     time::{Instant, sleep, timeout},
 };
 
-use super::{client::Client, errors::of_produce, gaps::partition_key, lock, random_id};
+use super::{client::Client, errors::of_produce, gaps::partition_key, lock, order::Link, random_id};
 use crate::{
     api::authorize,
     clock,
     error::{Error, ErrorKind, bad_batch, error, invalid},
     metadata::Topic,
     panics::catch_panic,
-    partition::{Partition, Submitted},
+    partition::{Chain, Partition, Submitted},
     ports::client::{budget::Reservation, requests::REQUEST_OVERHEAD_SIZE},
     quotas::Charge,
     routing::placement,
@@ -185,7 +186,9 @@ impl Client {
         let mut batch =
             incoming.convert(target.event_type, producer.map_or_else(|| random_id() as u64, |_| target.group))?;
         usage.converted_size -= size_max.saturating_sub(batch.records.len());
-        if target.event_type == EventType::Job {
+        // A batch that was stored before the keys were spread must not be reported as refused.
+        let is_repeated = topic.growth.is_some() && target.leader.as_ref().is_ok_and(|it| it.is_repeated(&batch));
+        if target.event_type == EventType::Job && !is_repeated {
             check_placement(topic, sent.index, &batch).map_err(of_produce)?;
         }
         let compression = match Compression::of_setting(topic.config.compression) {
@@ -197,8 +200,15 @@ impl Client {
 
         let memory = memory.map(|memory| memory.shrink_to(batch.header.batch_size() + REQUEST_OVERHEAD_SIZE));
         let partitioner = topic.config.partitioner;
-        let request =
-            wire::Produce { topic: sent.name.to_owned(), partition: sent.index, partitioner, ..Default::default() };
+        // The count that the placement was checked with, so that the batch waits while keys are being spread.
+        let partition_count = topic.growth.map_or(0, |growth| growth.key_partitions);
+        let request = wire::Produce {
+            topic: sent.name.to_owned(),
+            partition: sent.index,
+            partitioner,
+            partition_count,
+            ..Default::default()
+        };
         Ok(Converted { request, batch, compression, producer, next_sequence, memory })
     }
 
@@ -206,9 +216,11 @@ impl Client {
         &self,
         request: wire::Produce,
         batch: Batch,
+        chain: Option<Chain>,
         usage: &mut Usage,
     ) -> Result<(Submitted, Option<Charge>), Error> {
-        let (submitted, charge) = self.api.records.produce_batch(&self.session(), &self.quota, request, batch)?;
+        let (submitted, charge) =
+            self.api.records.produce_batch(&self.session(), &self.quota, request, batch, chain)?;
         usage.throttled_until = usage.throttled_until.max(charge.as_ref().and_then(Charge::acknowledge_at));
         Ok((submitted, charge))
     }
@@ -221,7 +233,7 @@ impl Client {
         usage: &mut Usage,
     ) -> Result<Task, Error> {
         let Converted { request, batch, memory, .. } = converted;
-        let (submitted, charge) = self.submit(request, batch, usage)?;
+        let (submitted, charge) = self.submit(request, batch, None, usage)?;
         let client = self.clone();
         Ok(tokio::spawn(async move {
             let mut outcome = catch_panic(submitted.outcome()).await;
@@ -257,7 +269,7 @@ impl Client {
         Ok(self.write_in_order(target.group, converted, sent.has_acks, usage).await)
     }
 
-    /// Submits a batch without sequences, once the one before it is in the log. See `order.rs`.
+    /// Submits a batch without sequences, which cannot overtake the one before it. See `order.rs`.
     async fn write_in_order(
         self: &Arc<Self>,
         group: u64,
@@ -266,10 +278,23 @@ impl Client {
         usage: &mut Usage,
     ) -> Result<Task, Error> {
         let Converted { request, batch, memory, .. } = converted;
-        let partition_lock = lock(&self.order).lock_of(group);
-        let mut guard = Some(partition_lock.lock_owned().await);
-        lock(&self.order).check(group, &batch)?;
-        let mut attempt = self.submit(request.clone(), batch.clone(), usage);
+        let mut previous = lock(&self.order).take_last(group);
+        if let Some(held) = previous.take_if(|it| it.chain.has_failed()) {
+            held.wait().await;
+        }
+        if previous.is_none() {
+            lock(&self.order).check(group, &batch)?;
+        }
+        let mut chain = previous.as_ref().map(|it| it.chain.clone()).unwrap_or_default();
+        let mut attempt = self.submit(request.clone(), batch.clone(), Some(chain.clone()), usage);
+        if attempt.is_err() {
+            // The queued batches precede this one, so their chain continues.
+            chain = Chain::default();
+            chain.fail();
+        }
+        let (guard, placed) = oneshot::channel();
+        let mut guard = Some(guard);
+        lock(&self.order).set_last(group, Link { chain: chain.clone(), placed });
         let client = self.clone();
         Ok(tokio::spawn(catch_panic(async move {
             let mut held_since: Option<Instant> = None;
@@ -282,16 +307,26 @@ impl Client {
                     Err(cause) if guard.is_some() => cause,
                     proposed => break (proposed, charge),
                 };
-                let is_memory_short = client.port.clients.budget.is_short();
-                let hold_max = lock(&client.order).hold_max(&cause.kind, has_acks, is_memory_short);
-                if held_since.map_or(Duration::ZERO, |since| since.elapsed()) >= hold_max {
-                    lock(&client.order).refuse(group, &batch, &cause, held_since.is_some());
-                    break (Err(cause), charge);
+                chain.fail();
+                if let Some(previous) = previous.take() {
+                    previous.wait().await;
+                    if let Err(refused) = lock(&client.order).check(group, &batch) {
+                        // An unknown outcome must not be reported as a refusal.
+                        break (Err(if cause.kind == ErrorKind::UnknownOutcome { cause } else { refused }), charge);
+                    }
                 }
-                held_since.get_or_insert_with(Instant::now);
+                if cause.kind != ErrorKind::OutOfOrder {
+                    let is_memory_short = client.port.clients.budget.is_short();
+                    let hold_max = lock(&client.order).hold_max(&cause.kind, has_acks, is_memory_short);
+                    if held_since.map_or(Duration::ZERO, |since| since.elapsed()) >= hold_max {
+                        lock(&client.order).refuse(group, &batch, &cause, held_since.is_some());
+                        break (Err(cause), charge);
+                    }
+                    held_since.get_or_insert_with(Instant::now);
+                    sleep(Duration::from_millis(cause.retry_after_ms.clamp(RETRY_MS_MIN, RETRY_MS_MAX).into())).await;
+                }
                 charge.into_iter().for_each(|charge| client.quota.refund(charge));
-                sleep(Duration::from_millis(cause.retry_after_ms.clamp(RETRY_MS_MIN, RETRY_MS_MAX).into())).await;
-                attempt = client.submit(request.clone(), batch.clone(), &mut Usage::default());
+                attempt = client.submit(request.clone(), batch.clone(), None, &mut Usage::default());
             };
             drop((guard, batch, memory));
             client.quota.settle(charge, &mut outcome).await;
@@ -313,7 +348,7 @@ fn allowed_times_ms(topic: &Topic, now_ms: i64) -> RangeInclusive<i64> {
 
 /// Job ids and key order hold within a partition, so such a job must be where every other producer would put it.
 fn check_placement(topic: &Topic, partition: u32, batch: &Batch) -> Result<(), Error> {
-    let (partitioner, count) = (topic.config.partitioner(), topic.partitions.len() as u32);
+    let (partitioner, count) = (topic.config.partitioner(), topic.key_partition_count());
     let mut jobs = RecordCursor::new(batch).map_err(|cause| bad_batch(&cause))?;
     while count > 1
         && let Some((job, _)) = jobs.read().map_err(|cause| bad_batch(&cause))?

@@ -3,14 +3,22 @@
 //! Such a batch has no sequence, so if it were refused for the moment, the batches behind it would overtake its retry. With
 //! `acks=0` it would be lost. So the node holds the batch and retries it, and the connection stops reading at the next batch
 //! for that partition. If the batch is refused in the end, so are those behind it, until the client sends it again.
+//!
+//! Batches are queued without waiting, as a [`Chain`]. Those queued behind a refused one are resubmitted one by one.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use arqon_proto::{Batch, QuotaKind, RecordCursor};
 use ring::digest::{Context, SHA256};
-use tokio::{sync::Mutex, time::Instant};
+use tokio::{
+    sync::oneshot::{self, error::TryRecvError},
+    time::Instant,
+};
 
-use crate::error::{Error, ErrorKind};
+use crate::{
+    error::{Error, ErrorKind},
+    partition::Chain,
+};
 
 /// How long a batch is held. Its response delays all later ones, and must come before the client's timeout.
 const HOLD_MAX: Duration = Duration::from_secs(4);
@@ -31,10 +39,23 @@ struct Refused {
     reported_at: Option<Instant>,
 }
 
+/// A submitted batch, as the next one for its partition sees it.
+pub(super) struct Link {
+    pub chain: Chain,
+    /// Closes once this batch and all before it are in the log, or refused.
+    pub placed: oneshot::Receiver<()>,
+}
+
+impl Link {
+    pub(super) async fn wait(self) {
+        let _closed = self.placed.await;
+    }
+}
+
 /// The state of one connection. Partitions are named by their Raft group.
 #[derive(Default)]
 pub(super) struct Order {
-    locks: BTreeMap<u64, Arc<Mutex<()>>>,
+    last: BTreeMap<u64, Link>,
     pruned_count: usize,
     refused: BTreeMap<u64, Refused>,
     hold_failed_at: Option<Instant>,
@@ -58,14 +79,17 @@ fn is_full(kind: &ErrorKind) -> bool {
 }
 
 impl Order {
-    /// A batch holds this lock until it has its position in the log, or is refused.
-    pub(super) fn lock_of(&mut self, group: u64) -> Arc<Mutex<()>> {
-        if self.locks.len() >= self.pruned_count + PRUNE_STEP {
-            self.locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+    pub(super) fn take_last(&mut self, group: u64) -> Option<Link> {
+        self.last.remove(&group)
+    }
+
+    pub(super) fn set_last(&mut self, group: u64, link: Link) {
+        if self.last.len() >= self.pruned_count + PRUNE_STEP {
+            self.last.retain(|_, link| link.placed.try_recv() == Err(TryRecvError::Empty));
             self.refused.retain(|_, refused| !refused.has_expired());
-            self.pruned_count = self.locks.len();
+            self.pruned_count = self.last.len();
         }
-        self.locks.entry(group).or_default().clone()
+        self.last.insert(group, link);
     }
 
     /// Fails if `batch` would overtake a refused one.

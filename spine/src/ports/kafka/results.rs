@@ -51,7 +51,8 @@ impl Client {
         let mut builder = BatchBuilder::new();
         builder.push(&result).map_err(|cause| bad_batch(&cause))?;
         let batch = builder.build(compression, None);
-        let (submitted, _no_charge) = self.api.records.produce_batch(&self.session(), &self.quota, request, batch)?;
+        let (submitted, _no_charge) =
+            self.api.records.produce_batch(&self.session(), &self.quota, request, batch, None)?;
         match submitted.outcome().await {
             Err(Error { kind: ErrorKind::Duplicate(_), .. }) => Ok(None),
             outcome => Ok(Some(outcome?.base_offset)),

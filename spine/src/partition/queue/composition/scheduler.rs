@@ -174,8 +174,15 @@ impl Scheduler {
         let (size, count) = (batch.header.batch_size(), u64::from(batch.header.record_count));
         self.leading.submissions().reserve(size)?;
         let (reply, proposed) = oneshot::channel();
-        let submission =
-            Submission::Data { batch, stamps, partition_count: 0, evaluation: None, predecessor: None, reply };
+        let submission = Submission::Data {
+            batch,
+            stamps,
+            partition_count: 0,
+            evaluation: None,
+            predecessor: None,
+            chain: None,
+            reply,
+        };
         self.leading.submissions().push(size, submission).await?;
         match proposed.await.map_err(|_| self.replica.not_leader())? {
             Ok(proposed) => {

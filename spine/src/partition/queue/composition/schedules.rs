@@ -179,7 +179,7 @@ impl ScheduleRunner {
         builder.push(&record).map_err(|cause| bad_batch(&cause))?;
         let (request, batch) = (wire::Produce::default(), builder.build(Compression::None, None));
         let (quotas, header) = (self.replica.services.quotas(&self.replica.topic.tenant), batch.header.clone());
-        let write = async { self.writer.submit(Submitter::Schedule(firing), request, batch)?.outcome().await };
+        let write = async { self.writer.submit(Submitter::Schedule(firing), request, batch, None)?.outcome().await };
         quotas.write_outputs(header, write, |_| true).await.map(drop)
     }
 
