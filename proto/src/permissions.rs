@@ -152,6 +152,9 @@ needs! {
     DrainNodeRequest(_request) => Need::Cluster,
     MovePartitionRequest(_request) => Need::Cluster,
     TransferLeaderRequest(_request) => Need::Cluster,
+    PlanRebalanceRequest(_request) => Need::Cluster,
+    StartRebalanceRequest(_request) => Need::Cluster,
+    CancelRebalanceRequest(_request) => Need::Cluster,
     FinishUpgradeRequest(_request) => Need::Cluster,
     ReleaseRetentionRequest(_request) => Need::Cluster,
     ArchiveStatusRequest(_request) => Need::Cluster,
@@ -159,6 +162,11 @@ needs! {
     DisableArchiveRequest(_request) => Need::Cluster,
     BackUpMetadataRequest(_request) => Need::Cluster,
     ReadBackupRequest(_request) => Need::Cluster,
+    // The handler also requires `admin` on the companion topics, and `admin:cluster` for a URL.
+    RestoreTopicRequest(request) => Need::Topic(Verb::Admin, &request.topic),
+    CancelTopicRestoreRequest(request) => Need::Topic(Verb::Admin, &request.topic),
+    DescribeTopicRestoreRequest(request) => Need::Topic(Verb::Admin, &request.topic),
+    DescribeTopicBackupRequest(request) => Need::Topic(Verb::Admin, &request.topic),
     // Applying a circuit also requires `subscribe` on the source and `publish` on the target of each edge.
     ApplyCircuitRequest(request) => Need::Topic(Verb::Admin, &request.name),
     DescribeCircuitRequest(request) => Need::Inspect(&request.name),
@@ -434,7 +442,7 @@ mod tests {
     fn every_call_of_the_control_plane_is_in_the_table() {
         let calls = CONTROL.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split(['(', ')']).nth(1));
         let calls: BTreeSet<_> = calls.map(|call| call.trim_start_matches(".arqonbus.v1.")).collect();
-        assert_eq!(calls.len(), 58);
+        assert_eq!(calls.len(), 65);
         for call in calls {
             assert!(MESSAGES.contains(&call), "{call}");
         }

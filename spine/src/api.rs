@@ -17,11 +17,13 @@ mod job_listing;
 mod jobs;
 mod lifecycle;
 mod listing;
+mod older_readers;
 mod operators;
 mod pipelines;
 mod policies;
 mod queues;
 mod quotas;
+mod rebalance;
 mod records;
 mod replays;
 mod rigs;
@@ -29,12 +31,13 @@ mod schedules;
 pub(crate) mod schemas;
 mod stops;
 mod tokens;
+mod topic_restore;
 mod topics;
 
 pub(crate) use access::{Credentials, authorize};
 pub(crate) use archive::ArchiveApi;
 pub(crate) use circuits::job_options;
-pub(crate) use groups::{GroupApi, check_group_name};
+pub(crate) use groups::check_group_name;
 pub(crate) use jobs::WorkerConnection;
 pub(crate) use lifecycle::ChangedVersion;
 pub(crate) use listing::Listing;
@@ -191,13 +194,13 @@ impl Api {
             audit: audit::AuditApi { router: router.clone(), log },
             archive: Arc::new(ArchiveApi {
                 router: router.clone(),
-                statuses,
+                statuses: statuses.clone(),
                 health: health.clone(),
                 backups,
                 cluster: cluster.clone(),
             }),
             tokens: tokens::TokenApi { router: router.clone(), health, identity },
-            cluster: cluster::ClusterApi { router, reports, cluster },
+            cluster: cluster::ClusterApi { router, statuses, reports, cluster },
         }
     }
 }

@@ -34,7 +34,7 @@ pub struct NodeArchive {
     pub(crate) cache: Arc<Cache>,
     /// Lost objects that this node has uploaded again.
     pub(crate) repaired_count: AtomicU64,
-    connector: Arc<dyn Connector>,
+    pub(crate) connector: Arc<dyn Connector>,
     /// The archive, and the URLs of the sources that it was opened with.
     opened: Mutex<(Archive, Vec<String>)>,
     uploads: Semaphore,

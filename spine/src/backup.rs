@@ -12,6 +12,7 @@
 
 mod check;
 mod round;
+mod topic_restores;
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -52,9 +53,11 @@ pub(crate) struct BackupStatus {
     pub key_problem: Option<String>,
     pub check: check::CheckStatus,
     pub upkeep_problem: Option<String>,
+    /// Why a topic restore is waiting.
+    pub restore_problem: Option<String>,
 }
 
-/// Takes backups and deletes old objects while this node is the metadata leader.
+/// Takes backups, restores topics and deletes old objects while this node is the metadata leader.
 pub(crate) struct Backups {
     router: Arc<Router>,
     health: Arc<Health>,
@@ -96,6 +99,7 @@ impl Backups {
                 () = self.take_backups() => {}
                 () = self.run_checks() => {}
                 () = self.keep_up() => {}
+                () = self.run_topic_restores() => {}
                 _ = status.wait_for(|status| !status.ready) => {}
             }
             *self.lock() = None;
@@ -224,13 +228,21 @@ impl Backups {
 
     async fn sweep(&self, id: u64) -> Result<(), Error> {
         let metadata = &self.router.metadata;
-        let may_delete =
-            || metadata.is_confirmed() && metadata.published().state.archive().is_some_and(|it| it.id == id);
+        // A topic restore may be reading the oldest backup.
+        let is_restoring = || topic_restores::running(&metadata.published().state).next().is_some();
+        let may_delete = || {
+            metadata.is_confirmed()
+                && !is_restoring()
+                && metadata.published().state.archive().is_some_and(|it| it.id == id)
+        };
         if !metadata.refresh().await {
             return Err(error(ErrorKind::Overloaded, "the metadata has no quorum"));
         }
-        let count =
-            upkeep::sweep(&self.node.writable(id).await?, self.node.config.backup_retention_ms, &may_delete).await?;
+        let archive = self.node.writable(id).await?;
+        let count = match upkeep::sweep(&archive, self.node.config.backup_retention_ms, &may_delete).await {
+            Err(_) if is_restoring() => return Ok(()),
+            swept => swept?,
+        };
         tracing::debug!(objects = count, "archive swept");
         Ok(())
     }

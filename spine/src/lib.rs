@@ -5,10 +5,10 @@
 //! ```text
 //!   node        start-up, shutdown, and the wiring of all the rest
 //!   ports       client frames, gRPC control plane, admin HTTP, peer requests: decode, call, encode
-//!   restore     creates the data directory of a new node from a backup
 //!   dry_run     tries metadata commands on a copy of the state, for `arqon apply`
 //!   api         every client operation, implemented and authorized once
-//!   backup      continuous backups, and the upkeep of the archive
+//!   backup      continuous backups, topic restores, and the upkeep of the archive
+//!   restore     derives a consistent state from a backup, for a new node or for one topic
 //!   apps        the workers and jobs of apps' versions; retires those that have drained
 //!   canaries    watches running canaries, and rolls back bad ones
 //!   audit       records who changed what

@@ -11,6 +11,7 @@
 //!   jobs.rs       the jobs that were open
 //!   metadata.rs   the metadata, for the new nodes
 //!   tenant.rs     what a restore of one tenant keeps
+//!   topic.rs      one topic, for a live cluster
 //!   objects.rs    whether the store has all objects
 //!   audit.rs      the audit records of the restore
 //! ```
@@ -23,6 +24,7 @@ mod objects;
 mod partition;
 mod source;
 mod tenant;
+mod topic;
 
 use std::{collections::BTreeMap, fmt::Display};
 
@@ -38,10 +40,15 @@ use prost::Message;
 use ring::digest;
 
 pub use self::source::{IfStale, RestoreSource};
-use self::{cut::Tail, partition::Restoring};
+pub(crate) use self::topic::{RestoredTopics, TopicBackup, TopicSearch};
+use self::{
+    cut::{Scope, Tail},
+    partition::Restoring,
+};
 use crate::{
     clock,
     config::Config,
+    error::{self, Error},
     metadata::{MetadataState, replica_on},
 };
 
@@ -52,16 +59,30 @@ const EMPTY_START: LogPosition = LogPosition { term: Term(1), index: RaftIndex(0
 
 /// Why a restore failed, in one line.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct RestoreError(String);
+#[error("{message}")]
+pub struct RestoreError {
+    message: String,
+    /// The store was unavailable, so a retry may succeed.
+    is_outage: bool,
+}
 
 fn failed(cause: impl Display) -> RestoreError {
-    RestoreError(cause.to_string())
+    RestoreError { message: cause.to_string(), is_outage: false }
 }
 
 impl From<arqon_archive::Error> for RestoreError {
     fn from(cause: arqon_archive::Error) -> Self {
-        failed(cause)
+        Self { is_outage: cause.kind == ErrorKind::Unavailable, message: cause.message }
+    }
+}
+
+impl From<RestoreError> for Error {
+    fn from(cause: RestoreError) -> Self {
+        if cause.is_outage {
+            error::error(error::ErrorKind::Overloaded, cause)
+        } else {
+            error::invalid("backup", cause)
+        }
     }
 }
 
@@ -205,7 +226,7 @@ impl Plan {
         let state = MetadataState::decode(&old.encode_to_vec()).map_err(failed)?;
         let reads: Vec<_> = backup.partitions.iter().map(|partition| Tail::read(original, &state, partition)).collect();
         let mut tails: Vec<Tail> = stream::iter(reads).buffered(CONCURRENT_COUNT).try_collect().await?;
-        cut::make_consistent(&mut tails, backup.time_ms)?;
+        cut::make_consistent(&mut tails, backup.time_ms, Scope::Cluster)?;
         let ends = tails.iter().map(|tail| (tail.backup.group, tail.next_offset())).collect();
         let restoring = Restoring::new(&state, tails, archive.id, clock::now_ms())?;
         let (partitions, checkpoints) = restoring.finish(source.tenant.as_deref(), &mut warnings)?;

@@ -53,6 +53,7 @@ impl ArchiveApi {
             status.backup_problem,
             status.key_problem,
             status.upkeep_problem,
+            status.restore_problem,
             status.check.problem,
             upload_problem,
             unconfirmed,
@@ -273,6 +274,10 @@ impl ArchiveApi {
         let placement =
             published.state.topics().flat_map(|topic| &topic.partitions).find(|at| at.group == request.group);
         let placement = placement.ok_or_else(|| not_found("partition", &format!("of group {}", request.group)))?;
+        // The client has no checkpoint, and the entries of a restored partition alone do not give its state.
+        if placement.restores > 0 && matches!(request.step, Some(Step::End(_))) && request.needed_index == Some(0) {
+            return Err(invalid("group", "it was restored during the backup; repeat the backup"));
+        }
         self.router.call_at_leader::<ReadBackup>(placement, &request).await
     }
 }

@@ -14,6 +14,7 @@ use futures_util::{
     stream::{self, StreamExt},
 };
 
+use super::topic_restores;
 use crate::{
     error::{Error, ErrorKind, error},
     metadata::MetadataState,
@@ -35,7 +36,8 @@ pub(crate) fn snapshot(state: &MetadataState, time_ms: u64) -> wire::MetadataBac
         }
     }
     let wire::ClusterArchive { id: archive_id, sources, .. } = state.archive().cloned().unwrap_or_default();
-    let next_group = state.next_group();
+    // A sweep deletes the objects of unlisted groups below this one, and a running restore's groups are not listed yet.
+    let next_group = topic_restores::running(state).map(|it| it.first_group).fold(state.next_group(), u64::min);
     let manifest = ClusterBackup { archive_id, time_ms, next_group, partitions, sources, ..Default::default() };
     wire::MetadataBackup { manifest: Some(manifest), metadata: state.encode_without_secrets(), last_groups }
 }
@@ -67,6 +69,10 @@ pub(super) async fn run(
     let mut manifest = manifest.unwrap_or_default();
     let (mut results, mut first, mut last) = (BTreeMap::new(), Vec::new(), Vec::new());
     for partition in &manifest.partitions {
+        if partition.recoveries > 0 && !checkpoints.contains_key(&partition.group) {
+            // Its entries alone do not give its state.
+            return Err(error(ErrorKind::Overloaded, format!("{} was restored during the backup", partition.name)));
+        }
         // A partition that was created since starts from the empty state.
         match checkpoints.remove(&partition.group).unwrap_or_else(|| Ok(partition.clone())) {
             Ok(begun) if last_groups.contains(&begun.group) => last.push(begun),

@@ -34,6 +34,14 @@ pub(super) struct Tail {
 /// A partition, by tenant, topic and number.
 pub(super) type Key = (String, String, u32);
 
+/// What is restored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    Cluster,
+    /// Some topics. The others are live, and lose nothing.
+    Topics,
+}
+
 impl Tail {
     pub(super) async fn read(
         archive: &Archive,
@@ -126,9 +134,11 @@ fn adds_partitions(metadata: &MetadataState, topic: &Topic, entry: &Batch) -> bo
     });
     let has_grown = |target: wire::EdgeTarget| {
         let known = metadata.topic(&topic.config.tenant, &target.topic);
-        known.is_some_and(|known| known.uuid() == target.topic_id && target.partition_count > known.config.partitions)
+        known.is_some_and(|known| {
+            known.uuid() == target.topic_id && target.partition_count > known.key_partition_count()
+        })
     };
-    record.partition_count.max(record.partition_count_min) > topic.config.partitions
+    record.partition_count.max(record.partition_count_min) > topic.key_partition_count()
         || definitions.flat_map(|definition| [definition.target, definition.failed]).flatten().any(has_grown)
 }
 
@@ -137,7 +147,7 @@ pub(super) fn source_key(tenant: &str, source: &StampSource) -> Key {
 }
 
 /// Shortens the tails until every kept event's cause is kept too, and the jobs that kept joins and handovers name.
-pub(super) fn make_consistent(tails: &mut [Tail], backup_ms: u64) -> Result<(), RestoreError> {
+pub(super) fn make_consistent(tails: &mut [Tail], backup_ms: u64, scope: Scope) -> Result<(), RestoreError> {
     let positions: BTreeMap<Key, usize> = tails.iter().enumerate().map(|(at, tail)| (tail.key(), at)).collect();
     // For each tail, in order: an entry, the tail that has one of its causes, and the highest offset of such a cause.
     let mut causes = Vec::new();
@@ -165,6 +175,9 @@ pub(super) fn make_consistent(tails: &mut [Tail], backup_ms: u64) -> Result<(), 
                 {
                     Some(at) if tails[*at].backup.stale => return Ok(()),
                     Some(at) => (*at, offset),
+                    None if scope == Scope::Topics && tails.iter().all(|it| it.topic.config.name != topic) => {
+                        return Ok(());
+                    }
                     // Its queue was created during the backup, so no cut can keep the step.
                     None => (position, u64::MAX),
                 };
@@ -297,15 +310,17 @@ mod tests {
             let (backup, later) = (PartitionBackup::default(), vec![(Extent::default(), entries)]);
             Tail { backup, topic: topic.into(), partition: 0, checkpoint, earlier: Vec::new(), later }
         };
-        let kept_count = |step: &str| {
+        let kept_count = |step: &str, scope| {
             let (mut builder, headers) = (BatchBuilder::new(), vec![(HANDOVER_HEADER.to_owned(), step.to_owned())]);
             builder.push(&Record { schema: HANDOVER_SCHEMA.into(), headers, ..Default::default() }).unwrap();
             let result = builder.build(Compression::None, None);
             let mut tails = [tail("b.results", 0, vec![result]), tail("a.jobs", 1, Vec::new())];
-            make_consistent(&mut tails, 0).unwrap();
+            make_consistent(&mut tails, 0, scope).unwrap();
             tails[0].entries().count()
         };
-        assert_eq!(["a.jobs/0/0/id", "a.jobs/0/1/id", "new.jobs/0/0/id"].map(kept_count), [1, 0, 0]);
+        let steps = ["a.jobs/0/0/id", "a.jobs/0/1/id", "new.jobs/0/0/id"];
+        assert_eq!(steps.map(|step| kept_count(step, Scope::Cluster)), [1, 0, 0]);
+        assert_eq!(steps.map(|step| kept_count(step, Scope::Topics)), [1, 0, 1], "a live queue has its steps");
     }
 
     /// A follow-up is written during the backup, and the partition of its job was copied before that job arrived.
@@ -328,7 +343,7 @@ mod tests {
                 later: vec![(Extent::default(), entries)],
             };
             let mut tails = [tail(0, 0, vec![join]), tail(1, job_count, Vec::new())];
-            make_consistent(&mut tails, backup_ms).unwrap();
+            make_consistent(&mut tails, backup_ms, Scope::Cluster).unwrap();
             tails[0].entries().count()
         };
         assert_eq!([kept_count(0, 0), kept_count(1, 0), kept_count(0, 1)], [0, 1, 1]);

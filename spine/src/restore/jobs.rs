@@ -21,7 +21,9 @@ use crate::{
     state::{PartitionState, Queue, REPLAY_GROUP, ranges_of, to_bytes, to_offsets},
 };
 
-const REASON: &str = "the cluster was restored from a backup";
+fn reason(cluster: &Restoring<'_>) -> String {
+    format!("the {} was restored from a backup", if cluster.live_recoveries.is_some() { "queue" } else { "cluster" })
+}
 
 /// Applies a record that is in no log.
 pub(super) fn apply(state: &mut PartitionState, record: wire::ControlRecord) {
@@ -78,7 +80,7 @@ pub(super) fn settle(
     let unknown_count = if config.exclusive || config.attempts_max == 1 { end_open(cluster, tail, state) } else { 0 };
     for (group, _) in &groups {
         let ranges = ranges_of(state.queue(group).into_iter().flat_map(leases));
-        let expire = wire::QueueExpire { ranges, unstarted: true, reason: REASON.to_owned(), crashed: false };
+        let expire = wire::QueueExpire { ranges, unstarted: true, reason: reason(cluster), crashed: false };
         apply_to_queue(state, group, [Command::Expire(expire)]);
     }
     let ended = match unknown_count {
@@ -144,7 +146,7 @@ fn settle_done(state: &mut PartitionState, group: &str, done: &RoaringTreemap, s
 
 /// Ends every job that the old cluster could have started since the backup, and returns how many those are.
 fn end_open(cluster: &Restoring<'_>, tail: &Tail, state: &mut PartitionState) -> u64 {
-    let end = JobEnd { kind: JobEndKind::EffectUnknown.into(), reason: REASON.to_owned() };
+    let end = JobEnd { kind: JobEndKind::EffectUnknown.into(), reason: reason(cluster) };
     let retained = |from: u64| {
         let mut offsets = RoaringTreemap::new();
         offsets.insert_range(from.max(state.log_start().map_or(0, |start| start.offset))..tail.next_offset());

@@ -26,6 +26,7 @@ pub(super) fn restored(
     state.next_replica = nodes.iter().map(|info| info.node + 1).max().unwrap_or(1);
     let mut short_count = 0;
     for topic in &mut state.topics {
+        recheck_added_partitions(topic);
         let config = topic.config.get_or_insert_default();
         if config.name == OPERATOR_TOPIC {
             config.replication = count;
@@ -70,6 +71,7 @@ pub(super) fn restored(
         ));
     }
     stop_replays(&mut state.replays, backup.time_ms, warnings);
+    stop_operations(&mut state);
     // The hold needs this format. The partitions keep theirs, and their leaders raise it as in an upgrade.
     state.format = state.format.max(Feature::RestoreHold.format());
     state.restore_hold = Some(wire::RestoreHold { backup_time_ms: backup.time_ms, next_topic: state.next_topic });
@@ -84,6 +86,19 @@ pub(super) fn restored(
     }
     state.nodes = nodes.into_iter().map(|info| wire::NodeInfo { seen: true, ..info }).collect();
     wire::MetadataState { archive: Some(archive), lease_keys: Vec::new(), ..state }
+}
+
+/// Makes the metadata leader check a grown queue again, because the checkpoints of its added partitions may be older than
+/// their pauses and groups.
+pub(super) fn recheck_added_partitions(topic: &mut wire::TopicState) {
+    topic.growth.iter_mut().for_each(|growth| growth.ready_partitions = growth.key_partitions);
+}
+
+/// Drops the operations that name the nodes or the backups of the original cluster.
+fn stop_operations(state: &mut wire::MetadataState) {
+    state.rebalance = None;
+    let counts = std::mem::take(&mut state.topic_restores).into_iter().map(|restore| restore.recoveries);
+    state.deleted_recoveries = counts.fold(state.deleted_recoveries, u32::max);
 }
 
 fn stop_replays(replays: &mut Vec<wire::ReplayState>, time_ms: u64, warnings: &mut Vec<String>) {
@@ -117,6 +132,15 @@ mod tests {
         stop_replays(&mut replays, 1, &mut warnings);
         assert_eq!(replays, [replay(parent, None)]);
         assert!(warnings[0].contains("arqon replay status p --wait"), "{warnings:?}");
+    }
+
+    #[test]
+    fn operations_end_but_their_counts_are_not_used_again() {
+        let topic_restores = vec![wire::TopicRestore { recoveries: 3, ..Default::default() }];
+        let mut state =
+            wire::MetadataState { rebalance: Some(Default::default()), topic_restores, ..Default::default() };
+        stop_operations(&mut state);
+        assert_eq!(state, wire::MetadataState { deleted_recoveries: 3, ..Default::default() });
     }
 
     #[test]

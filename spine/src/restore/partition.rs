@@ -11,17 +11,21 @@ use std::collections::BTreeMap;
 
 use arqon_archive::extents;
 use arqon_proto::{
-    BatchKind, SYSTEM_TENANT,
+    BatchKind, SYSTEM_TENANT, TopicClass,
     wire::{self, LogStart, PartitionBackup, edge_command},
 };
 use prost::Message;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
     RestoreError,
     cut::{Key, Tail},
     failed, jobs, tenant,
 };
-use crate::{metadata::MetadataState, state::PartitionState};
+use crate::{
+    metadata::MetadataState,
+    state::{PartitionState, REPLAY_GROUP},
+};
 
 /// The partitions of a backup, with their events applied.
 pub(super) struct Restoring<'a> {
@@ -31,6 +35,8 @@ pub(super) struct Restoring<'a> {
     pub states: BTreeMap<Key, wire::PartitionState>,
     archive_id: u64,
     pub now_ms: u64,
+    /// The new count of recoveries, if the partitions return to a live cluster.
+    pub live_recoveries: Option<u32>,
 }
 
 impl<'a> Restoring<'a> {
@@ -48,7 +54,7 @@ impl<'a> Restoring<'a> {
             states.insert(tail.key(), encode(&apply_events(tail, &revisions)?)?);
         }
         let tails = tails.into_iter().map(|tail| (tail.key(), tail)).collect();
-        Ok(Self { metadata, tails, states, archive_id, now_ms })
+        Ok(Self { metadata, tails, states, archive_id, now_ms, live_recoveries: None })
     }
 
     /// The manifest entries and the checkpoint of each. Adds what the administrator must know to `warnings`.
@@ -65,7 +71,7 @@ impl<'a> Restoring<'a> {
             if tail.topic.config.exclusive {
                 jobs::mark_fired(&mut state, tail.next_offset());
                 let mut edges = self.metadata.circuits().flat_map(|circuit| &circuit.edges);
-                if edges.any(|edge| edge.to_topic == tail.topic.id) {
+                if self.live_recoveries.is_none() && edges.any(|edge| edge.to_topic == tail.topic.id) {
                     warnings.push(format!(
                         "{}: the circuit edges into it are stopped until `arqon circuit resume`, because their next jobs \
                          may have fired after the backup",
@@ -74,6 +80,9 @@ impl<'a> Restoring<'a> {
                 }
             }
             self.carry_over(tail, &mut state);
+            if let Some(recoveries) = self.live_recoveries {
+                warnings.extend(prepare_for_live_cluster(tail, &mut state, recoveries));
+            }
             let (partition, checkpoint) = match only_tenant.filter(|_| tail.topic.config.tenant == SYSTEM_TENANT) {
                 Some(only) => self.seal(tail, tenant::filter_system_state(state, only), Vec::new(), 0),
                 None => self.seal(tail, state, tail.extents(), tail.next_offset()),
@@ -100,8 +109,9 @@ impl<'a> Restoring<'a> {
         let tenant = &tail.topic.config.tenant;
         for scope in &mut state.job_scopes {
             let source = self.tail(tenant, &scope.topic, scope.partition);
-            scope.recoveries +=
-                u32::from(source.is_some_and(|source| source.is_current(&scope.topic_id, scope.recoveries)));
+            if source.is_some_and(|source| source.is_current(&scope.topic_id, scope.recoveries)) {
+                scope.recoveries = self.next_count(scope.recoveries);
+            }
         }
         let tails_of = |topic_id: u64| self.tails.values().filter(move |tail| tail.topic.id == topic_id);
         let edge =
@@ -124,23 +134,30 @@ impl<'a> Restoring<'a> {
             known.losses += ends.filter(|tail| !tail.backup.stale).count() as u64;
         }
         state.kafka_groups.clear();
-        for group in &mut state.consumers {
-            let key = group.key.clone().unwrap_or_default();
-            (group.members, group.empty_since_ms) = (Vec::new(), self.now_ms);
-            for share in &mut group.shares {
-                (share.owner, share.heir, share.ends) = Default::default();
-                let read =
-                    self.tail(&key.tenant, &key.topic, share.partition).filter(|it| it.topic.uuid() == key.topic_id);
-                if let (Some(position), Some(read)) = (&mut share.position, read)
-                    && position.recoveries == read.backup.recoveries
-                {
-                    (position.offset, position.recoveries) =
-                        (position.offset.min(read.next_offset()), position.recoveries + 1);
-                }
-            }
-        }
+        state.consumers.iter_mut().for_each(|group| self.carry_over_group(group));
         // Workers of the old cluster must not settle anything.
         state.queues.iter_mut().filter(|queue| queue.queue_id != 0).for_each(|queue| queue.queue_id = !queue.queue_id);
+    }
+
+    /// Removes a consumer group's members, and moves its positions to the new count.
+    pub(super) fn carry_over_group(&self, group: &mut wire::ConsumerGroupState) {
+        let key = group.key.clone().unwrap_or_default();
+        (group.members, group.empty_since_ms) = (Vec::new(), self.now_ms);
+        for share in &mut group.shares {
+            (share.owner, share.heir, share.ends) = Default::default();
+            let read = self.tail(&key.tenant, &key.topic, share.partition).filter(|it| it.topic.uuid() == key.topic_id);
+            if let (Some(position), Some(read)) = (&mut share.position, read)
+                && position.recoveries == read.backup.recoveries
+            {
+                (position.offset, position.recoveries) =
+                    (position.offset.min(read.next_offset()), self.next_count(position.recoveries));
+            }
+        }
+    }
+
+    /// A partition's count of recoveries after the restore.
+    fn next_count(&self, recoveries: u32) -> u32 {
+        self.live_recoveries.unwrap_or(recoveries + 1)
     }
 
     /// Puts the state at the end of the kept entries, all of which are in the archive only.
@@ -172,7 +189,7 @@ impl<'a> Restoring<'a> {
             ..start
         };
         let partition = PartitionBackup {
-            recoveries: tail.topic.partitions[tail.partition as usize].recoveries + 1,
+            recoveries: self.next_count(tail.topic.partitions[tail.partition as usize].recoveries),
             checkpoint: None,
             checkpoint_index: index,
             index: Some(archived),
@@ -193,6 +210,27 @@ impl<'a> Restoring<'a> {
             },
         )
     }
+}
+
+/// Drops the edges and replays, which were deleted with the topic, and pauses a queue. Returns a warning, if there is one.
+fn prepare_for_live_cluster(tail: &Tail, state: &mut wire::PartitionState, recoveries: u32) -> Option<String> {
+    state.edges.clear();
+    state.derived.clear();
+    state.queues.retain(|queue| !queue.group.starts_with(REPLAY_GROUP));
+    for queue in state.queues.iter_mut().filter(|queue| queue.queue_id != 0) {
+        // A worker may hold a lease from an earlier restore of the same backup.
+        queue.queue_id = xxh3_64_with_seed(&queue.queue_id.to_le_bytes(), recoveries.into()).max(1);
+    }
+    if tail.topic.config.class != TopicClass::Jobs.name() {
+        return None;
+    }
+    let paused = &mut state.jobs.get_or_insert_default().paused;
+    paused.retain(|group| !group.is_empty());
+    let groups = paused.join(", ");
+    paused.insert(0, String::new());
+    let name = &tail.topic.config.name;
+    (tail.partition == 0 && !groups.is_empty())
+        .then(|| format!("resuming {name} also resumes the groups that were paused in the backup: {groups}"))
 }
 
 fn encode(state: &PartitionState) -> Result<wire::PartitionState, RestoreError> {

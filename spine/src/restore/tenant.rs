@@ -19,6 +19,7 @@ pub(super) fn filter_metadata(state: &mut wire::MetadataState, tenant: &str) -> 
         topics, circuits, replays, promotions, canaries, policies, policy_bindings, revocations, operator_stops, quotas,
         operator_versions, schema_digests, unsafe_recoveries, apps, reserved_topics,
         nodes: _, node_settings: _, lease_keys: _, issuer_keys: _, archive: _, restore_hold: _, format: _,
+        rebalance: _, topic_restores: _, deleted_recoveries: _,
         identified_from: _, next_group: _, next_replica: _, next_topic: _, next_circuit: _, next_edge: _, next_replay: _,
     } = state;
     let is_of = |topic: &wire::TopicState, owner: &str| topic.config.as_ref().is_some_and(|it| it.tenant == owner);

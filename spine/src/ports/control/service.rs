@@ -221,6 +221,9 @@ service! {
         drain_node(DrainNodeRequest) -> ClusterChangeResponse = cluster.drain_node.await;
         move_partition(MovePartitionRequest) -> ClusterChangeResponse = cluster.move_partition.await;
         transfer_leader(TransferLeaderRequest) -> ClusterChangeResponse = cluster.transfer_leader.await;
+        plan_rebalance(PlanRebalanceRequest) -> RebalancePlan = cluster.plan_rebalance.await;
+        start_rebalance(StartRebalanceRequest) -> ClusterChangeResponse = cluster.start_rebalance.await;
+        cancel_rebalance(CancelRebalanceRequest) -> ClusterChangeResponse = cluster.cancel_rebalance.await;
         finish_upgrade(FinishUpgradeRequest) -> ClusterChangeResponse = cluster.finish_upgrade.await;
         archive_status(ArchiveStatusRequest) -> ArchiveStatusResponse = archive.status.await;
         repair_archive(RepairArchiveRequest) -> RepairArchiveResponse = archive.repair.await;
@@ -228,6 +231,10 @@ service! {
         disable_archive(DisableArchiveRequest) -> ClusterChangeResponse = archive.disable.await;
         back_up_metadata(BackUpMetadataRequest) -> MetadataBackup = archive.back_up_metadata.await;
         read_backup(ReadBackupRequest) -> BackupPart = archive.read_backup.await;
+        restore_topic(RestoreTopicRequest) -> TopicRestoreStatus = archive.restore_topic.await;
+        cancel_topic_restore(CancelTopicRestoreRequest) -> TopicRestoreStatus = archive.cancel_topic_restore.await;
+        describe_topic_restore(DescribeTopicRestoreRequest) -> TopicRestoreStatus = archive.describe_topic_restore.await;
+        describe_topic_backup(DescribeTopicBackupRequest) -> TopicBackupStatus = archive.describe_topic_backup.await;
         set_quota(SetQuotaRequest) -> Quota = quotas.set.await;
     }
     changed_version_response {
