@@ -1135,6 +1135,8 @@ pub struct Attach {
     pub client_id: u64,
     #[prost(string, tag = "6")]
     pub address: ::prost::alloc::string::String,
+    #[prost(bool, tag = "60")]
+    pub sees_added_partitions: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Detach {}
@@ -1154,6 +1156,8 @@ pub struct Hello {
     pub client_id: u64,
     #[prost(bool, tag = "7")]
     pub brief: bool,
+    #[prost(bool, tag = "60")]
+    pub sees_added_partitions: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Welcome {

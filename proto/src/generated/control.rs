@@ -916,8 +916,8 @@ pub struct ConsumerChange {
     pub forgotten: bool,
     #[prost(uint32, tag = "9")]
     pub partition_count: u32,
-    #[prost(bool, tag = "60")]
-    pub restored: bool,
+    #[prost(uint32, tag = "60")]
+    pub restored_recoveries: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConsumerGroupKey {
@@ -2342,6 +2342,8 @@ pub struct DeleteTopicCommand {
     pub name: ::prost::alloc::string::String,
     #[prost(uint64, tag = "3")]
     pub topic_id: u64,
+    #[prost(uint64, tag = "60")]
+    pub group: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AlterTopicCommand {
@@ -2804,6 +2806,10 @@ pub struct Rebalance {
     pub skipped_count: u32,
     #[prost(bool, tag = "6")]
     pub cancelled: bool,
+    #[prost(uint32, repeated, tag = "7")]
+    pub in_flight: ::prost::alloc::vec::Vec<u32>,
+    #[prost(uint64, tag = "8")]
+    pub done_size: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RebalanceMove {
@@ -3808,6 +3814,8 @@ pub struct AlterTopicRequest {
     pub forget_job_ids: bool,
     #[prost(bool, tag = "64")]
     pub release_retention: bool,
+    #[prost(bool, tag = "70")]
+    pub keep_keys: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrimTopicRequest {
@@ -4216,6 +4224,8 @@ pub struct RebalanceStatus {
     pub cancelled: bool,
     #[prost(bool, tag = "9")]
     pub balances_leaders: bool,
+    #[prost(uint64, tag = "10")]
+    pub bytes_per_second: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoreTopicRequest {
@@ -9795,6 +9805,8 @@ pub struct ChangeConsumersRequest {
     pub force: bool,
     #[prost(uint32, optional, tag = "60")]
     pub restored_partition_count: ::core::option::Option<u32>,
+    #[prost(uint32, tag = "61")]
+    pub restored_recoveries: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeConsumersAnswer {
