@@ -30,12 +30,13 @@ use crate::{
     config::raft_config,
     damage::{DamageSummary, RegisteredLog},
     election,
-    group::Group,
+    group::{Group, Parts},
     group_table::Replica,
     heartbeat,
     liveness::{Liveness, mix},
     machine::{Machine, Raft, Readable, StateMachine},
     network::Network,
+    offline::Seeding,
     open_failures::OpenFailures,
     panic_guard::HaltState,
     peer::{
@@ -96,6 +97,8 @@ pub struct GroupSpec {
     /// Whether the replica may start with an empty log. A replica that once had a log may have voted and acknowledged
     /// entries, so it is quarantined if that log is missing.
     pub may_create: bool,
+    /// The first state of a restored group.
+    pub seed: Seeding,
     /// Whether this replica initialises the group immediately and so becomes its first leader.
     pub first: bool,
     /// Whether followers act on applied entries and so must be notified of every commit immediately. Otherwise they
@@ -103,6 +106,21 @@ pub struct GroupSpec {
     pub followers_act: bool,
     /// Owner of the data. Log files are recycled only among logs of the same owner.
     pub owner: String,
+}
+
+impl GroupSpec {
+    /// A log that is still empty has never been opened with Raft, so the seed overwrites no vote.
+    async fn install_seed(&self, log: &arqon_storage::Log) -> Result<(), OpenError> {
+        let Self { group, replica, .. } = *self;
+        match &self.seed {
+            Seeding::None => Ok(()),
+            _ if log.purged().is_some() || log.last().is_some() => Ok(()),
+            Seeding::Ready(seed) if self.may_create => {
+                seed.clone().install(log).await.map_err(|source| OpenError::Io { group, replica, source })
+            }
+            _ => Err(OpenError::Unseeded(group)),
+        }
+    }
 }
 
 /// Error opening a replica.
@@ -138,6 +156,9 @@ pub enum OpenError {
         /// What the replica was doing when it panicked.
         reason: String,
     },
+    /// Its log is empty, and it needs its seed.
+    #[error("the log of group {0} lacks its restored state")]
+    Unseeded(GroupId),
     /// The group is already open.
     #[error("group {0} is already open")]
     AlreadyOpen(GroupId),
@@ -281,14 +302,12 @@ impl Host {
                     return Err(self.quarantine(group, replica, reason));
                 }
                 Err(error) if error.is_unreadable() => {
-                    return Err(self.retry_or_abandon(
-                        (group, replica),
-                        spec.initial.len() != 1,
-                        io::Error::other(error),
-                    ));
+                    let is_alone = spec.initial.len() == 1 || spec.nodes.iter().eq([&self.shared.node]);
+                    return Err(self.retry_or_abandon((group, replica), !is_alone, io::Error::other(error)));
                 }
                 Err(error) => return Err(io(io::Error::other(error))),
             };
+            spec.install_seed(&log).await?;
             let installed = InstalledSlot::default();
             let (readable_tx, readable) = watch::channel(Readable::default());
             let blank = machine.fresh();
@@ -307,8 +326,8 @@ impl Host {
             };
             let liveness = Arc::new(Liveness::new(self.shared.clock, spec.first));
             let commit_delay_max = if spec.followers_act { Duration::ZERO } else { COMMIT_DELAY_MAX };
-            let network =
-                Network { shared: self.shared.clone(), group: group.0, liveness: liveness.clone(), commit_delay_max };
+            let network = Network::new(self.shared.clone(), group, liveness.clone(), commit_delay_max);
+            let copy_limit = network.copy_limit.clone();
             let repairs = self.shared.repairs.clone();
             // Register for repair before openraft reads the log, since it may need damaged entries.
             let registered = repairs.add(log.clone(), voter_nodes(machine.members()), spec.nodes.clone());
@@ -329,7 +348,8 @@ impl Host {
                 }
             })?;
             self.lock_open_failures().forget((group, replica));
-            let parts = (raft.clone(), liveness, ApplyDelay::new(commit_delay_max), appended, repairs);
+            let apply_delay = ApplyDelay::new(commit_delay_max);
+            let parts = Parts { raft: raft.clone(), liveness, apply_delay, copy_limit, appended, repairs };
             let handle = Group::new(group, replica, parts, log, readable, blank, halt);
             let running = Replica::Running(handle.clone());
             self.shared.groups.write().insert(group, running);

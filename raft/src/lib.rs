@@ -18,7 +18,7 @@
 //! | node-wide tasks | `server`, `network`, `heartbeat`, `election`, `repair` |
 //! | node-wide state | `shared`, `group_table`, `peer` (with the peer table) |
 //! | one replica | `membership`, `group`, `offline`, `catch_up`, `machine`, `store`, `damage`, `liveness` |
-//! | batching | `commit_delay`, `apply_delay`, `coalesce` |
+//! | batching and pacing | `commit_delay`, `apply_delay`, `coalesce`, `copy_limit` |
 //! | basics | `types`, `runtime`, `config`, `clock`, `blocking`, `supervisor`, `panic_guard` |
 //!
 //! No other crate uses openraft. Its version is pinned, and `config.rs` asserts the safety-critical settings.
@@ -30,6 +30,7 @@ mod clock;
 mod coalesce;
 mod commit_delay;
 mod config;
+mod copy_limit;
 mod damage;
 mod election;
 mod group;
@@ -64,7 +65,7 @@ pub use group::{Checkpoint, Group, Proposal, ProposeError, Status};
 pub use host::{ForwardError, GroupSpec, Host, HostOptions, OpenError};
 pub use machine::{Readable, StateMachine};
 pub use membership::{MembersStep, WantedMembers};
-pub use offline::{OfflineReplica, Seed};
+pub use offline::{OfflineReplica, Seed, Seeding};
 pub use panic_guard::{panic_message, unwind_poisoned};
 pub use peer::PeerTls;
 pub use shared::ForwardHandler;

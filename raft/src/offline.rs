@@ -37,6 +37,7 @@ pub struct OfflineReplica {
 }
 
 /// The first state of a group that is restored from a backup.
+#[derive(Clone, Debug)]
 pub struct Seed {
     /// The position of the state. The log starts after it.
     pub position: LogPosition,
@@ -48,6 +49,17 @@ pub struct Seed {
     pub format: u32,
     /// See [`StateMachine::checkpoint`].
     pub state: Bytes,
+}
+
+/// Whether a replica starts from a [`Seed`]. A log that has any state never gets one.
+#[derive(Clone, Debug)]
+pub enum Seeding {
+    /// It may start empty.
+    None,
+    /// It does not open while its log is empty.
+    Required,
+    /// An empty log gets this seed, if the replica may be created.
+    Ready(Seed),
 }
 
 impl Seed {

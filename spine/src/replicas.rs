@@ -4,7 +4,7 @@
 //!   assigned here, log exists             -> open it
 //!   assigned here, no log
 //!     id below `placed`                   -> quarantine: the log existed and was lost
-//!     id at or above `placed`             -> create it
+//!     id at or above `placed`             -> create it; for a restored topic, once its seed is downloaded
 //!   open, but no longer assigned here     -> stop it and remove its data
 //!   log exists, not assigned here         -> remove it
 //! ```
@@ -14,6 +14,7 @@
 
 mod circuits;
 mod replays;
+mod seed;
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -23,16 +24,20 @@ use std::{
 };
 
 use arqon_proto::{GroupId, NodeId, OPERATOR_TOPIC, PartitionId, ReplicaId, wire};
-use arqon_raft::{DamageSummary, GroupSpec, Host, OpenError, panic_message};
+use arqon_raft::{DamageSummary, GroupSpec, Host, OpenError, Seeding, panic_message};
 use arqon_storage::Store;
 use bytes::Bytes;
-use futures_util::{FutureExt, StreamExt, future::join_all, stream};
+use futures_util::{
+    FutureExt, StreamExt,
+    future::{BoxFuture, OptionFuture, join_all},
+    stream,
+};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
 
-use self::{circuits::edges_by_topic, replays::replays_by_topic};
+use self::{circuits::edges_by_topic, replays::replays_by_topic, seed::Seeds};
 use crate::{
     capacity::Capacity,
     metadata::{Follower, MetadataGroup, MetadataState, Published, replica_on},
@@ -67,13 +72,18 @@ pub(crate) enum LocalReplicaState {
     Halted { replica: ReplicaId, reason: String },
     /// It stays closed, because the limits of the process allow no more.
     OverLimit { replica: ReplicaId },
+    /// It waits for its restored state. The node stays ready, or an outage of the archive would take all nodes out.
+    Seeding { replica: ReplicaId, problem: Option<String> },
 }
 
 impl LocalReplicaState {
     fn replica(&self) -> ReplicaId {
         match self {
             Self::Open(partition) => partition.group().replica(),
-            Self::Failed { replica, .. } | Self::Halted { replica, .. } | Self::OverLimit { replica } => *replica,
+            Self::Failed { replica, .. }
+            | Self::Halted { replica, .. }
+            | Self::OverLimit { replica }
+            | Self::Seeding { replica, .. } => *replica,
         }
     }
 
@@ -82,7 +92,7 @@ impl LocalReplicaState {
         match self {
             Self::Open(partition) => partition.group().halted(),
             Self::Halted { reason, .. } => Some(reason.clone()),
-            Self::Failed { .. } | Self::OverLimit { .. } => None,
+            Self::Failed { .. } | Self::OverLimit { .. } | Self::Seeding { .. } => None,
         }
     }
 
@@ -151,7 +161,9 @@ impl Replicas {
         let lost = local.iter().filter(|(group, local)| match local {
             LocalReplicaState::Failed { quarantined, .. } => *quarantined,
             LocalReplicaState::Open(_) => untrusted.contains(group),
-            LocalReplicaState::Halted { .. } | LocalReplicaState::OverLimit { .. } => false,
+            LocalReplicaState::Halted { .. }
+            | LocalReplicaState::OverLimit { .. }
+            | LocalReplicaState::Seeding { .. } => false,
         });
         lost.map(|(group, local)| LostReplica { group: group.0, replica: local.replica().0 }).collect()
     }
@@ -224,10 +236,10 @@ impl Replicas {
 
     /// One line for each replica here that does not work, except those that are halted or over the limit.
     pub(crate) fn problems(&self) -> Vec<String> {
-        self.problems_except(&[])
+        [self.problems_except(&[]), self.seed_problems()].concat()
     }
 
-    /// As [`Self::problems`], without the replicas of `groups`.
+    /// As [`Self::problems`], without the replicas of `groups` and those that wait for a seed.
     pub(crate) fn problems_except(&self, groups: &[GroupId]) -> Vec<String> {
         let local = self.local.read().unwrap_or_else(PoisonError::into_inner);
         let untrusted: HashMap<GroupId, String> = self.host.quarantined().into_iter().collect();
@@ -259,11 +271,13 @@ impl Replicas {
         })
     }
 
-    /// Whether every replica that `state` assigns here is open or known to have lost its log permanently. A lost
+    /// Whether every replica that `state` assigns here is open, seeding or known to have lost its log. A lost
     /// replica is never re-created under the same id, regardless of the `placed` watermark.
     pub(crate) fn settled(&self, state: &MetadataState) -> bool {
         self.all_placed(state, |local| match local {
-            Some(LocalReplicaState::Open(_) | LocalReplicaState::Halted { .. }) => true,
+            Some(LocalReplicaState::Open(_) | LocalReplicaState::Halted { .. } | LocalReplicaState::Seeding { .. }) => {
+                true
+            }
             Some(LocalReplicaState::Failed { quarantined, .. }) => *quarantined,
             Some(LocalReplicaState::OverLimit { .. }) | None => false,
         })
@@ -289,12 +303,14 @@ impl Replicas {
                 // A replica added later never bootstraps the Raft group.
                 let is_first = !placement.changed && placement.replicas.iter().any(|at| at.replica == replica);
                 let initial = placement.replicas.iter().filter(|_| is_first);
+                let has_seed = placement.seed.iter().flat_map(|seed| &seed.voters).any(|at| at.replica == replica);
                 let spec = GroupSpec {
                     group,
                     replica: ReplicaId(replica),
                     initial: initial.map(|at| (ReplicaId(at.replica), NodeId(at.node))).collect(),
                     nodes: placement.replicas.iter().map(|at| NodeId(at.node)).collect(),
                     may_create: false,
+                    seed: if has_seed { Seeding::Required } else { Seeding::None },
                     first: placement.replicas.first().is_some_and(|at| at.node == self.node.0),
                     followers_act: false,
                     owner: topic.config.tenant.clone(),
@@ -304,6 +320,7 @@ impl Replicas {
                     topic: topic.config.clone(),
                     topic_id: if topic.is_identified { topic.uuid() } else { Bytes::new() },
                     partition_count: topic.partitions.len() as u32,
+                    growth: topic.growth,
                     recoveries: placement.recoveries,
                     keeps_unworked: topic.keeps_unworked,
                     strict_retention: topic.strict_retention,
@@ -330,18 +347,27 @@ impl Replicas {
         mut stopping: watch::Receiver<bool>,
     ) {
         let mut published = metadata.watch();
+        let mut download: Option<BoxFuture<'_, Seeds>> = None;
+        let mut seeds = Seeds::new();
         loop {
             let is_starting = metadata.is_starting();
             let current = published.borrow_and_update().clone();
             // Until the cluster has seen this node, a lost disk could not be distinguished from a new one.
             let is_seen = |info: &wire::NodeInfo| info.node == self.node.0 && info.seen;
             let caught_up = !is_starting && current.state.nodes().iter().any(is_seen);
-            self.reconcile(&current, caught_up, &services).await;
+            self.reconcile(&current, caught_up, &services, std::mem::take(&mut seeds)).await;
+            if caught_up && download.is_none() {
+                download = self.download_seeds(&current.state, &services);
+            }
             let failed = self.retry_wanted();
             tokio::select! {
                 changed = published.changed() => if changed.is_err() { return },
                 () = metadata.caught_up(), if is_starting => {}
                 () = sleep(OPEN_RETRY_DELAY), if failed => {}
+                Some(downloaded) = OptionFuture::from(download.as_mut()) => {
+                    download = None;
+                    seeds = downloaded;
+                }
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             }
         }
@@ -371,7 +397,13 @@ impl Replicas {
         local.values().any(|local| matches!(local, LocalReplicaState::Failed { quarantined: false, .. }))
     }
 
-    async fn reconcile(&self, published: &Arc<Published>, caught_up: bool, services: &Arc<dyn Services>) {
+    async fn reconcile(
+        &self,
+        published: &Arc<Published>,
+        caught_up: bool,
+        services: &Arc<dyn Services>,
+        mut seeds: Seeds,
+    ) {
         let state = &published.state;
         let mut wanted = self.wanted(state);
         let next_replica = ReplicaId(state.next_replica());
@@ -388,6 +420,11 @@ impl Replicas {
                 }
                 Some(LocalReplicaState::Failed { quarantined, .. }) => !quarantined,
                 Some(LocalReplicaState::Halted { .. }) => false,
+                Some(LocalReplicaState::Seeding { .. }) => {
+                    let Some(seed) = seeds.remove(group) else { return false };
+                    wanted.spec.seed = Seeding::Ready(seed);
+                    true
+                }
                 Some(LocalReplicaState::OverLimit { .. }) | None => true,
             });
         }
@@ -404,9 +441,9 @@ impl Replicas {
         wanted.sort_unstable_by_key(|wanted| wanted.spec.group);
         self.hold_back_surplus(&mut wanted);
         stream::iter(wanted)
-            .for_each_concurrent(OPEN_COUNT_MAX, |wanted| self.open_one(wanted, services.clone()))
+            .for_each_concurrent(OPEN_COUNT_MAX, |wanted| self.open_one(wanted, caught_up, services.clone()))
             .await;
-        if caught_up && *self.lock_placed() < Some(next_replica) && self.settled(state) {
+        if caught_up && *self.lock_placed() < Some(next_replica) && self.settled(state) && !self.is_seeding() {
             match self.store.set_placed(next_replica) {
                 Ok(()) => *self.lock_placed() = Some(next_replica),
                 Err(error) => tracing::warn!(%error, "cannot persist the placement watermark"),
@@ -431,10 +468,16 @@ impl Replicas {
         self.placed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn open_one(&self, wanted: AssignedReplica, services: Arc<dyn Services>) {
+    async fn open_one(&self, wanted: AssignedReplica, caught_up: bool, services: Arc<dyn Services>) {
         let AssignedReplica { spec, partition_spec, partition } = wanted;
         let (group, replica) = (spec.group, spec.replica);
         let name = format!("{}/{partition}", partition_spec.topic.name);
+        let may_create = spec.may_create;
+        let seeding = LocalReplicaState::Seeding { replica, problem: None };
+        if may_create && matches!(spec.seed, Seeding::Required) && !self.store.has_log(group, replica).unwrap_or(true) {
+            self.local.write().unwrap_or_else(PoisonError::into_inner).insert(group, seeding);
+            return;
+        }
         let opened = Partition::open(&self.host, spec, partition_spec, partition, services, self.metrics.clone());
         let opened = AssertUnwindSafe(opened).catch_unwind().await.unwrap_or_else(|payload| {
             let reason = "panic while opening the replica".to_owned();
@@ -446,10 +489,12 @@ impl Replicas {
                 tracing::debug!(partition = name, group = group.0, "replica open");
                 LocalReplicaState::Open(partition)
             }
+            // A crash has interrupted the seeding.
+            Err(OpenError::Unseeded(_)) if may_create || !caught_up => seeding,
             Err(OpenError::Halted { reason, .. }) => LocalReplicaState::Halted { replica, reason },
             Err(error) => {
                 let reason = format!("{name}: {error}");
-                let quarantined = matches!(error, OpenError::Quarantined { .. });
+                let quarantined = matches!(error, OpenError::Quarantined { .. } | OpenError::Unseeded(_));
                 tracing::error!(error = reason, quarantined, "replica does not open");
                 LocalReplicaState::Failed { replica, reason, quarantined }
             }

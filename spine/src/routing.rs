@@ -6,6 +6,7 @@
 //!                         '-----> peer.rs                       (a leader on another node)
 //! ```
 
+mod consumer_groups;
 pub(crate) mod forward;
 pub(crate) mod growth;
 pub(crate) mod halted;
@@ -30,6 +31,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
+pub(crate) use self::consumer_groups::{coordinator, restore_consumer_groups};
 use self::{halted::HaltedReplicas, leader_requests::LeaderRequest};
 use crate::{
     error::{Error, ErrorKind, error, malformed, not_found, not_leader, starting},

@@ -8,10 +8,13 @@ mod companions;
 mod create;
 mod delete;
 mod describe;
+mod growth;
 mod list;
 mod restore;
 mod rig;
 mod trim;
+mod undelete;
+mod undo;
 
 use std::time::Duration;
 
@@ -28,6 +31,7 @@ use self::describe::DescribeArgs;
 use self::list::ListArgs;
 use self::restore::RestoreArgs;
 use self::trim::TrimArgs;
+use self::undelete::UndeleteArgs;
 use crate::Failure;
 use crate::time::format_duration;
 
@@ -44,7 +48,8 @@ pub enum TopicCommand {
     #[command(after_help = "Example: arqon topic describe demo.jobs")]
     Describe(DescribeArgs),
     /// Change the settings of a topic
-    #[command(after_help = "Example: arqon topic alter demo.events --retention 30d --partitions 6")]
+    #[command(after_help = "Examples:\n  arqon topic alter demo.events --retention 30d --partitions 6\n  \
+        arqon topic alter demo.jobs --replication 5 --dry-run\n  arqon topic alter demo.jobs --spread-keys")]
     Alter(AlterArgs),
     /// Delete old events; a batch, or without strict retention a segment, is only deleted whole
     #[command(
@@ -60,12 +65,18 @@ pub enum TopicCommand {
     Backup(BackupArgs),
     /// Create a topic from a backup; if interrupted, run the command again
     #[command(after_help = "Example: arqon topic restore ./demo.events-backup --as demo.restored\n\n\
-        Schedules are restored paused. So is an exclusive queue, whose jobs are restored as expired if they may have fired.")]
+        Schedules are restored paused. So is an exclusive queue, whose jobs are restored as expired if they may have fired.\n\
+        To bring a deleted topic back from the cluster's own backups, use `arqon topic undelete`.")]
     Restore(RestoreArgs),
     /// Delete a topic and all its events
     #[command(after_help = "Example: arqon topic delete demo.jobs --all\n\n\
-        Asks for confirmation when run in a terminal.")]
+        Asks for confirmation when run in a terminal, and says whether `arqon topic undelete` can undo it.")]
     Delete(DeleteArgs),
+    /// Bring a deleted topic or queue back from a cluster backup
+    #[command(after_help = "Example: arqon topic undelete demo.jobs --before 20m\n\n\
+        Needs an archive, and never overwrites a topic. A queue and its schedules return paused.\n\
+        The cluster continues if this command is interrupted; run it with only the name to wait again.")]
+    Undelete(UndeleteArgs),
 }
 
 /// What to do with unprocessed jobs at the size limit.
@@ -90,6 +101,7 @@ pub async fn topic(command: TopicCommand) -> Result<(), Failure> {
         TopicCommand::Backup(args) => backup::backup(args).await,
         TopicCommand::Restore(args) => restore::restore(args).await,
         TopicCommand::Delete(args) => delete::delete(args).await,
+        TopicCommand::Undelete(args) => undelete::undelete(args).await,
     }
 }
 
@@ -222,6 +234,10 @@ fn description(topic: &wire::TopicDescription) -> Value {
         "results_topic": topic.results_topic,
         "artifacts_topic": topic.artifacts_topic,
         "artifacts_of": topic.artifacts_of,
+        "restore_hold": topic.restore_hold,
+        "key_partitions": topic.key_partition_count(),
+        "spread_partitions": topic.growth.as_ref().map_or(topic.key_partition_count(), |growth| growth.spread_partitions),
+        "older_workers": topic.growth.as_ref().map(|growth| growth.older_workers),
         "partitions": partitions,
     })
 }

@@ -5,6 +5,7 @@ mod faults;
 mod minio;
 mod processes;
 mod settings;
+mod undelete;
 
 use std::collections::BTreeMap;
 use std::fs;

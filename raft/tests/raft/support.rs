@@ -8,7 +8,7 @@ use std::{
 use arqon_proto::{
     Batch, BatchBuilder, BatchKind, Compression, DecodeError, GroupId, NodeId, Offset, Record, ReplicaId,
 };
-use arqon_raft::{Group, GroupSpec, Host, HostOptions, OpenError, PeerTls, StateMachine};
+use arqon_raft::{Group, GroupSpec, Host, HostOptions, OpenError, PeerTls, Seeding, StateMachine};
 use arqon_storage::Store;
 use bytes::Bytes;
 use tokio::net::TcpListener;
@@ -115,6 +115,7 @@ pub async fn open_group(
         initial: if is_initial { all.collect() } else { Vec::new() },
         nodes: addresses.iter().map(|(node, _)| *node).collect(),
         may_create: true,
+        seed: Seeding::None,
         first: is_initial && id == 1,
         followers_act: false,
         owner: "test".to_owned(),

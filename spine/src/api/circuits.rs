@@ -99,6 +99,7 @@ impl CircuitApi {
         let before = known.map(to_circuit);
         let mut warnings = self.warnings(session, &command.edges);
         warnings.extend(already_started_warnings(known, &command.edges));
+        warnings.extend(restore_warnings(&published.state, known, &command));
         let dropped = |edge| job_options::warning(&published.state, &session.tenant, edge);
         warnings.extend(command.edges.iter().filter_map(dropped));
         if dry_run {
@@ -339,6 +340,24 @@ fn to_circuit(state: &CircuitState) -> wire::Circuit {
         edges: revision.edges.clone(),
         paused: state.edges.iter().filter(|edge| edge.paused).map(|edge| edge.name.clone()).collect(),
     }
+}
+
+/// One warning for each new edge that is created paused.
+fn restore_warnings(
+    state: &crate::metadata::MetadataState,
+    before: Option<&CircuitState>,
+    command: &wire::ApplyCircuitCommand,
+) -> Vec<String> {
+    let warning = |edge: &EdgeSpec| {
+        let is_same = |old: &EdgeSpec| (&old.name, &old.from, &old.to) == (&edge.name, &edge.from, &edge.to);
+        let is_new = is_broker_edge(edge) && before.is_none_or(|known| !current(known).edges.iter().any(is_same));
+        let topic = state.restored_topic_of(&command.tenant, edge).filter(|_| is_new)?;
+        Some(format!(
+            "edge {:?} starts paused, because {topic} was restored; run `arqon circuit resume {}`",
+            edge.name, command.name
+        ))
+    };
+    command.edges.iter().filter_map(warning).collect()
 }
 
 /// One warning for each edge that is set to start at the first event but has already started.

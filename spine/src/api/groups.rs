@@ -3,9 +3,7 @@
 
 use std::sync::Arc;
 
-use arqon_proto::{
-    CONSUMER_TOPIC, Feature, SYSTEM_TENANT, Session, TopicClass, check_tenant, limits, partition_of, wire,
-};
+use arqon_proto::{CONSUMER_TOPIC, Feature, SYSTEM_TENANT, Session, TopicClass, check_tenant, limits, wire};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use wire::{list_offsets::At, reset_consumer_group_request::To};
 
@@ -14,7 +12,7 @@ use crate::{
     error::{Error, ErrorKind, error, invalid, not_found},
     metadata::{ExpectedTopic, Topic},
     routing::{
-        PARTITION_COUNT_MAX, Router,
+        PARTITION_COUNT_MAX, Router, coordinator,
         leader_requests::{ChangeConsumers, DeleteGroup, FindOffset, ListConsumers, SyncConsumer},
         placement,
         statuses::PartitionStatuses,
@@ -54,7 +52,7 @@ impl GroupApi {
         let expected = ExpectedTopic { topic_id: &request.topic_id, partition: u32::MAX, recoveries: 0 };
         self.router.metadata.published().state.check_expected(tenant, &request.topic, expected)?;
         let topic = self.consumable_topic(tenant, &request.topic)?;
-        let coordinator = Self::coordinator(&consumers, tenant, &request.group);
+        let coordinator = coordinator(&consumers, tenant, &request.group);
         let request = wire::SyncConsumerRequest {
             group: coordinator.group,
             key: Some(key(&topic, &request.group)),
@@ -78,8 +76,7 @@ impl GroupApi {
         let tenant = &*session.tenant;
         let consumers = self.consumer_topic()?;
         let topic = self.consumable_topic(tenant, &request.topic)?;
-        let coordinator =
-            Some(Self::coordinator(&consumers, tenant, &request.group)).filter(|_| !request.group.is_empty());
+        let coordinator = Some(coordinator(&consumers, tenant, &request.group)).filter(|_| !request.group.is_empty());
         let coordinators = consumers
             .partitions
             .iter()
@@ -205,12 +202,6 @@ impl GroupApi {
         published.state.topic(SYSTEM_TENANT, CONSUMER_TOPIC).cloned().ok_or_else(|| not_found("topic", CONSUMER_TOPIC))
     }
 
-    /// The partition that coordinates a group. Groups with the same name share it, whichever topics they read.
-    pub(crate) fn coordinator<'a>(consumers: &'a Topic, tenant: &str, group: &str) -> &'a wire::PartitionPlacement {
-        let key = format!("{tenant}/{group}");
-        &consumers.partitions[partition_of(key.as_bytes(), consumers.partitions.len() as u32) as usize]
-    }
-
     /// A topic that consumer groups may read.
     fn consumable_topic(&self, tenant: &str, name: &str) -> Result<Arc<Topic>, Error> {
         let topic = self.router.current_topic(tenant, name)?;
@@ -240,9 +231,14 @@ impl GroupApi {
         resets: Vec<wire::ConsumerCommit>,
         force: bool,
     ) -> Result<u32, Error> {
-        let coordinator = Self::coordinator(consumers, &topic.config.tenant, group);
-        let request =
-            wire::ChangeConsumersRequest { group: coordinator.group, key: Some(key(topic, group)), resets, force };
+        let coordinator = coordinator(consumers, &topic.config.tenant, group);
+        let request = wire::ChangeConsumersRequest {
+            group: coordinator.group,
+            key: Some(key(topic, group)),
+            resets,
+            force,
+            ..Default::default()
+        };
         self.router.call_at_leader::<ChangeConsumers>(coordinator, &request).await
     }
 

@@ -26,6 +26,23 @@ const LEADERS_TIMEOUT: Duration = Duration::from_secs(10);
 const LEADERS_POLL_DELAY: Duration = Duration::from_millis(20);
 const LEADERS_POLL_DELAY_MAX: Duration = Duration::from_millis(200);
 
+/// The features that a change of settings uses.
+fn altered_features(request: &wire::AlterTopicRequest) -> Vec<Feature> {
+    let features = [
+        request.local_retention_ms.or(request.local_retention_bytes).map(|_| Feature::Archive),
+        (request.keep_key_order == Some(true)).then_some(Feature::KeyOrder),
+        request.compression.is_some_and(|codec| codec > 0).then_some(Feature::TopicCompression),
+        request.message_size_max.is_some_and(|size| size > 0).then_some(Feature::MessageSize),
+        request.strict_retention.map(|_| Feature::StrictRetention),
+        request.compaction.map(|_| Feature::Compaction),
+        request.kafka_settings.is_some().then_some(Feature::KafkaSettings),
+        request.replication.map(|_| Feature::ReplicationChanges),
+        (request.spread_keys || request.forget_job_ids).then_some(Feature::QueueGrowth),
+        request.release_retention.then_some(Feature::TopicRestores),
+    ];
+    features.into_iter().flatten().collect()
+}
+
 /// Serves client requests for topics.
 pub(crate) struct TopicApi {
     pub router: Arc<Router>,
@@ -74,8 +91,12 @@ impl TopicApi {
         self.check_unused_by_replays(&tenant, &name)?;
         self.check_unused_artifacts(&tenant, &name).await?;
         super::rigs::check_no_pulse(&self.router, &tenant, &name).await?;
-        let topic_id = self.router.metadata.published().state.topic(&tenant, &name).map_or(0, |topic| topic.id);
-        let command = wire::DeleteTopicCommand { tenant: tenant.clone(), name: name.clone(), topic_id };
+        let current = self.router.metadata.published();
+        let topic = current.state.topic(&tenant, &name);
+        let topic_id = topic.map_or(0, |topic| topic.id);
+        let may_be_restored = current.state.format() >= arqon_proto::Feature::TopicRestores.format();
+        let group = topic.filter(|_| may_be_restored).map_or(0, |topic| topic.partitions[0].group);
+        let command = wire::DeleteTopicCommand { tenant: tenant.clone(), name: name.clone(), topic_id, group };
         self.router.metadata.submit(wire::metadata_command::Command::DeleteTopic(command)).await?;
         let mut published = self.router.metadata.watch();
         let gone = published.wait_for(|now| now.state.topic(&tenant, &name).is_none_or(|topic| topic.id != topic_id));
@@ -133,7 +154,7 @@ impl TopicApi {
     /// Changes a topic's settings. If partitions were added, waits for a limited time until they are writable.
     ///
     /// # Errors
-    /// Any error from the metadata group; OVERLOADED if the topic must be empty and its leaders do not confirm that.
+    /// Any error from the metadata group; OVERLOADED if the change depends on partition leaders that do not respond.
     pub(crate) async fn alter(
         &self,
         session: &Session,
@@ -141,43 +162,20 @@ impl TopicApi {
     ) -> Result<wire::TopicDescription, Error> {
         authorize(session, &request)?;
         let tenant = session.tenant.clone();
-        let name = request.topic;
+        let name = request.topic.clone();
         // The topic may just have been re-created through another node.
         self.router.metadata.refresh().await;
         let topic = self.router.current_topic(&tenant, &name)?;
-        if request.local_retention_ms.or(request.local_retention_bytes).is_some() {
-            // An older node would ignore the setting, and so apply the command differently.
-            self.router.metadata.published().state.require_feature(Feature::Archive)?;
+        // An older node would ignore these settings, and so apply the command differently.
+        for feature in altered_features(&request) {
+            self.router.metadata.published().state.require_feature(feature)?;
         }
-        if request.keep_key_order == Some(true) {
-            self.router.metadata.published().state.require_feature(Feature::KeyOrder)?;
-        }
-        if request.compression.is_some_and(|codec| codec > 0) {
-            self.router.metadata.published().state.require_feature(Feature::TopicCompression)?;
-        }
-        if request.message_size_max.is_some_and(|size| size > 0) {
-            self.router.metadata.published().state.require_feature(Feature::MessageSize)?;
-        }
-        if request.strict_retention.is_some() {
-            self.router.metadata.published().state.require_feature(Feature::StrictRetention)?;
-        }
-        if request.compaction.is_some() {
-            self.router.metadata.published().state.require_feature(Feature::Compaction)?;
-        }
-        if request.kafka_settings.is_some() {
-            self.router.metadata.published().state.require_feature(Feature::KafkaSettings)?;
-        }
+        let grows = request.partitions.is_some_and(|count| count as usize > topic.partitions.len());
+        let empty = grows && self.check_growth(&topic, &request).await?;
         let schemas = match request.schemas {
             Some(change) => Some(self.prepare_schemas(topic.clone(), change).await?),
             None => None,
         };
-        let grows = request.partitions.is_some_and(|count| count as usize > topic.partitions.len());
-        if grows {
-            let keep_key_order = request.keep_key_order.unwrap_or(topic.config.keep_key_order);
-            growth::check_inbound_edges(&self.statuses, &topic, keep_key_order).await?;
-        }
-        let must_be_empty = grows && topic.config.class == TopicClass::Jobs.name();
-        let empty = must_be_empty && self.is_empty(&tenant, &topic).await?;
         let command = wire::AlterTopicCommand {
             tenant: tenant.clone(),
             name: name.clone(),
@@ -198,24 +196,57 @@ impl TopicApi {
             kafka_settings: request.kafka_settings,
             message_size_max: request.message_size_max,
             schemas,
+            replication: request.replication,
+            without_companions: request.without_companions,
+            spread_keys: request.spread_keys,
+            forget_job_ids: request.forget_job_ids,
+            release_retention: request.release_retention,
         };
+        if request.spread_keys && !topic.added_partitions().is_empty() {
+            self.router.metadata.published().state.changed_growth(&topic, &command)?;
+            growth::check_spread(&self.statuses, &topic, request.forget_job_ids).await?;
+        }
         self.router.metadata.submit(Command::AlterTopic(command)).await?;
         // The response must show the current settings, whichever node serves it.
         self.router.metadata.refresh().await;
-        let altered = async {
-            let mut published = self.router.metadata.watch();
-            let is_known =
-                |topic: &Arc<Topic>| request.partitions.is_none_or(|count| topic.partitions.len() >= count as usize);
-            let known = published.wait_for(|now| now.state.topic(&tenant, &name).is_none_or(is_known)).await;
-            drop(known);
-            if grows {
-                self.wait_for_leaders(&tenant, &name).await;
-                let Ok(grown) = self.router.current_topic(&tenant, &name) else { return };
-                growth::wait_for_switch(&self.statuses, &grown).await;
-            }
-        };
-        timeout(LEADERS_TIMEOUT, altered).await.ok();
+        if grows || request.spread_keys {
+            timeout(LEADERS_TIMEOUT, self.wait_for_partitions(&tenant, &name, request.partitions.unwrap_or(0)))
+                .await
+                .ok();
+        }
         self.router.current_topic(&tenant, &name).map(|topic| self.description(&topic))
+    }
+
+    /// Checks that `topic` can get partitions now. Returns whether it is an empty queue, whose keys may move at once.
+    async fn check_growth(&self, topic: &Topic, request: &wire::AlterTopicRequest) -> Result<bool, Error> {
+        let is_queue = topic.config.class == TopicClass::Jobs.name();
+        let keeps_keys = topic.growth.is_some() || (request.keep_keys && self.can_grow_used_queues());
+        let is_empty = is_queue && !keeps_keys && self.is_empty(&topic.config.tenant, topic).await?;
+        if is_empty || !is_queue {
+            let keep_key_order = request.keep_key_order.unwrap_or(topic.config.keep_key_order);
+            growth::check_inbound_edges(&self.statuses, topic, keep_key_order).await?;
+        } else if self.can_grow_used_queues() {
+            growth::check_switched(&self.statuses, topic).await?;
+        }
+        // The edges may have written their backlog meanwhile.
+        Ok(is_empty && self.is_empty(&topic.config.tenant, topic).await?)
+    }
+
+    fn can_grow_used_queues(&self) -> bool {
+        self.router.metadata.published().state.format() >= Feature::QueueGrowth.format()
+    }
+
+    /// Waits until the topic has at least `count` partitions, and all of them are writable.
+    async fn wait_for_partitions(&self, tenant: &str, name: &str, count: u32) {
+        let mut published = self.router.metadata.watch();
+        let is_ready = |topic: &Arc<Topic>| topic.config.partitions >= count && !topic.has_unready_partitions();
+        published.wait_for(|now| now.state.topic(tenant, name).is_none_or(is_ready)).await.map(drop).ok();
+        self.wait_for_leaders(tenant, name).await;
+        let Ok(grown) = self.router.current_topic(tenant, name) else { return };
+        growth::wait_for_switch(&self.statuses, &grown).await;
+        if grown.growth.is_some() {
+            self.router.propagate_metadata().await;
+        }
     }
 
     async fn prepare_schemas(
@@ -360,14 +391,17 @@ impl TopicApi {
             queue: topic.queue_settings().map(Box::new),
             schemas: topic.schema_list().to_vec(),
             app_versions: None,
+            growth: topic.growth_description().map(Box::new),
+            restore_hold: topic.restore_hold,
         }
     }
 
     /// Like [`Self::description`], with the app versions, which a listing would have to search for each topic.
+    /// A queue's added partitions are listed apart, because older clients hash by the number of the others.
     pub(crate) fn full_description(&self, topic: &Topic) -> wire::TopicDescription {
         let versions = self.router.metadata.published().state.queue_versions(&topic.config.tenant, &topic.config.name);
         let app_versions = (!versions.is_empty()).then(|| Box::new(wire::QueueVersions { versions }));
-        wire::TopicDescription { app_versions, ..self.description(topic) }
+        wire::TopicDescription { app_versions, ..self.description(topic) }.split_added()
     }
 
     /// Creates a topic and waits until its partitions are writable.
@@ -469,7 +503,10 @@ impl TopicApi {
         for name in [&jobs.config.name, &jobs.config.results_topic, &dead] {
             let Ok(topic) = self.router.current_topic(tenant, name) else { continue };
             let statuses = self.statuses.leader_statuses(&topic).await;
-            if statuses.iter().any(|status| status.log_start < status.log_end) {
+            // Job ids outlive a trim.
+            let counts_trimmed = self.can_grow_used_queues() && *name == jobs.config.name;
+            if statuses.iter().any(|status| status.log_start < status.log_end || (counts_trimmed && status.log_end > 0))
+            {
                 return Ok(false);
             }
             if statuses.len() < topic.partitions.len() {

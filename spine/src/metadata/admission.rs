@@ -47,7 +47,12 @@ pub(super) fn adds_replicas(command: &wire::MetadataCommand) -> bool {
                 | Command::StartReplay(_)
                 | Command::BindPolicy(_)
                 | Command::MovePartition(_)
+                | Command::Rebalance(_)
                 | Command::DrainNode(_)
+                | Command::TopicRestore(wire::TopicRestoreCommand {
+                    change: Some(wire::topic_restore_command::Change::Finish(_)),
+                    ..
+                })
                 | Command::ExtendPartition(_)
         )
     )

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use arqon_expressions::{Expression, ResultType};
+use arqon_proto::limits::{EDGE_COUNT_MAX, EDGE_TOTAL_MAX, REVISION_COUNT_MAX};
 use arqon_proto::{
     Feature, RecordLimit, TopicClass, check_schema, check_tenant, check_topic,
     wire::{self, CircuitEdge, CircuitRevision, CircuitState, EdgeSpec},
@@ -15,11 +16,6 @@ use arqon_proto::{
 use super::{MetadataState, Topic};
 use crate::error::{Error, ErrorKind, error, invalid, not_found};
 
-/// Limits on the number of edges per circuit and per cluster.
-const EDGE_COUNT_MAX: usize = 100;
-const EDGE_TOTAL_MAX: usize = 10_000;
-/// Number of revisions kept for rollback.
-const REVISION_COUNT_MAX: usize = 20;
 /// Retention of events on which an expression failed.
 const FAILED_RETENTION_MS: u64 = 7 * 24 * 3_600_000;
 const FAILED_RETENTION_SIZE: u64 = 1 << 30;
@@ -310,7 +306,22 @@ impl MetadataState {
         let edge_id = self.circuits.next_edge;
         self.circuits.next_edge += 1;
         let name = spec.name.clone();
-        CircuitEdge { edge_id, name, from_topic, to_topic, revision, first_partition_count, ..Default::default() }
+        let paused = self.restored_topic_of(tenant, spec).is_some();
+        CircuitEdge {
+            edge_id,
+            name,
+            from_topic,
+            to_topic,
+            revision,
+            first_partition_count,
+            paused,
+            ..Default::default()
+        }
+    }
+
+    /// The restored topic, if any, because of which `edge` would be created paused.
+    pub(crate) fn restored_topic_of<'a>(&self, tenant: &str, edge: &'a EdgeSpec) -> Option<&'a str> {
+        [&*edge.from, &*edge.to].into_iter().find(|name| self.topic(tenant, name).is_some_and(|it| it.restore_hold))
     }
 
     fn check_edges(&self, tenant: &str, circuit: &str, edges: &[EdgeSpec]) -> Result<(), Error> {
@@ -620,7 +631,7 @@ mod tests {
         let mut state = state(&["a", "b"]);
         apply(&mut state, "x", vec![edge("one", "a", "b")]).unwrap();
         let delete = |state: &mut MetadataState, name: &str| {
-            let command = wire::DeleteTopicCommand { tenant: "acme".into(), name: name.into(), topic_id: 0 };
+            let command = wire::DeleteTopicCommand { tenant: "acme".into(), name: name.into(), topic_id: 0, group: 0 };
             run(state, Command::DeleteTopic(command))
         };
         assert!(delete(&mut state, "b").unwrap_err().message.contains("circuit"));

@@ -6,7 +6,7 @@ use arqon_proto::{
     Batch, BatchKind, DecodeError, FORMAT_NEWEST, GroupId, LEASE_KEY_SIZE, LeaseKey, NodeId, RaftIndex, ReplicaId,
     SYSTEM_TENANT, wire,
 };
-use arqon_raft::{Checkpoint, Group, GroupSpec, Host, OpenError, ProposeError, StateMachine};
+use arqon_raft::{Checkpoint, Group, GroupSpec, Host, OpenError, ProposeError, Seeding, StateMachine};
 use arqon_storage::LogPosition;
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -247,6 +247,7 @@ impl MetadataGroup {
             nodes: nodes.iter().map(|info| NodeId(info.node)).collect(),
             // Whether it may start with an empty log was decided when its `LocalReplica` was chosen.
             may_create: true,
+            seed: Seeding::None,
             followers_act: true,
             owner: SYSTEM_TENANT.to_owned(),
         };

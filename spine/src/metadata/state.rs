@@ -7,15 +7,18 @@ mod alter;
 mod archive;
 mod compaction;
 mod format;
+mod growth;
 mod kafka;
 mod lease_claims;
 mod node_settings;
 mod queue_placement;
 mod queue_settings;
+mod replication;
 mod schedules;
 mod schemas;
 mod stops;
 mod topic_identity;
+mod topic_restore;
 mod zones;
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -25,6 +28,7 @@ pub(crate) use node_settings::{REQUIRE_APPROVAL, requires_approval};
 pub(crate) use queue_placement::QueuePartition;
 pub use topic_identity::ExpectedTopic;
 
+use arqon_proto::limits::PARTITION_TOTAL_MAX;
 use arqon_proto::{
     DecodeError, Feature, LEASE_KEY_SIZE, LeaseKey, OPERATOR_TOPIC, SYSTEM_TENANT, TopicClass, check_tenant,
     check_topic, limits, results_topic_of, wire,
@@ -39,8 +43,6 @@ use super::{
 };
 use crate::error::{Error, ErrorKind, error, invalid, not_found};
 
-/// Limit on the total number of partitions across all topics.
-const PARTITION_TOTAL_MAX: usize = 20_000;
 /// Lease keys that are kept: tokens signed with older ones are rejected.
 const LEASE_KEY_COUNT: usize = 3;
 /// Default replication factor, if the cluster has that many nodes.
@@ -73,6 +75,10 @@ pub struct Topic {
     pub schedules: Arc<Vec<wire::Schedule>>,
     /// The JSON Schemas that its events must fit.
     pub schemas: Option<Arc<crate::schemas::TopicSchemas>>,
+    /// For jobs topics: how it uses the partitions that it got while in use.
+    pub growth: Option<wire::QueueGrowth>,
+    /// Whether it was restored into a live cluster, and nothing in it expires by age yet.
+    pub restore_hold: bool,
     pub(super) request_id: Bytes,
 }
 
@@ -81,8 +87,13 @@ impl Topic {
     /// the random part of the id of the request that created the topic.
     #[must_use]
     pub fn uuid(&self) -> Bytes {
-        let random = self.request_id.last_chunk::<8>().copied().unwrap_or_default();
-        Bytes::from([self.id.to_be_bytes(), random].concat())
+        Self::uuid_of(self.id, &self.request_id)
+    }
+
+    /// [`Self::uuid`], from its parts.
+    pub(crate) fn uuid_of(id: u64, request_id: &[u8]) -> Bytes {
+        let random = request_id.last_chunk::<8>().copied().unwrap_or_default();
+        Bytes::from([id.to_be_bytes(), random].concat())
     }
 
     /// The default of Kafka's `message.timestamp.after.max.ms`. It allows any plausible date, but not microseconds.
@@ -96,7 +107,7 @@ impl Topic {
         (self.queue != wire::QueueSettings::default()).then_some(self.queue)
     }
 
-    fn to_wire(&self) -> wire::TopicState {
+    pub(crate) fn to_wire(&self) -> wire::TopicState {
         wire::TopicState {
             topic_id: self.id,
             config: Some((*self.config).clone()),
@@ -109,6 +120,8 @@ impl Topic {
             queue: self.queue_settings(),
             schedules: self.schedules.to_vec(),
             schemas: self.schema_list().to_vec(),
+            growth: self.growth,
+            restore_hold: self.restore_hold,
         }
     }
 
@@ -126,6 +139,8 @@ impl Topic {
             queue: topic.queue.unwrap_or_default(),
             schedules: Arc::new(topic.schedules),
             schemas: crate::schemas::TopicSchemas::new(topic.schemas).map(Arc::new),
+            growth: topic.growth,
+            restore_hold: topic.restore_hold,
             request_id: topic.request_id,
         })
     }
@@ -143,6 +158,8 @@ pub struct MetadataState {
     pub(super) next_replica: u64,
     pub(super) next_topic: u64,
     pub(super) unsafe_recoveries: Vec<wire::UnsafeRecoveryCommand>,
+    /// The latest one.
+    pub(super) rebalance: Option<Arc<wire::Rebalance>>,
     pub(super) circuits: Circuits,
     pub(super) replays: Replays,
     pub(super) canaries: Vec<Arc<wire::Canary>>,
@@ -159,6 +176,8 @@ pub struct MetadataState {
     reserved_topics: BTreeMap<String, Arc<wire::ReservedTopics>>,
     archive: Option<wire::ClusterArchive>,
     restore_hold: Option<wire::RestoreHold>,
+    topic_restores: Vec<Arc<wire::TopicRestore>>,
+    deleted_recoveries: u32,
     /// 0 until the format is first raised.
     format: u32,
     /// Topics with this id or higher have `is_identified` set; 0: none do.
@@ -213,7 +232,7 @@ impl MetadataState {
     /// # Errors
     /// ALREADY_EXISTS, TARGET_NOT_FOUND, QUOTA_EXCEEDED or VALIDATION_ERROR, naming the field.
     pub fn apply(&mut self, command: wire::MetadataCommand) -> Result<Option<Arc<Topic>>, Error> {
-        self.within_quotas(|state| state.execute(command))
+        self.within_quotas(|state| state.execute(command)).inspect(|_| self.settle_rebalance())
     }
 
     fn execute(&mut self, command: wire::MetadataCommand) -> Result<Option<Arc<Topic>>, Error> {
@@ -227,15 +246,18 @@ impl MetadataState {
             Some(Command::DrainNode(command)) => self.drain_node(&command).map(|()| None),
             Some(Command::RejoinNode(command)) => self.rejoin_node(&command).map(|()| None),
             Some(Command::MovePartition(command)) => self.move_partition(&command).map(|()| None),
+            Some(Command::Rebalance(command)) => self.change_rebalance(command).map(|()| None),
             Some(Command::CancelMove(command)) => self.cancel_move(command.group).map(|()| None),
             Some(Command::ReplaceReplica(command)) => self.replace_replica(&command).map(|()| None),
             Some(Command::FinishMove(command)) => self.finish_move(&command).map(|()| None),
             Some(Command::RecordSettings(command)) => self.record_settings(command.nodes).map(|()| None),
             Some(Command::NodeSeen(command)) => self.node_seen(&command).map(|()| None),
             Some(Command::ExtendPartition(command)) => self.extend_partition(command.group).map(|()| None),
+            Some(Command::ShrinkPartition(command)) => self.shrink_partition(&command).map(|()| None),
             Some(Command::UnsafeRecovery(command)) => self.recover_unsafely(command).map(|()| None),
             Some(Command::PreferLeader(command)) => self.prefer_leader(&command).map(|()| None),
             Some(Command::AlterTopic(command)) => self.alter_topic(&command).map(Some),
+            Some(Command::UpdateGrowth(command)) => self.update_growth(&command).map(|()| None),
             Some(Command::ReserveTopics(command)) => self.reserve_topics(command).map(|()| None),
             Some(Command::RaiseFormat(command)) => self.raise_format(command.format).map(|()| None),
             Some(Command::ApplyCircuit(command)) => self.apply_circuit(command).map(|()| None),
@@ -263,6 +285,7 @@ impl MetadataState {
             Some(Command::ChangeOperatorVersion(command)) => self.change_operator_version(command).map(|()| None),
             Some(Command::Schedule(command)) => self.change_schedule(command).map(|()| None),
             Some(Command::ReleaseRetention(_)) => self.release_retention().map(|()| None),
+            Some(Command::TopicRestore(command)) => self.change_topic_restore(command).map(|()| None),
             Some(Command::Archive(archive)) => self.set_archive(archive).map(|()| None),
             None => Err(invalid("command", "the command is empty, or this version does not support it")),
         }
@@ -330,6 +353,7 @@ impl MetadataState {
         if config.class == TopicClass::Jobs.name() {
             wanted.extend(self.companions(&config)?);
         }
+        wanted.iter().try_for_each(|config| self.check_not_restoring(&config.tenant, &config.name))?;
         let existing: usize = self.topics().map(|topic| topic.partitions.len()).sum();
         let added: usize = wanted.iter().map(|config| config.partitions as usize).sum();
         if existing + added > PARTITION_TOTAL_MAX {
@@ -486,6 +510,11 @@ impl MetadataState {
             // A delayed duplicate of a retried deletion must not delete a new topic with the same name.
             id => drop(self.expected_topic(tenant, name, id)?),
         }
+        let first = self.topic(tenant, name).and_then(|topic| topic.partitions.first());
+        if command.group != 0 && first.is_some_and(|first| first.group != command.group) {
+            let message = format!("topic {name:?} was deleted and restored in the meantime");
+            return Err(error(ErrorKind::NotFound, message).about(name));
+        }
         let user = self.topics_of(tenant).find(|topic| {
             let config = &topic.config;
             config.class == TopicClass::Jobs.name()
@@ -506,6 +535,7 @@ impl MetadataState {
             return Err(invalid("name", problem));
         }
         self.check_unused_by_policies(tenant, name)?;
+        self.record_recoveries(tenant, name);
         self.forget_replays_of(tenant, name);
         self.forget_app_queue(tenant, name);
         self.canaries.retain(|canary| canary.tenant != *tenant || canary.promotion().topic != *name);
@@ -529,6 +559,10 @@ impl MetadataState {
     fn place_partition(&mut self, rotation: u64, replication: u32) -> wire::PartitionPlacement {
         let group = self.next_group;
         self.next_group += 1;
+        wire::PartitionPlacement { group, replicas: self.place_replicas(rotation, replication), ..Default::default() }
+    }
+
+    fn place_replicas(&mut self, rotation: u64, replication: u32) -> Vec<wire::ReplicaNode> {
         // An internal topic gets its missing replicas when nodes are added.
         let nodes = self.choose_nodes(self.node_ring(rotation), replication as usize);
         let replicas = nodes.into_iter().map(|info| {
@@ -536,7 +570,7 @@ impl MetadataState {
             self.next_replica += 1;
             wire::ReplicaNode { replica, node: info.node, peer_address: info.peer_address }
         });
-        wire::PartitionPlacement { group, replicas: replicas.collect(), ..Default::default() }
+        replicas.collect()
     }
 
     pub(super) fn place(&mut self, config: wire::TopicConfig, request_id: &Bytes) -> Arc<Topic> {
@@ -558,6 +592,8 @@ impl MetadataState {
             config: Arc::new(config),
             queue: wire::QueueSettings::default(),
             schedules: Arc::default(),
+            growth: None,
+            restore_hold: false,
             request_id: request_id.clone(),
         });
         self.next_topic += 1;
@@ -591,6 +627,7 @@ impl MetadataState {
             next_replica: self.next_replica,
             next_topic: self.next_topic,
             unsafe_recoveries: self.unsafe_recoveries.clone(),
+            rebalance: self.rebalance.as_deref().cloned(),
             format: self.format,
             identified_from: self.identified_from,
             circuits,
@@ -611,6 +648,8 @@ impl MetadataState {
             quotas: self.quotas.encode(),
             operator_versions: self.operator_versions.encode(),
             archive: self.archive.clone(),
+            topic_restores: self.topic_restores.iter().map(|restore| (**restore).clone()).collect(),
+            deleted_recoveries: self.deleted_recoveries,
             restore_hold: self.restore_hold,
         }
     }
@@ -636,6 +675,7 @@ impl MetadataState {
             next_replica: state.next_replica,
             next_topic: state.next_topic,
             unsafe_recoveries: state.unsafe_recoveries,
+            rebalance: state.rebalance.map(Arc::new),
             circuits: Circuits::new(state.circuits, state.next_circuit, state.next_edge),
             replays: Replays::new(state.replays, state.next_replay, state.promotions),
             apps: state.apps.into_iter().map(Arc::new).collect(),
@@ -648,6 +688,8 @@ impl MetadataState {
             quotas: Quotas::new(state.quotas),
             operator_versions: OperatorVersions::new(state.operator_versions),
             archive: state.archive,
+            topic_restores: state.topic_restores.into_iter().map(Arc::new).collect(),
+            deleted_recoveries: state.deleted_recoveries,
             restore_hold: state.restore_hold,
             format: state.format,
             identified_from: state.identified_from,
@@ -720,7 +762,7 @@ mod tests {
     }
 
     fn delete(state: &mut MetadataState, name: &str) -> Result<(), Error> {
-        let command = wire::DeleteTopicCommand { tenant: "acme".into(), name: name.into(), topic_id: 0 };
+        let command = wire::DeleteTopicCommand { tenant: "acme".into(), name: name.into(), topic_id: 0, group: 0 };
         run(state, Command::DeleteTopic(command)).map(|_| ())
     }
 
@@ -874,7 +916,7 @@ mod tests {
         let old = create(&mut state, config("a"), b"").unwrap();
         let late = || {
             let (tenant, name) = ("acme".into(), "a".into());
-            Command::DeleteTopic(wire::DeleteTopicCommand { tenant, name, topic_id: old.id })
+            Command::DeleteTopic(wire::DeleteTopicCommand { tenant, name, topic_id: old.id, group: 0 })
         };
         run(&mut state, late()).unwrap();
         let new = create(&mut state, config("a"), b"").unwrap();

@@ -309,6 +309,10 @@ impl MetadataServices for NodeServices {
         checked.is_err_and(|error| error.kind == ErrorKind::TopicRecreated)
     }
 
+    fn deleted_recoveries(&self) -> Option<u32> {
+        self.router.upgrade()?.metadata.published().state.deleted_recoveries()
+    }
+
     fn report_replay_progress(
         &self,
         replay: Arc<wire::ReplayState>,

@@ -72,7 +72,7 @@ impl ConsumerGroups {
         self.call(|reply| Request::Sync { request: Box::new(request.clone()), reply }).await
     }
 
-    /// Resets a group's offsets or deletes the group. Returns the number of offsets affected.
+    /// Resets or restores a group's offsets, or deletes the group. Returns the number of offsets affected.
     ///
     /// # Errors
     /// NOT_LEADER; TARGET_NOT_FOUND; VALIDATION_ERROR while the group has members.

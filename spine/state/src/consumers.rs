@@ -139,6 +139,27 @@ impl ConsumerGroup {
         Some(self.shares.get(&partition)?.position.as_ref()?.offset)
     }
 
+    /// The highest count of recoveries among its positions.
+    pub fn recoveries(&self) -> u32 {
+        self.shares.values().filter_map(|share| Some(share.position.as_ref()?.recoveries)).max().unwrap_or(0)
+    }
+
+    /// Replaces all positions with those from a backup, unless the group has one in the restored log already.
+    fn restore(&mut self, change: &wire::ConsumerChange, time_ms: u64) {
+        if self.recoveries() < change.restored_recoveries {
+            self.shares.values_mut().for_each(|share| share.position = None);
+            self.first_partition_count = change.partition_count;
+            self.reset(&change.resets, time_ms);
+        }
+    }
+
+    fn reset(&mut self, resets: &[wire::ConsumerCommit], time_ms: u64) {
+        for reset in resets {
+            self.shares.entry(reset.partition).or_default().position = reset.position.as_ref().map(own_position);
+        }
+        self.empty_since_ms = time_ms;
+    }
+
     /// Applies a change and returns, for each of its commits, whether it was rejected.
     pub fn apply(&mut self, change: &wire::ConsumerChange, time_ms: u64) -> Vec<bool> {
         let rejected = change.commits.iter().map(|commit| !self.commit(commit)).collect();
@@ -163,11 +184,8 @@ impl ConsumerGroup {
                 self.assign(assign.partition, id);
             }
         }
-        if self.members.is_empty() && !change.resets.is_empty() {
-            for reset in &change.resets {
-                self.shares.entry(reset.partition).or_default().position = reset.position.as_ref().map(own_position);
-            }
-            self.empty_since_ms = time_ms;
+        if self.members.is_empty() && !change.resets.is_empty() && change.restored_recoveries == 0 {
+            self.reset(&change.resets, time_ms);
         }
         rejected
     }
@@ -370,6 +388,10 @@ impl Consumers {
         for change in changes {
             let Some(named) = &change.group else { continue };
             let key = GroupKey::new(named);
+            let is_restore = change.restored_recoveries > 0;
+            if is_restore {
+                self.get_or_create(key.clone(), &named.topic, change.partition_count).restore(change, time_ms);
+            }
             if self.get(&key).map_or(change.joined.is_empty(), ConsumerGroup::has_kafka_members) {
                 rejected.extend(change.commits.iter().map(|_| true));
                 continue;
@@ -378,6 +400,8 @@ impl Consumers {
             rejected.extend(group.apply(change, time_ms));
             if change.forgotten && group.members.is_empty() {
                 self.groups.remove(&key);
+            } else if is_restore {
+                self.remove_if_unused(&key);
             }
         }
         rejected
@@ -523,6 +547,36 @@ mod tests {
         assert_eq!(again.get(&key), Some(group));
         all.apply(&named(forget()), 4);
         assert_eq!(all.iter().len(), 0);
+    }
+
+    #[test]
+    fn a_restore_replaces_older_positions_and_rewinds_no_newer_one() {
+        let key =
+            wire::ConsumerGroupKey { tenant: "lab".into(), topic: "t".into(), topic_id: "id".into(), name: "g".into() };
+        let restore = |recoveries: u32, offset: Option<u64>| {
+            let position = offset.map(|offset| wire::ConsumerPosition { offset, recoveries, ..Default::default() });
+            let resets = vec![wire::ConsumerCommit { partition: 1, position, ..Default::default() }];
+            [wire::ConsumerChange {
+                group: Some(key.clone()),
+                resets,
+                restored_recoveries: recoveries,
+                ..Default::default()
+            }]
+        };
+        let offsets = |all: &Consumers| all.iter().next().map(|(_, group)| [group.committed(0), group.committed(1)]);
+        let mut all = Consumers::default();
+        // A Kafka member has outlived the topic.
+        all.apply_kafka(kafka::tests::store(1, 1), 0);
+        all.apply_kafka(kafka::tests::commit(Some(1), 90), 0);
+        all.apply(&restore(1, Some(7)), 0);
+        all.apply_kafka(kafka::tests::store(2, 0), 0);
+        all.apply(&restore(1, Some(3)), 0);
+        all.apply(&restore(1, None), 0);
+        assert_eq!(offsets(&all), Some([None, Some(7)]));
+        all.apply(&restore(2, None), 0);
+        assert_eq!(offsets(&all), None);
+        all.apply(&restore(3, Some(5)), 0);
+        assert_eq!(offsets(&all), Some([None, Some(5)]));
     }
 
     /// Members join, leave and return revoked partitions, and partitions are added.

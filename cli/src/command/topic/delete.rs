@@ -6,6 +6,7 @@ use arqon_proto::{TopicClass, wire};
 use serde_json::{Value, json};
 use tonic::Code;
 
+use super::undo::Undo;
 use crate::connect::{ConnectControl, Control};
 use crate::{Failure, confirm, output};
 
@@ -37,6 +38,8 @@ struct TopicContents {
     schedules: Vec<String>,
     /// The cluster does not delete artifacts that another topic references.
     has_artifacts: bool,
+    /// The results and dead letters of a queue, which can only be restored together with it.
+    restored_with: Vec<String>,
     /// Another jobs topic that needs it.
     used_by: Option<String>,
 }
@@ -94,9 +97,11 @@ pub async fn delete(args: DeleteArgs) -> Result<(), Failure> {
     }
     let (mut also_deleted, mut kept): (Vec<_>, Vec<_>) =
         companions.into_iter().partition(|companion| args.all && companion.used_by.is_none());
+    let also_replaced = kept.iter().map(|it| it.topic.clone()).filter(|it| topic.restored_with.contains(it)).collect();
+    let undo = Undo::of(&mut control, &args.topic, also_replaced).await;
     // Without a terminal there is no prompt, so that scripts keep working.
     if !args.yes && std::io::stdin().is_terminal() {
-        confirm_deletion(&topic, &also_deleted, &kept)?;
+        confirm_deletion(&topic, &also_deleted, &kept, &undo)?;
     }
     // The jobs topic goes first, because the cluster does not delete a topic that a jobs topic needs.
     for contents in std::iter::once(&topic).chain(&also_deleted) {
@@ -121,8 +126,10 @@ pub async fn delete(args: DeleteArgs) -> Result<(), Failure> {
             "schedules": topic.schedules,
             "also_deleted": documents(&also_deleted),
             "left": documents(&kept),
+            "undo": undo.document(),
         }));
     }
+    eprintln!("arqon: the deletion {}", undo.text(&args.topic));
     output::line(format_args!("deleted {}", args.topic))?;
     topic.schedules.iter().try_for_each(|name| output::line(format_args!("deleted schedule {name}")))?;
     also_deleted.iter().try_for_each(|contents| output::line(format_args!("deleted {}", contents.topic)))?;
@@ -137,12 +144,14 @@ fn confirm_deletion(
     topic: &TopicContents,
     also_deleted: &[TopicContents],
     kept: &[TopicContents],
+    undo: &Undo,
 ) -> Result<(), Failure> {
     let all: Vec<TopicContents> = std::iter::once(topic).chain(also_deleted).cloned().collect();
     let mut prompt = format!("This deletes {} and invalidates any saved offsets.\n", listed(&all));
     if !kept.is_empty() {
         prompt += &format!("It keeps {}.\n", listed(kept));
     }
+    prompt += &format!("The deletion {}.\n", undo.text(&topic.topic));
     let typed = confirm::ask(&format!("{prompt}Type the name of the topic to delete it"), "--yes")?;
     if typed == topic.topic {
         return Ok(());
@@ -166,6 +175,7 @@ async fn describe_with_companions(
     let mut companions = Vec::new();
     let replays = super::companions::replay_topics(name, &all);
     let own = [description.results_topic, dead_topic(name)];
+    let topic = TopicContents { restored_with: own.to_vec(), ..topic };
     // Artifacts are deleted last, after the topics that reference them.
     for companion in own.into_iter().chain(replays).chain([description.artifacts_topic]) {
         if all.iter().all(|topic| topic.topic != companion) {

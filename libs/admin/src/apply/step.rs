@@ -194,8 +194,8 @@ fn circuit_needs(request: &wire::ApplyCircuitRequest) -> Vec<Need<'_>> {
 }
 
 impl Action {
-    /// The metadata command that a node makes of the request, if any. A jobs topic is assumed to be empty.
-    pub fn command(&self, tenant: &str) -> Option<Command> {
+    /// The metadata command that a node makes of the request, if any. `empty`: whether a queue never had a job.
+    pub fn command(&self, tenant: &str, empty: bool) -> Option<Command> {
         let tenant = tenant.to_owned();
         Some(match self.clone() {
             Self::ChangeBudget(_) => return None,
@@ -242,7 +242,7 @@ impl Action {
                 retention_bytes: request.retention_bytes,
                 attempts_max: request.attempts_max,
                 partitions: request.partitions,
-                empty: true,
+                empty,
                 keeps_unworked: request.keeps_unworked,
                 strict_retention: request.strict_retention,
                 local_retention_ms: request.local_retention_ms,
@@ -253,9 +253,14 @@ impl Action {
                 kafka_settings: request.kafka_settings,
                 message_size_max: request.message_size_max,
                 schemas: request.schemas,
+                replication: request.replication,
+                without_companions: request.without_companions,
+                spread_keys: request.spread_keys,
+                forget_job_ids: request.forget_job_ids,
+                release_retention: request.release_retention,
             }),
             Self::DeleteTopic(request) => {
-                Command::DeleteTopic(wire::DeleteTopicCommand { tenant, name: request.topic, topic_id: 0 })
+                Command::DeleteTopic(wire::DeleteTopicCommand { tenant, name: request.topic, topic_id: 0, group: 0 })
             }
             Self::ApplyCircuit(wire::ApplyCircuitRequest { name, edges, .. }) => {
                 Command::ApplyCircuit(wire::ApplyCircuitCommand { tenant, name, edges, ..Default::default() })

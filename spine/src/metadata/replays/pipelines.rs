@@ -149,7 +149,8 @@ impl MetadataState {
     pub(super) fn delete_journal(&mut self, replay: &ReplayState) {
         let ReplaySpec { tenant, results, .. } = spec(replay);
         if self.topic(tenant, results).is_some_and(|topic| topic.request_id == replay.request_id) {
-            let command = wire::DeleteTopicCommand { tenant: tenant.clone(), name: results.clone(), topic_id: 0 };
+            let command =
+                wire::DeleteTopicCommand { tenant: tenant.clone(), name: results.clone(), topic_id: 0, group: 0 };
             _ = self.delete_topic(&command);
         }
     }

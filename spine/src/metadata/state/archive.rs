@@ -6,7 +6,7 @@ use arqon_proto::{
 };
 
 use super::{MetadataState, Topic};
-use crate::error::{Error, ErrorKind, error};
+use crate::error::{Error, ErrorKind, error, invalid};
 
 impl MetadataState {
     /// The cluster's archive. Partitions use it once it is claimed.
@@ -20,9 +20,9 @@ impl MetadataState {
         self.restore_hold
     }
 
-    /// Whether that hold applies to `topic`.
+    /// Whether that hold, or the one from its own restore, applies to `topic`.
     pub(crate) fn is_held_by_restore(&self, topic: &Topic) -> bool {
-        self.restore_hold.is_some_and(|hold| topic.id < hold.next_topic)
+        topic.restore_hold || self.restore_hold.is_some_and(|hold| topic.id < hold.next_topic)
     }
 
     pub(super) fn release_retention(&mut self) -> Result<(), Error> {
@@ -33,6 +33,13 @@ impl MetadataState {
 
     pub(super) fn set_archive(&mut self, mut archive: ClusterArchive) -> Result<(), Error> {
         self.require_feature(Feature::Archive)?;
+        if let Some(restore) = self.running_restores().next().filter(|_| archive.disabled) {
+            let problem = format!(
+                "topic {0:?} of tenant {1:?} is being restored; first run `arqon topic undelete {0} --cancel`",
+                restore.topic, restore.tenant
+            );
+            return Err(invalid("archive", problem));
+        }
         match &self.archive {
             Some(known) if known.id == archive.id => archive.claimed |= known.claimed,
             // An id is recorded before it is claimed, so a late copy of a command cannot undo a `disabled`.

@@ -51,8 +51,13 @@ impl MetadataState {
             // The first 8 bytes of the UUID are the topic number. Numbers are allocated in order, so a number that this
             // node has not reached belongs to a topic whose creation it has not applied yet.
             let topic_number = expected.topic_id.first_chunk::<8>().map_or(0, |bytes| u64::from_be_bytes(*bytes));
+            // The restore may have finished on other nodes. A check of only the id has no count to compare.
+            let is_returning = self.restore_of(topic_number).is_some_and(|restore| {
+                restore.tenant == tenant
+                    && (expected.partition == u32::MAX || expected.recoveries >= restore.recoveries)
+            });
             return Err(match self.topic(tenant, name) {
-                _ if topic_number >= self.next_topic => behind(),
+                _ if topic_number >= self.next_topic || is_returning => behind(),
                 Some(_) => gone(format!("topic {name:?} was deleted and re-created, and its offsets have restarted")),
                 None => gone(format!("topic {name:?} was deleted")),
             });

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{limits, wire};
+use arqon_proto::{Feature, limits, wire};
 use arqon_raft::{Applied, ProposeError};
 use futures_util::{
     StreamExt,
@@ -23,7 +23,7 @@ use super::{
     live_group::{LiveGroup, Poll, Reply, Waiter, in_use},
 };
 use crate::{
-    error::{ErrorKind, error, invalid},
+    error::{Error, ErrorKind, error, invalid},
     partition::{Replica, error::overloaded, term::Leading},
     state::{ConsumerGroup, GroupKey, MemberId, QueueOutcome},
 };
@@ -53,6 +53,16 @@ fn look_up(replica: &Replica, key: &GroupKey, live: &mut LiveGroup, group: Optio
         let leaders = services.leader_statuses(&key.tenant, &topic).await;
         (key, leaders)
     }))
+}
+
+fn too_many_groups(replica: &Replica) -> Error {
+    let message = format!(
+        "too many consumer groups: {} is limited to {} groups and {} offsets; delete unused groups",
+        replica.name(),
+        limits::CONSUMER_GROUP_COUNT_MAX,
+        limits::CONSUMER_POSITION_COUNT_MAX
+    );
+    invalid("group", message)
 }
 
 /// The in-flight entry and the requests waiting for it.
@@ -131,6 +141,7 @@ impl<'a> Coordinator<'a> {
     fn take(&mut self, request: Request) {
         match request {
             Request::Sync { request, reply } => self.sync(&request, reply),
+            Request::Change { request, reply } if request.restored_recoveries > 0 => self.restore(&request, reply),
             Request::Change { request, reply } => self.change(&request, reply),
         }
     }
@@ -149,13 +160,7 @@ impl<'a> Coordinator<'a> {
             return;
         }
         if group.is_none() && sync.joining && !all.has_room(self.changing.len() + 1, request.partition_count as usize) {
-            let (groups, positions) = (limits::CONSUMER_GROUP_COUNT_MAX, limits::CONSUMER_POSITION_COUNT_MAX);
-            let message = format_args!(
-                "too many consumer groups: {} is limited to {groups} groups and {positions} offsets; delete \
-                     unused groups",
-                self.replica.name()
-            );
-            let _ = reply.send(Err(invalid("group", message)));
+            let _ = reply.send(Err(too_many_groups(self.replica)));
             return;
         }
         let wait = Duration::from_millis(u64::from(sync.wait_ms)).min(WAIT_MAX);
@@ -190,6 +195,33 @@ impl<'a> Coordinator<'a> {
         let count = if request.resets.is_empty() { known } else { request.resets.len() } as u32;
         self.groups.entry(key.clone()).or_default().change(request, Waiter::Change { count, reply });
         self.changing.insert(key);
+    }
+
+    /// Gives a group its offsets from a backup. Its members are from before the deletion, and cannot block that.
+    fn restore(&mut self, request: &wire::ChangeConsumersRequest, reply: Reply<u32>) {
+        let Some(key) = request.key.as_ref().map(GroupKey::new) else { return };
+        let shared = self.replica.machine.lock();
+        let all = shared.state.consumers();
+        let answer = match all.get(&key) {
+            _ if shared.state.format() < Feature::TopicRestores.format() || self.is_changing(&key) => {
+                Err(overloaded("another change to the group is in progress"))
+            }
+            Some(group) if group.recoveries() >= request.restored_recoveries => Ok(0),
+            None if !all.has_room(self.changing.len() + 1, request.resets.len()) => Err(too_many_groups(self.replica)),
+            _ => {
+                let waiter = Waiter::Restore { count: request.resets.len() as u32, reply };
+                self.groups.entry(key.clone()).or_default().change(request, waiter);
+                self.changing.insert(key);
+                return;
+            }
+        };
+        let _ = reply.send(answer);
+    }
+
+    /// Whether the group has a change that is not applied yet.
+    fn is_changing(&self, key: &GroupKey) -> bool {
+        let mut in_flight = self.in_flight.iter().flat_map(|entry| &entry.waiters);
+        self.changing.contains(key) || in_flight.any(|(changed, _)| changed == key)
     }
 
     /// Proposes the pending changes, unless an entry is in flight.
@@ -257,10 +289,14 @@ impl<'a> Coordinator<'a> {
         } else {
             0
         };
+        // A group with more recoveries is from a restore that this node has yet to hear of.
+        let deleted_recoveries = services.deleted_recoveries().unwrap_or(u32::MAX);
         let shared = self.replica.machine.lock();
         for (key, group) in shared.state.consumers().iter().filter(|(_, group)| group.members().len() == 0) {
             let is_old = group.empty_since_ms.saturating_add(limits::CONSUMER_GROUP_EXPIRY_MS) < now_ms;
-            if is_old || services.is_topic_deleted(&key.tenant, &group.topic, &key.topic_id) {
+            let is_orphaned = group.recoveries() <= deleted_recoveries
+                && services.is_topic_deleted(&key.tenant, &group.topic, &key.topic_id);
+            if (is_old || is_orphaned) && !self.is_changing(key) {
                 self.groups.entry(key.clone()).or_default().forget(key, &group.topic);
                 self.changing.insert(key.clone());
             }

@@ -49,6 +49,8 @@ pub(super) enum Waiter {
     },
     /// A request that resets or deletes `count` offsets.
     Change { count: u32, reply: Reply<u32> },
+    /// A request that restores `count` offsets.
+    Restore { count: u32, reply: Reply<u32> },
 }
 
 /// The part of a consumer group's state that is not replicated.
@@ -232,11 +234,13 @@ impl LiveGroup {
         }
     }
 
-    /// Queues an offset reset or a group deletion.
+    /// Queues an offset reset, a restore or a group deletion.
     pub(super) fn change(&mut self, request: &wire::ChangeConsumersRequest, waiter: Waiter) {
         self.change.group.clone_from(&request.key);
         self.change.resets.extend_from_slice(&request.resets);
-        self.change.forgotten |= request.resets.is_empty();
+        self.change.restored_recoveries = request.restored_recoveries;
+        self.change.partition_count = request.restored_partition_count.unwrap_or(0);
+        self.change.forgotten |= request.resets.is_empty() && request.restored_recoveries == 0;
         if request.force {
             let all = std::mem::take(&mut self.sessions);
             self.leave(all.into_keys());
@@ -257,7 +261,9 @@ impl LiveGroup {
         let mut change = std::mem::take(&mut self.change);
         change.group = change.group.or_else(|| Some(to_wire(key, &group?.topic)));
         self.change_size = 0;
-        change.partition_count = if group.is_none() { self.partition_count } else { 0 };
+        if group.is_none() && change.restored_recoveries == 0 {
+            change.partition_count = self.partition_count;
+        }
         let moves = !change.joined.is_empty() || !change.left.is_empty() || !change.returned.is_empty();
         if std::mem::take(&mut self.needs_plan) || moves || group.is_some_and(|group| self.is_waiting(group)) {
             let mut next = group.cloned().unwrap_or_default();
@@ -285,6 +291,7 @@ impl LiveGroup {
                 }
                 let _ = poll.reply.send(Ok(wire::ConsumerAssignment { refused, ..assignment(poll.member, group) }));
             }
+            Waiter::Restore { count, reply } => drop(reply.send(Ok(count))),
             Waiter::Change { count, reply } => drop(reply.send(in_use(group).map_or(Ok(count), Err))),
         }
     }

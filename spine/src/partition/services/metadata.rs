@@ -40,6 +40,11 @@ pub trait MetadataServices {
     /// Whether a topic is known to be deleted, so that its remaining state can be removed.
     fn is_topic_deleted(&self, tenant: &str, topic: &str, topic_id: &[u8]) -> bool;
 
+    /// The most recoveries of any partition that is known to be deleted, if the cluster records that.
+    fn deleted_recoveries(&self) -> Option<u32> {
+        None
+    }
+
     /// Reports a replay's progress on a partition to the cluster metadata.
     fn report_replay_progress(
         &self,

@@ -13,7 +13,7 @@ use arqon_proto::{
     Batch, BatchBuilder, BatchVerdict, CONSUMER_TOPIC, Compression, DecodeError, GroupId, LeaseKey, NodeId,
     PartitionId, ProducerStamp, Record, ReplicaId, SYSTEM_TENANT, TopicClass, records, wire, wire::ErrorCode,
 };
-use arqon_raft::{GroupSpec, Host, HostOptions};
+use arqon_raft::{GroupSpec, Host, HostOptions, Seeding};
 use arqon_storage::{Identity, Options, Store};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, select_all};
@@ -414,6 +414,7 @@ impl Cluster {
                     initial: initial.clone(),
                     nodes: nodes.iter().copied().collect(),
                     may_create: true,
+                    seed: Seeding::None,
                     first: node.0 == 1,
                     followers_act: false,
                     owner: "test".to_owned(),
@@ -463,6 +464,7 @@ pub fn facts(topic: wire::TopicConfig) -> PartitionSpec {
         topic: Arc::new(topic),
         topic_id: Bytes::from_static(b"0123456789abcdef"),
         partition_count: 1,
+        growth: None,
         recoveries: 0,
         keeps_unworked: false,
         strict_retention: false,

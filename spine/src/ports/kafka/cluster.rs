@@ -13,12 +13,7 @@ use super::{
     topics::check_name,
     topology::Topology,
 };
-use crate::{
-    api::{GroupApi, check_group_name},
-    error::ErrorKind,
-    metadata::Topic,
-    partition::Partition,
-};
+use crate::{api::check_group_name, error::ErrorKind, metadata::Topic, partition::Partition};
 
 const GROUP_KEY: i8 = 0;
 const TRANSACTION_KEY: i8 = 1;
@@ -124,7 +119,8 @@ impl Client {
             let (leader, leader_epoch) = leader.map_or((-1, -1), |leader| (leader, placement.recoveries as i32));
             PartitionMetadata { code, index, leader, leader_epoch, replicas, in_sync, offline }
         };
-        let partitions = (0..).zip(&topic.partitions).map(describe).collect();
+        // Producers hash by the number of partitions that they see.
+        let partitions = (0..topic.key_partition_count()).zip(&topic.partitions).map(describe).collect();
         TopicMetadata { name: topic.config.name.clone(), id: uuid_of(topic), partitions, ..Default::default() }
     }
 
@@ -152,7 +148,7 @@ impl Client {
 
     pub(super) fn coordinator_placement(&self, group: &str) -> Result<wire::PartitionPlacement, Code> {
         let groups = self.api.groups.consumer_topic().or(Err(Code::CoordinatorNotAvailable))?;
-        Ok(GroupApi::coordinator(&groups, &self.session().tenant, group).clone())
+        Ok(crate::routing::coordinator(&groups, &self.session().tenant, group).clone())
     }
 
     /// The partition that coordinates a group, if this node leads it.

@@ -113,7 +113,7 @@ impl Consumers {
         true
     }
 
-    fn remove_if_unused(&mut self, key: &GroupKey) {
+    pub(super) fn remove_if_unused(&mut self, key: &GroupKey) {
         let has_offsets = |group: &ConsumerGroup| group.shares.values().any(|share| share.position.is_some());
         if self.get(key).is_some_and(|group| group.members.is_empty() && !has_offsets(group)) {
             self.groups.remove(key);

@@ -23,7 +23,7 @@ fn create(state: &mut MetadataState, name: &str) {
 }
 
 fn delete(state: &mut MetadataState, name: &str) {
-    let command = wire::DeleteTopicCommand { tenant: "acme".into(), name: name.into(), topic_id: 0 };
+    let command = wire::DeleteTopicCommand { tenant: "acme".into(), name: name.into(), topic_id: 0, group: 0 };
     run(state, Command::DeleteTopic(command)).unwrap();
 }
 

@@ -1,0 +1,78 @@
+//! Whether, and until when, `arqon topic undelete` can undo a deletion.
+
+use std::time::Duration;
+
+use arqon_proto::wire;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+use tonic::Code;
+
+use crate::Failure;
+use crate::connect::Control;
+use crate::time::format_time;
+
+/// A deletion does not wait longer for the answer.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) enum Undo {
+    Possible {
+        backup: wire::TopicBackupStatus,
+        /// The kept topics that a restore replaces too.
+        also_replaced: Vec<String>,
+    },
+    Impossible(String),
+    Unknown(String),
+}
+
+impl Undo {
+    /// Asks the cluster about a topic that still exists.
+    pub(super) async fn of(control: &mut Control, topic: &str, also_replaced: Vec<String>) -> Self {
+        let request = control.request(wire::DescribeTopicBackupRequest { topic: topic.to_owned() });
+        let Ok(answer) = timeout(TIMEOUT, control.client().describe_topic_backup(request)).await else {
+            return Self::Unknown("the node did not answer in time".to_owned());
+        };
+        match answer.map(tonic::Response::into_inner) {
+            Ok(backup) if backup.backup_number > 0 => Self::Possible { backup, also_replaced },
+            Ok(backup) => Self::Impossible(backup.problem),
+            Err(status) if status.code() == Code::Unimplemented => {
+                Self::Impossible("the node's version cannot restore a topic".to_owned())
+            }
+            Err(status) => Self::Unknown(Failure::from(status).to_string()),
+        }
+    }
+
+    /// Continues "the deletion".
+    pub(super) fn text(&self, topic: &str) -> String {
+        match self {
+            Self::Possible { backup, also_replaced } => {
+                let first = match also_replaced.as_slice() {
+                    [] => String::new(),
+                    names => format!(", which needs {} replaced too", names.join(" and ")),
+                };
+                format!(
+                    "can be undone until {} with `arqon topic undelete {topic}`{first}; events after {} may be lost",
+                    format_time(backup.until_ms),
+                    format_time(backup.backup_time_ms)
+                )
+            }
+            Self::Impossible(reason) => format!("cannot be undone: {reason}"),
+            Self::Unknown(reason) => {
+                format!("may be permanent; it is unknown whether a backup has the topic: {reason}")
+            }
+        }
+    }
+
+    pub(super) fn document(&self) -> Value {
+        match self {
+            Self::Possible { backup, also_replaced } => json!({
+                "possible": true,
+                "backup": backup.backup_number,
+                "backup_time_ms": backup.backup_time_ms,
+                "until_ms": backup.until_ms,
+                "also_replaced": also_replaced,
+            }),
+            Self::Impossible(reason) => json!({ "possible": false, "reason": reason }),
+            Self::Unknown(reason) => json!({ "possible": null, "reason": reason }),
+        }
+    }
+}
