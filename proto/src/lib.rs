@@ -58,6 +58,7 @@ mod format;
 mod frame;
 mod frame_buffer;
 mod gather;
+mod growth;
 pub mod headers;
 mod ids;
 mod job;

@@ -353,6 +353,12 @@ impl Client {
         self.router().relayed_address.get_or_init(|| address.to_string());
     }
 
+    /// For a Shield, before the first request: passes on what its client has declared in its Hello.
+    #[doc(hidden)]
+    pub fn relay_hello(&self, hello: &wire::Hello) {
+        self.router().sees_added_partitions.store(hello.sees_added_partitions, std::sync::atomic::Ordering::Relaxed);
+    }
+
     /// The heartbeat that the operators of this client and its clones share. For the operator kit and language bindings.
     #[doc(hidden)]
     #[must_use]

@@ -42,17 +42,14 @@ use wire::Durability;
 use self::{
     accumulator::{Added, Shared},
     delivery::{Delivery, Outcome, Receipt},
-    layout::Layouts,
+    layout::{Layouts, PartitionCounts},
     pipeline::SendAt,
 };
 use crate::{
     error::Error,
     event::NewEvent,
     job_scope::JobScope,
-    jobs::{
-        format::check_format, handle::JobHandle, options::partition_key, parent::Parent, results::Results,
-        version_pin::VersionPin,
-    },
+    jobs::{format::check_format, handle::JobHandle, parent::Parent, results::Results, version_pin::VersionPin},
     limits,
     transport::router::Router,
 };
@@ -166,6 +163,7 @@ impl From<SendError> for Error {
 ///
 /// An event with a key is placed by the topic's [`wire::Partitioner`]. Events without a key are spread round-robin,
 /// switching partition after one linger period or a full batch. A job with an id but no key is partitioned by its id.
+/// In a queue that got partitions while in use, keys and ids keep to the earlier ones until `topic alter --spread-keys`.
 ///
 /// ```no_run
 /// # async fn example(client: arqon_sdk::Client) -> Result<(), arqon_sdk::Error> {
@@ -233,11 +231,15 @@ impl Producer {
         shared.message_size_max = AtomicU32::new(description.message_size_max);
         shared.spreads_jobs =
             description.queue.as_ref().is_some_and(|queue| queue.concurrency > 0 || queue.rate.is_some());
-        let layouts = Arc::new(Layouts::new(router.clone(), Arc::new(shared), partition_count));
+        let layouts = Arc::new(Layouts::new(router.clone(), Arc::new(shared), PartitionCounts::of(description)));
         if has_keys {
             tokio::spawn(layouts.clone().watch_partitions());
         }
         let holds_jobs = description.class == TopicClass::Jobs.name();
+        if holds_jobs {
+            // No write is rejected when a queue grows, and short-lived producers end before their own refresh.
+            router.refresh_if_due(topic);
+        }
         let jobs_format = holds_jobs.then(|| AtomicU32::new(description.format));
         let is_compacted = description.compaction.is_some();
         let is_events_topic = description.class == TopicClass::Events.name();
@@ -390,12 +392,8 @@ impl Producer {
             let partition = match shared.options.partition {
                 Some(partition) => partition,
                 None => {
-                    let headers = record.headers.iter().map(|(name, value)| (&**name, &**value));
-                    let retried =
-                        arqon_proto::retried_run(&shared.topic, headers.clone()).map(|(partition, _)| partition);
-                    retried.filter(|partition| *partition < pipelines.layout.partition_count).unwrap_or_else(|| {
-                        pipelines.layout.partition(partition_key(record.key, headers), self.shared())
-                    })
+                    let headers = || record.headers.iter().map(|(name, value)| (&**name, &**value));
+                    pipelines.layout.partition(record.key, headers, shared)
                 }
             };
             match layouts.pipeline(pipelines, partition).add(|accumulator| accumulator.add(record, event.id))? {

@@ -109,6 +109,7 @@ impl Requests {
         let (options, credentials) = shared.tls.trust(shared.config.options(&token, &name), Credentials::token(token));
         let (all_brokers, checker) = (options.clone(), shared.clone());
         let client = shared.brokers.client(options, credentials)?;
+        client.relay_hello(hello);
         let mut polls = JoinSet::new();
         polls.spawn(async move { checker.brokers.check_health(all_brokers, &checker.metrics).await });
         let rate = shared.rates.session(&session.tenant);

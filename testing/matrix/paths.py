@@ -224,6 +224,14 @@ def topic_backup(run):
     run.work()
 
 
+def more_partitions(run):
+    """The queue grows while its jobs are waiting."""
+    run.create_queue()
+    run.submit_all()
+    run.arqon("topic", "alter", run.jobs, "--partitions", "2")
+    run.work()
+
+
 def export_and_apply(run):
     run.use(run.stack.enter_context(LocalBus()))
     run.create_queue()
@@ -263,6 +271,7 @@ PATHS = {
     "cluster restore": cluster_restore,
     "topic backup": topic_backup,
     "export and apply": export_and_apply,
+    "more partitions": more_partitions,
 }
 
 

@@ -70,6 +70,7 @@ only in the archive  + + + + + + + + + + + + + + + + + + + + + +
 cluster restore      + + + + + + + + + + + + + + + + + + + + + +
 topic backup         + + + + + + + + + + + + + + + + + + + + + +
 export and apply     + + + + + + + + + + + + + + + + + + + + + +
+more partitions      + + + + + + + + + + + + + + + + + G + + + +
 """
 
 # A part of the error, and the explanation for the manual.
@@ -89,6 +90,10 @@ REASONS = {
     "C": (
         "is an exclusive queue",
         "A rollback cannot undo a pulse, so the canary does not start. Promote without `--canary`.",
+    ),
+    "G": (
+        "one partition",
+        "An exclusive queue runs one job at a time, so it keeps its one partition. Use a queue for each rig.",
     ),
     "T": (
         "is exclusive",

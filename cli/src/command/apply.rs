@@ -1,6 +1,6 @@
 //! `arqon apply`: makes a tenant match files.
 
-mod dry_run;
+pub(super) mod dry_run;
 
 use std::path::PathBuf;
 
@@ -30,7 +30,7 @@ pub struct ApplyArgs {
     /// Also delete the objects that are not in the files
     #[arg(long)]
     prune: bool,
-    /// Skip the confirmation prompt for deletions
+    /// Skip the confirmation prompt for deletions and lower replication factors
     #[arg(long)]
     yes: bool,
     /// Let --prune delete all of the tenant's topics
@@ -77,6 +77,9 @@ pub async fn apply(args: ApplyArgs) -> Result<(), Failure> {
     if deletion_count > 0 && !args.dry_run && !args.yes {
         let objects = counted(deletion_count, "object");
         confirm::confirm(&format!("This deletes {objects} of tenant {:?}; topics lose their events.", plan.tenant))?;
+    }
+    if !plan.lowered.is_empty() && !args.dry_run && !args.yes {
+        confirm::confirm(&format!("This deletes replicas of {}.", plan.lowered.join(", ")))?;
     }
     if !args.dry_run {
         for warning in plan.execute(request).await? {

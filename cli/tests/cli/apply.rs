@@ -23,7 +23,7 @@ fn yaml(objects: &[(&str, &str, &str)]) -> String {
     objects.iter().map(document).collect()
 }
 
-/// A one-node cluster, and the directory of its commands, which has a policy module in `bus/`.
+/// A cluster, and the directory of its commands, which has a policy module in `bus/`.
 struct Site {
     cluster: Cluster,
     folder: tempfile::TempDir,
@@ -31,10 +31,14 @@ struct Site {
 
 impl Site {
     fn start() -> Self {
+        Self::with_nodes(1)
+    }
+
+    fn with_nodes(node_count: u32) -> Self {
         let folder = tempfile::tempdir().unwrap();
         fs::create_dir(folder.path().join("bus")).unwrap();
         fs::write(folder.path().join("bus/storage.wasm"), MODULE).unwrap();
-        Self { cluster: Cluster::start(1, &folder.path().join("data")), folder }
+        Self { cluster: Cluster::start(node_count, &folder.path().join("data")), folder }
     }
 
     fn path(&self, path: &str) -> PathBuf {
@@ -92,6 +96,53 @@ fn an_omitted_retention_does_not_shorten_an_existing_one() {
     assert!(error.contains("topic long: retention is omitted"), "{error}");
     site.declare(&[("Topic", "long", "{retention: 7d}"), ("Topic", "short", "{partitions: 1}")]);
     assert_eq!(steps(&site.apply("")), ["change topic long", "change topic short"]);
+}
+
+#[test]
+fn replication_changes_with_undeclared_companions_and_lowering_must_be_confirmed() {
+    let site = Site::with_nodes(3);
+    let dead = ("Topic", "a.jobs.dead", "{replication: 1}");
+    site.declare(&[("Topic", "a.jobs", "{replication: 1}"), dead]);
+    site.apply("");
+    succeed(&mut site.arqon("publish a.jobs"), b"job");
+    site.declare(&[("Topic", "a.jobs", "{replication: 2}"), dead]);
+    assert_eq!(steps(&site.apply("")), ["change topic a.results", "change topic a.jobs"]);
+    assert!(steps(&site.apply("")).is_empty());
+
+    let replica_counts = || {
+        ["a.jobs", "a.results", "a.jobs.dead"].map(|topic| {
+            let described = documents(&mut site.arqon(&format!("topic describe {topic} --json")), b"").remove(0);
+            described["partitions"][0]["replica_nodes"].as_array().unwrap().len()
+        })
+    };
+    let plan = succeed(&mut site.arqon("topic alter a.jobs --replication 3 --dry-run"), b"");
+    assert!(plan.contains("~ topic a.jobs.dead\n    replication: 1 -> 3\n    to copy: "), "{plan}");
+    succeed(&mut site.arqon("topic alter a.jobs --replication 3"), b"");
+    assert_eq!(replica_counts(), [3, 3, 3]);
+
+    for args in ["apply -f bus", "topic alter a.jobs --replication 1"] {
+        assert!(fail(&mut site.arqon(args), b"", 2).contains("--yes"));
+    }
+    assert_eq!(steps(&site.apply("--yes")).len(), 3);
+    succeed(&mut site.arqon("topic alter a.jobs --replication 1 --yes"), b"");
+    assert_eq!(replica_counts(), [1, 1, 1]);
+    assert_eq!(crate::topics::content(&site.cluster, "a.jobs").len(), 1);
+}
+
+#[test]
+fn more_partitions_come_with_a_warning_about_keys() {
+    let site = Site::start();
+    site.declare(&[("Topic", "a.jobs", "{}"), ("Topic", "e", "{}")]);
+    site.apply("");
+    succeed(&mut site.arqon("publish a.jobs"), b"job");
+    site.declare(&[("Topic", "a.jobs", "{partitions: 2, queue: {concurrency: 4}}"), ("Topic", "e", "{partitions: 2}")]);
+    let warnings = site.apply("")["warnings"].to_string();
+    for part in ["a.jobs --spread-keys", "1/2 of the queue's concurrency", "topic e: adding partitions moves keys"] {
+        assert!(warnings.contains(part), "{warnings}");
+    }
+    assert!(steps(&site.apply("")).is_empty());
+    let output = crate::running::run(&mut site.arqon("topic alter e --partitions 4"), b"");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("even one created later"), "{output:?}");
 }
 
 #[test]
@@ -215,8 +266,8 @@ fn an_impossible_or_forbidden_change_is_found_before_any_change() {
     let admin = site.token("--tenant local --role admin");
     for (object, expected) in [
         (("Topic", "e", "{partitions: 1}"), "all.yaml:10:20: topic e: topic \"e\" has 2 partitions"),
-        (("Topic", "e", "{replication: 2}"), "replication is fixed at creation"),
-        (("Topic", "q.jobs", "{partitions: 2}"), "before the first job"),
+        (("Topic", "e", "{replication: 2}"), "topic e: replication"),
+        (("Topic", "q.jobs", "{partitions: 4}"), "12"),
         (("Topic", "large", "{partitions: 7}"), "12"),
         (("Circuit", "c", "{edges: [{name: x, from: added, to: added}]}"), "cycle"),
         (("Policy", "p", "{module: all.yaml}"), "all.yaml:10:16: policy p"),

@@ -33,6 +33,7 @@ mod pipes;
 mod planted;
 mod policies;
 mod provenance;
+mod queue_growth;
 mod queues;
 mod quotas;
 mod reading;

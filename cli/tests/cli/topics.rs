@@ -18,6 +18,9 @@ fn an_invalid_flag_is_named() {
         (&["topic", "alter", "a"] as &[&str], &["--retention", "--partitions"] as &[&str]),
         (&["topic", "alter", "a", "--partitions", "0"], &["--partitions"]),
         (&["topic", "alter", "a", "--retention", "soon"], &["--retention", "soon"]),
+        (&["topic", "alter", "a", "--replication", "0"], &["--replication"]),
+        (&["topic", "alter", "a", "--forget-job-ids"], &["--spread-keys"]),
+        (&["topic", "alter", "a", "--spread-keys", "--partitions", "2"], &["--spread-keys", "other changes"]),
         (&["topic", "trim", "a"], &["--before-time"]),
         (&["topic", "trim", "a", "--before", "7"], &["--partition"]),
         (&["topic", "trim", "a", "--before-time", "yesterday"], &["--before-time", "yesterday"]),
@@ -65,8 +68,6 @@ fn a_topic_is_altered_and_trimmed_while_it_is_used() {
 
     succeed(&mut cluster.arqon(&["topic", "create", "a.jobs"]), b"");
     succeed(&mut cluster.arqon(&["publish", "a.jobs"]), b"x\n");
-    let error = fail(&mut cluster.arqon(&["topic", "alter", "a.jobs", "--partitions", "2"]), b"", 1);
-    assert!(error.contains("holds jobs"), "{error}");
     succeed(&mut cluster.arqon(&["work", "a.jobs", "--group", "g", "--limit", "1", "--exec", "cat"]), b"");
     let described = succeed(&mut cluster.arqon(&["topic", "describe", "a.jobs"]), b"");
     assert!(described.contains("queue g: 0 events from offset 1, 0 bytes"), "{described}");

@@ -10,6 +10,7 @@
 //!   objects.rs    what files declare and a tenant has
 //!   tenant.rs     reads the objects of a tenant from the cluster
 //!   plan.rs       the steps from one to the other, each checked in a dry run; plan/ has topics, queues and deletions
+//!   preview.rs    the same dry run for one `topic alter`
 //!   step.rs       one change: how it is shown, checked and sent
 //! ```
 
@@ -18,6 +19,7 @@ mod document;
 mod export;
 mod objects;
 mod plan;
+mod preview;
 mod read;
 mod schedule;
 mod step;
@@ -28,5 +30,6 @@ pub use directory::{documents, is_manifest, manifests};
 pub use export::{Contents, MODULE_EXTENSIONS, export};
 pub use objects::{Id, Kind};
 pub use plan::{DryRun, Plan, Request};
+pub use preview::{TopicChange, preview_alter};
 pub use read::Files;
 pub use step::{Step, Verb};

@@ -8,10 +8,48 @@ use crate::Control;
 pub async fn is_switch_pending(control: &mut Control, topic: &str) -> bool {
     let request = control.request(wire::DescribeTopic { topic: topic.into() });
     let described = control.client().describe_topic(request).await.map(tonic::Response::into_inner).unwrap_or_default();
-    let count = described.description.map_or(0, |topic| topic.partitions.len());
-    let logged = |leader: &wire::PartitionStatus| leader.layouts.last().map_or(0, |it| it.partition_count as usize);
+    let count = described.description.map_or(0, |topic| topic.key_partition_count());
+    let logged = |leader: &wire::PartitionStatus| leader.layouts.last().map_or(0, |it| it.partition_count);
     // Older nodes report no layouts.
     described.leaders.iter().any(|it| logged(it) > 0) && described.leaders.iter().any(|it| logged(it) < count)
+}
+
+/// The warning for more partitions in a topic of this class, unless its keys stay. `remedy` turns `keep_key_order` on.
+#[must_use]
+pub fn moved_keys_warning(class: &str, keep_key_order: bool, remedy: &str) -> Option<String> {
+    let effect = match keep_key_order {
+        true => "consumer groups keep their order, but readers that choose their own partitions do not".to_owned(),
+        false => format!(
+            "a consumer group, even one created later, can read a key's newer events before its older ones; to prevent \
+             that, {remedy}"
+        ),
+    };
+    keys_move(class).then(|| format!("adding partitions moves keys to other partitions: {effect}"))
+}
+
+/// The keys of a queue move only when its administrator spreads them.
+fn keys_move(class: &str) -> bool {
+    class == TopicClass::Events.name() || class == TopicClass::Streams.name()
+}
+
+/// What happens when a queue in use, whose keys are hashed to `key_count` partitions, grows to `count`.
+#[must_use]
+pub fn queue_growth_notes(queue: &str, key_count: u32, count: u32, has_limits: bool) -> Vec<String> {
+    let mut notes = vec![format!(
+        "no job moves, and jobs with a key or an id keep to {key_count} of the {count} partitions until you run `arqon \
+         topic alter {queue} --spread-keys`"
+    )];
+    notes.push(
+        "until then, clients and Shields of 0.4.0 or earlier can submit and run jobs, but not read, list or back \
+                up the whole queue"
+            .to_owned(),
+    );
+    if has_limits {
+        notes.push(format!(
+            "until then, jobs with a key or an id get {key_count}/{count} of the queue's concurrency and rate"
+        ));
+    }
+    notes
 }
 
 /// A warning if `circuit` has a paused edge into `topic`, which is about to get more partitions.
@@ -32,8 +70,7 @@ pub struct GroupsAtRisk(pub Option<Vec<String>>);
 impl GroupsAtRisk {
     /// Asks the cluster about a topic of this class.
     pub async fn find(control: &mut Control, topic: &str, class: &str) -> Self {
-        // The other classes get partitions only while they are empty.
-        if class != TopicClass::Events.name() && class != TopicClass::Streams.name() {
+        if !keys_move(class) {
             return Self(Some(Vec::new()));
         }
         let request = control.request(wire::ListConsumerGroupsRequest { topic: topic.into(), group: String::new() });

@@ -90,6 +90,8 @@ impl From<wire::TopicDescription> for TopicSettings {
             artifacts_topic: _,
             identified: _,
             app_versions: _,
+            growth: _,
+            restore_hold: _,
             schemas,
         } = topic;
         let config = wire::TopicConfig {

@@ -14,7 +14,7 @@ import {
 const USED_FIELDS = {
   Frame: `request_id hello welcome error produce produced fetch fetched describe_topic topic_description credit ping pong
     list_offsets offsets_listed describe_job job_description`,
-  Hello: "version token client credit_bytes version_max",
+  Hello: "version token client credit_bytes version_max sees_added_partitions",
   Welcome: "version tenant frame_size_max token_ms batch_limit",
   BatchLimit: "events bytes",
   Error: "code message field retry_after_ms duplicates log_start exact blocked",
@@ -29,7 +29,8 @@ const USED_FIELDS = {
   Layout: "partition_count offset",
   DescribeTopic: "topic",
   TopicDescription: `topic class partitions results_topic topic_id first_partition_count format identified partitioner
-    retention_bytes artifacts_topic message_size_max`,
+    retention_bytes artifacts_topic message_size_max growth`,
+  GrowthDescription: "key_partitions added",
   PartitionDescription: "partition recoveries",
   Credit: "bytes",
   Ping: "",

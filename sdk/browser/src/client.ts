@@ -180,7 +180,8 @@ export class Client {
   }
 
   private readonly describe = async (topic: string, signal?: AbortSignal): Promise<TopicDescription> => {
-    return (await this.link.request({ $case: "describeTopic", value: { topic } }, "topicDescription", signal)).value;
+    const { value } = await this.link.request({ $case: "describeTopic", value: { topic } }, "topicDescription", signal);
+    return { ...value, partitions: [...value.partitions, ...(value.growth?.added ?? [])] };
   };
 
   private write(topic: string, payload: unknown, options: PublishOptions): Promise<Receipt> {

@@ -62,7 +62,14 @@ export class Connection {
     socket.onopen = () => {
       this.send(0, {
         $case: "hello",
-        value: { version: 1, versionMax: 1, token: "", client: CLIENT, creditBytes: CREDIT_SIZE },
+        value: {
+          version: 1,
+          versionMax: 1,
+          token: "",
+          client: CLIENT,
+          creditBytes: CREDIT_SIZE,
+          seesAddedPartitions: true,
+        },
       });
     };
     socket.onmessage = ({ data }) => {

@@ -267,7 +267,7 @@ export class Link {
       try {
         const token = await this.nextToken();
         if (token === this.token) continue;
-        const hello = { version: 1, versionMax: 1, client: "", creditBytes: 0, token };
+        const hello = { version: 1, versionMax: 1, client: "", creditBytes: 0, token, seesAddedPartitions: true };
         const { body } = await connection.request({ $case: "hello", value: hello });
         if (body.$case === "welcome") [this.token, end] = [token, Date.now() + body.value.tokenMs];
       } catch {

@@ -88,9 +88,12 @@ export class Publisher {
   private async begin(known = 0): Promise<void> {
     try {
       for (;;) {
-        const { partitions, format, partitioner, messageSizeMax, class: topicClass } = await this.describe(this.topic);
-        if (partitions.length > known) {
-          [this.partitionCount, this.format] = [partitions.length, format];
+        const description = await this.describe(this.topic);
+        const { partitions, growth, format, partitioner, messageSizeMax, class: topicClass } = description;
+        // All jobs keep to a queue's earlier partitions until its keys are spread.
+        const count = growth?.keyPartitions ?? partitions.length;
+        if (count > known) {
+          [this.partitionCount, this.format] = [count, format];
           // The broker refuses keys if the topic has a partitioner that this version does not know.
           this.partitioner = partitioner === Partitioner.MURMUR2 ? partitioner : Partitioner.XXH3;
           this.isEventsTopic = topicClass === "events";

@@ -14,6 +14,8 @@ import type { Fetched, Layout, ListOffsets, TopicDescription } from "./wire.js";
  * returns, and topic metadata may lag behind that.
  */
 const RETRY_DELAY_MS = 100;
+/** How often to look for partitions that were added to a queue, whose layouts do not show them. */
+const QUEUE_POLL_MS = 5_000;
 
 export interface SubscribeOptions {
   topic: string;
@@ -170,6 +172,19 @@ export class Subscription implements AsyncIterableIterator<BusEvent, undefined> 
     this.current = position;
     const { from: asked = "earliest" } = this.options;
     this.follow(await Promise.all(cursors), asked === "earliest" || asked instanceof Date);
+    if (this.grows && topic.class === "jobs") {
+      this.watchQueue().catch((error: unknown) => {
+        this.fail(error);
+      });
+    }
+  }
+
+  private async watchQueue(): Promise<void> {
+    for (;;) {
+      await sleep(QUEUE_POLL_MS, this.over.signal);
+      if (this.over.signal.aborted) return;
+      this.grow((await this.describe(this.topic, this.over.signal)).partitions.length);
+    }
   }
 
   /** With `isAtOldest`, the application has asked for the oldest retained events, and not for particular offsets. */
@@ -247,8 +262,12 @@ export class Subscription implements AsyncIterableIterator<BusEvent, undefined> 
 
   private learn(partition: number, layouts: Layout[]): void {
     this.order.learn(partition, layouts);
+    this.grow(this.order.partitionCount);
+  }
+
+  private grow(partitionCount: number): void {
     const known = this.current?.cursors.size ?? 0;
-    if (!this.grows || this.isAdding || this.order.partitionCount <= known) return;
+    if (!this.grows || this.isAdding || partitionCount <= known) return;
     this.isAdding = true;
     this.add(known).catch((error: unknown) => {
       this.fail(error);

@@ -135,7 +135,9 @@ export class Broker {
         const { topic } = body.value;
         const named = { topic, class: topic.replace(/.*\./, ""), artifactsTopic: "t.artifacts" };
         const value = { ...named, partitions, partitioner: 0 as const, retentionBytes: 0, ...rest };
-        return [{ $case: "topicDescription", value: { ...value, messageSizeMax: this.messageSizeMax } }];
+        return [
+          { $case: "topicDescription", value: { ...value, messageSizeMax: this.messageSizeMax, growth: undefined } },
+        ];
       }
       case "listOffsets": {
         const offset = body.value.at?.$case === "latest" ? this.partitions[body.value.partition].end : 0;

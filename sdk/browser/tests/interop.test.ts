@@ -69,6 +69,23 @@ test("a page writes and reads records of 3 MiB on a topic that allows them", { s
   assert.deepEqual(read, sizes);
 });
 
+test("a page reads all partitions of a queue that grows, and its keys stay", withPython, async () => {
+  await cluster.arqon(["topic", "create", "grown.jobs"]);
+  await python(`bus.publish("grown.jobs", "before")`);
+  const jobs = await bus.evaluateHandle((bus) => bus.subscribe({ topic: "grown.jobs" }));
+  await jobs.evaluate((jobs) => jobs.started);
+  await cluster.arqon(["topic", "alter", "grown.jobs", "--partitions", "2"]);
+  await python(`
+    while bus.publish("grown.jobs", "after").partition == 0:
+        pass`);
+  const written = await bus.evaluate(async (bus, jobs) => {
+    const receipts = await Promise.all(["a", "b", "c", "d"].map((key) => bus.publish("grown.jobs", "", { key })));
+    for await (const job of jobs) if (job.partition === 1) break;
+    return receipts.map((receipt) => receipt.partition);
+  }, jobs);
+  assert.deepEqual(written, [0, 0, 0, 0]);
+});
+
 test("Python resumes and reads a page's stream, and the page's writer is fenced", withPython, async () => {
   const writer = await bus.evaluateHandle(async (bus) => {
     const writer = await bus.beginStream("a.streams", "microphone-é", { schema: "a.v1", headers: { rate: "8000" } });

@@ -332,7 +332,7 @@ impl BatchSource for Accumulator {
                 topic: shared.topic.to_string(),
                 partition,
                 durability: shared.options.durability.into(),
-                partition_count: if is_chosen { 0 } else { layout.partition_count },
+                partition_count: if is_chosen { 0 } else { layout.key_count },
                 partitioner: shared.partitioner.into(),
                 ..Default::default()
             },
@@ -493,7 +493,8 @@ mod tests {
     #[test]
     fn first_two_batches_skip_the_linger_and_the_third_lingers() {
         let options = ProducerOptions { linger: limits::LINGER_MAX, ..Default::default() };
-        let layout = Arc::new(Layout::new(1, options.linger, false, Arc::default()));
+        let counts = super::super::layout::PartitionCounts { all: 1, keys: 1, spread: 1 };
+        let layout = Arc::new(Layout::new(counts, options.linger, false, Arc::default()));
         let mut accumulator = Accumulator::new(Arc::new(Shared::new("t", Duration::MAX, options, false)), layout, 0);
         let send = |accumulator: &mut Accumulator| {
             let event = NewEvent::new("x");

@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{DecodeError, records};
+use arqon_proto::{DecodeError, records, retried_run, wire};
 use tokio::{
     sync::Notify,
     time::{Instant, sleep, timeout, timeout_at},
@@ -40,9 +40,30 @@ use crate::{
     },
 };
 
+/// How many of a topic's partitions get which events. The counts differ only for a queue that grew while in use.
+#[derive(Clone, Copy)]
+pub(super) struct PartitionCounts {
+    pub(super) all: u32,
+    /// For events with a key or a job id.
+    pub(super) keys: u32,
+    /// For other events.
+    pub(super) spread: u32,
+}
+
+impl PartitionCounts {
+    pub(super) fn of(topic: &wire::TopicDescription) -> Self {
+        let all = (topic.partitions.len() as u32).max(1);
+        let keys = topic.key_partition_count().clamp(1, all);
+        let spread = topic.growth.as_ref().map_or(all, |growth| growth.spread_partitions).clamp(keys, all);
+        Self { all, keys, spread }
+    }
+}
+
 /// The mapping of events to partitions for one partition count.
 pub(super) struct Layout {
-    pub(super) partition_count: u32,
+    partition_count: u32,
+    /// See [`PartitionCounts::keys`].
+    pub(super) key_count: u32,
     pub(super) round_robin: RoundRobin,
     /// Counts the jobs that are spread one by one, from a random start.
     spread_count: AtomicU32,
@@ -59,11 +80,12 @@ pub(super) struct Layout {
 }
 
 impl Layout {
-    pub(super) fn new(partition_count: u32, sticky_time: Duration, is_paused: bool, changed: Arc<Notify>) -> Self {
+    pub(super) fn new(counts: PartitionCounts, sticky_time: Duration, is_paused: bool, changed: Arc<Notify>) -> Self {
         Self {
-            partition_count,
-            round_robin: RoundRobin::new(partition_count, sticky_time),
-            spread_count: AtomicU32::new(rand::random_range(0..partition_count)),
+            partition_count: counts.all,
+            key_count: counts.keys,
+            round_robin: RoundRobin::new(counts.spread, sticky_time),
+            spread_count: AtomicU32::new(rand::random_range(0..counts.spread)),
             congestion: Congestion::default(),
             in_flight: AtomicUsize::new(0),
             sent_count: AtomicU64::new(0),
@@ -74,12 +96,21 @@ impl Layout {
         }
     }
 
-    /// The partition for `key`. With an empty key, any partition may be chosen; see [`Shared::spreads_jobs`].
-    pub(super) fn partition(&self, key: &[u8], shared: &Shared) -> u32 {
-        match key {
-            [] if shared.spreads_jobs => self.spread_count.fetch_add(1, Ordering::Relaxed) % self.partition_count,
+    /// The partition for an event. A retry stays with the run that it repeats. Without a key or a job id, any partition
+    /// may be chosen; see [`Shared::spreads_jobs`].
+    pub(super) fn partition<'a, H>(&self, key: &'a [u8], headers: impl Fn() -> H, shared: &Shared) -> u32
+    where
+        H: Iterator<Item = (&'a str, &'a str)>,
+    {
+        if let Some((partition, _)) = retried_run(&shared.topic, headers())
+            && partition < self.partition_count
+        {
+            return partition;
+        }
+        match partition_key(key, headers()) {
+            [] if shared.spreads_jobs => self.spread_count.fetch_add(1, Ordering::Relaxed) % self.round_robin.count(),
             [] => self.round_robin.partition(),
-            key => shared.partitioner.partition_of(key, self.partition_count),
+            key => shared.partitioner.partition_of(key, self.key_count),
         }
     }
 
@@ -135,7 +166,8 @@ impl Layout {
 
 /// Round-robin state for events without a key.
 pub(super) struct RoundRobin {
-    partition_count: u32,
+    /// See [`PartitionCounts::spread`].
+    count: AtomicU32,
     partition: AtomicU32,
     started: Instant,
     /// When the partition last changed, in microseconds after `started`.
@@ -147,7 +179,17 @@ pub(super) struct RoundRobin {
 impl RoundRobin {
     fn new(partition_count: u32, sticky_time: Duration) -> Self {
         let partition = AtomicU32::new(rand::random_range(0..partition_count));
-        Self { partition_count, partition, started: Instant::now(), moved_us: AtomicU64::new(0), sticky_time }
+        let count = AtomicU32::new(partition_count);
+        Self { count, partition, started: Instant::now(), moved_us: AtomicU64::new(0), sticky_time }
+    }
+
+    fn count(&self) -> u32 {
+        self.count.load(Ordering::Relaxed)
+    }
+
+    fn set_count(&self, count: u32) {
+        self.count.store(count, Ordering::Relaxed);
+        self.partition.fetch_min(count - 1, Ordering::Relaxed);
     }
 
     pub(super) fn partition(&self) -> u32 {
@@ -160,7 +202,7 @@ impl RoundRobin {
         if !is_full && now < Duration::from_micros(self.moved_us.load(Ordering::Relaxed)) + self.sticky_time {
             return;
         }
-        let next = (partition + 1) % self.partition_count;
+        let next = (partition + 1) % self.count();
         if self.partition.compare_exchange(partition, next, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
             self.moved_us.store(now.as_micros() as u64, Ordering::Relaxed);
         }
@@ -194,15 +236,15 @@ pub(super) struct Layouts {
 }
 
 impl Layouts {
-    pub(super) fn new(router: Arc<Router>, shared: Arc<Shared>, partition_count: u32) -> Self {
+    pub(super) fn new(router: Arc<Router>, shared: Arc<Shared>, counts: PartitionCounts) -> Self {
         let changed: Arc<Notify> = Arc::default();
-        let layout = Layout::new(partition_count, shared.options.linger, false, changed.clone());
+        let layout = Layout::new(counts, shared.options.linger, false, changed.clone());
         let layouts = Self { router, shared, first: Arc::new(Pipelines::new(layout)), changed };
         if layouts.shared.options.producer_id.is_some() && layouts.shared.options.producer_epoch > 0 {
             // Fencing order between producers is fixed now, not when each partition gets its first event.
             let partitions = match layouts.shared.options.partition {
                 Some(partition) => partition..partition + 1,
-                None => 0..partition_count,
+                None => 0..counts.all,
             };
             partitions.for_each(|partition| layouts.pipeline(&layouts.first, partition).add(|_| ((), SendAt::Now)));
         }
@@ -261,17 +303,16 @@ impl Layouts {
             let pause = if is_abandoned { limits::TICK_MAX } else { limits::METADATA_REFRESH_INTERVAL };
             let was_notified = timeout(pause, self.changed.notified()).await.is_ok();
             let newest = self.newest().clone();
-            let known = newest.layout.partition_count;
             if newest.layout.has_unwritten() {
-                match self.wait_for_growth(known).await {
-                    Ok(count) => self.grow(&newest, count).await,
+                match self.wait_for_growth(newest.layout.key_count).await {
+                    Ok(counts) => self.grow(&newest, counts).await,
                     Err(error) => newest.layout.take_unwritten().into_iter().for_each(|batch| batch.fail(&error)),
                 }
             } else if !was_notified {
                 let sent_count = newest.layout.sent_count.load(Ordering::Relaxed);
                 let was_used = std::mem::replace(&mut seen_count, sent_count) != sent_count;
-                if was_used && let Some(count) = self.partition_count().await.ok().filter(|count| *count > known) {
-                    self.grow(&newest, count).await;
+                if was_used && let Ok(counts) = self.partition_counts().await {
+                    self.update(&newest, counts).await;
                 }
             }
             // These batches still had an unknown outcome when the others were repartitioned.
@@ -283,17 +324,29 @@ impl Layouts {
         }
     }
 
+    /// Applies the counts of a periodic lookup.
+    async fn update(&self, newest: &Arc<Pipelines>, counts: PartitionCounts) {
+        let known = &newest.layout;
+        // Other jobs go to added partitions only after the next lookup, when the workers have made theirs too.
+        let spread = counts.spread.min(known.partition_count.max(counts.keys));
+        if counts.all > known.partition_count || counts.keys > known.key_count {
+            self.grow(newest, PartitionCounts { spread, ..counts }).await;
+        } else {
+            known.round_robin.set_count(spread.max(known.key_count));
+        }
+    }
+
     fn is_idle(&self) -> bool {
         let is_idle =
             |pipelines: &Arc<Pipelines>| pipelines.layout.in_flight() == 0 && !pipelines.layout.has_unwritten();
         self.all().all(is_idle) && self.open().all(PipelineHandle::is_empty)
     }
 
-    async fn partition_count(&self) -> Result<u32, Error> {
+    async fn partition_counts(&self) -> Result<PartitionCounts, Error> {
         let topic = self.router.refresh_topic(&self.shared.topic).await?;
         self.shared.topic_compression.store(topic.compression, Ordering::Relaxed);
         self.shared.message_size_max.store(topic.message_size_max, Ordering::Relaxed);
-        Ok(topic.partitions.len() as u32)
+        Ok(PartitionCounts::of(&topic))
     }
 
     /// The cluster's current format version, as reported by a server.
@@ -301,14 +354,14 @@ impl Layouts {
         Ok(self.router.describe_fresh(&self.shared.topic).await?.format)
     }
 
-    /// Waits until a server reports more than `known` partitions, and returns the count.
-    async fn wait_for_growth(&self, known: u32) -> Result<u32, Error> {
+    /// Waits until a server reports more than `known` partitions for keys.
+    async fn wait_for_growth(&self, known: u32) -> Result<PartitionCounts, Error> {
         let deadline = Instant::now() + self.shared.request_timeout;
         let what = format!("describe {}", self.shared.topic);
         let mut backoff = Backoff::new(&self.router.options);
         loop {
-            let error = match timeout_at(deadline, self.partition_count()).await {
-                Ok(Ok(count)) if count > known => return Ok(count),
+            let error = match timeout_at(deadline, self.partition_counts()).await {
+                Ok(Ok(counts)) if counts.keys > known => return Ok(counts),
                 Ok(Ok(_)) => timed_out(&what, "not all nodes know the new partitions yet"),
                 Ok(Err(error)) if classify(&error) == RetryClass::Fatal => return Err(error),
                 Ok(Err(error)) => error,
@@ -322,11 +375,11 @@ impl Layouts {
         }
     }
 
-    /// Switches to a layout with `partition_count` partitions.
-    async fn grow(&self, old: &Arc<Pipelines>, partition_count: u32) {
+    /// Switches to a layout with more partitions.
+    async fn grow(&self, old: &Arc<Pipelines>, counts: PartitionCounts) {
         let topic = &self.shared.topic;
-        tracing::info!(%topic, from = old.layout.partition_count, to = partition_count, "partitions were added to the topic");
-        let layout = Layout::new(partition_count, self.shared.options.linger, true, self.changed.clone());
+        tracing::info!(%topic, from = old.layout.partition_count, to = counts.all, for_keys = counts.keys, "partitions were added to the topic");
+        let layout = Layout::new(counts, self.shared.options.linger, true, self.changed.clone());
         let new = Arc::new(Pipelines::new(layout));
         // Link the new layout first: a sender that finds the old one closed looks for it.
         let _only_this_task_adds_layouts = old.next.set(new.clone());
@@ -351,7 +404,7 @@ impl Layouts {
         for UnwrittenBatch { batch, resolver } in batches {
             let mut event_refs = Vec::new();
             let moved = records(&batch, |_, record| {
-                let partition = layout.partition(partition_key(record.key, record.headers()), &self.shared);
+                let partition = layout.partition(record.key, || record.headers(), &self.shared);
                 let open = by_partition.entry(partition).or_default();
                 let record = record.to_record();
                 let soft_size = self.shared.options.batch_size.min(limits::BATCH_SIZE);
@@ -381,7 +434,30 @@ impl Layouts {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use arqon_proto::{JOB_ID_HEADER, RETRY_OF_HEADER};
+
     use super::*;
+
+    #[test]
+    fn only_plain_jobs_and_retries_use_the_added_partitions_of_a_queue() {
+        let mut shared = Shared::new("a.jobs", Duration::ZERO, Default::default(), false);
+        shared.spreads_jobs = true;
+        let layout = Layout::new(PartitionCounts { all: 6, keys: 2, spread: 4 }, Duration::ZERO, false, Arc::default());
+        let place =
+            |key: &str, headers: &[(&str, &str)]| layout.partition(key.as_bytes(), || headers.iter().copied(), &shared);
+        let used =
+            |place: &dyn Fn(&str) -> u32| BTreeSet::from_iter((0..100).map(|number| place(&format!("{number}"))));
+        assert_eq!(used(&|key| place(key, &[])), BTreeSet::from([0, 1]));
+        assert_eq!(used(&|id| place("", &[(JOB_ID_HEADER, id)])), BTreeSet::from([0, 1]));
+        assert_eq!(used(&|_| place("", &[])), BTreeSet::from([0, 1, 2, 3]));
+        assert_eq!(place("", &[(JOB_ID_HEADER, "retry-5-7"), (RETRY_OF_HEADER, "a.jobs/5/7")]), 5);
+
+        layout.round_robin.set_count(2);
+        assert_eq!(used(&|_| place("", &[])), BTreeSet::from([0, 1]));
+        assert!(layout.round_robin.partition() < 2);
+    }
 
     #[test]
     fn round_robin_advances_after_a_linger_or_a_full_batch() {

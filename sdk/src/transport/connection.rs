@@ -101,6 +101,7 @@ impl Connection {
         token: Arc<str>,
         client_id: u64,
         address: String,
+        sees_added_partitions: bool,
     ) -> Result<Self, Error> {
         let link = shield.link.clone();
         let inbox = link.add_client();
@@ -111,6 +112,7 @@ impl Connection {
             program: options.client_name.clone(),
             client_id,
             address,
+            sees_added_partitions,
             ..Default::default()
         };
         match shield.exchange(Body::Attach(attach), &[], Instant::now() + options.connect_timeout).await? {

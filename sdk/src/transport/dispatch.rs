@@ -34,7 +34,7 @@ impl Router {
         let (target, wait_ms, what) = match body {
             Body::DescribeTopic(describe) => {
                 let description = self.describe_topic(&describe.topic).await?;
-                return Ok((Body::TopicDescription(description), Bytes::new()));
+                return Ok((Body::TopicDescription(description.split_added()), Bytes::new()));
             }
             Body::Fetch(ref f) if f.any_replica => (replica(&f.topic, f.partition), f.wait_ms, "fetch from"),
             Body::Fetch(ref f) => (leader(&f.topic, f.partition), f.wait_ms, "fetch from"),

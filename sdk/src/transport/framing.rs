@@ -134,7 +134,7 @@ fn poll_pieces(
 #[derive(Clone, Copy)]
 pub(crate) enum Purpose {
     /// It belongs to the client with this id, which counts once however many nodes it connects to.
-    Client(u64),
+    Client { id: u64, sees_added_partitions: bool },
     /// It does not count, but is only good for a handshake or an operator stop.
     Brief,
 }
@@ -168,8 +168,9 @@ pub(crate) async fn dial(
             // On WebSocket the token came with the handshake.
             token: if address.is_websocket() { String::new() } else { token.to_owned() },
             client: options.client_name.clone(),
-            client_id: if let Purpose::Client(id) = purpose { id } else { 0 },
+            client_id: if let Purpose::Client { id, .. } = purpose { id } else { 0 },
             brief: matches!(purpose, Purpose::Brief),
+            sees_added_partitions: matches!(purpose, Purpose::Client { sees_added_partitions: true, .. }),
             ..Default::default()
         };
         let frame = wire::Frame { request_id: 0, body: Some(Body::Hello(hello)) };

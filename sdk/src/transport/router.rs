@@ -9,7 +9,7 @@ use std::{
     collections::HashMap,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -69,6 +69,8 @@ pub(crate) struct Router {
     client_id: u64,
     /// For a Shield's client: its IP address, which the nodes put in the audit log.
     pub(crate) relayed_address: OnceLock<String>,
+    /// False for a Shield's client that does not read the partitions which were added to a queue in use.
+    pub(crate) sees_added_partitions: AtomicBool,
     keyring: Arc<Keyring>,
     /// The router whose connections this one shares.
     parent: Option<Arc<Router>>,
@@ -129,6 +131,7 @@ impl Router {
             batch_limit: Arc::default(),
             client_id: rand::random(),
             relayed_address: OnceLock::new(),
+            sees_added_partitions: AtomicBool::new(true),
             keyring,
             parent,
             renewal: OnceLock::new(),
@@ -284,7 +287,9 @@ impl Router {
             {
                 return Ok(connection);
             }
-            Connection::open(address, &self.options, token, tls.as_ref(), Purpose::Client(self.client_id)).await
+            let sees_added_partitions = self.sees_added_partitions.load(Ordering::Relaxed);
+            let purpose = Purpose::Client { id: self.client_id, sees_added_partitions };
+            Connection::open(address, &self.options, token, tls.as_ref(), purpose).await
         };
         let token = keyring.token().await?;
         let mut opened = open(token.clone()).await;
@@ -321,7 +326,10 @@ impl Router {
                 Err(error) => return Err(error),
             };
             let relayed_address = client.relayed_address.get().cloned().unwrap_or_default();
-            match Connection::attach(&connection, &client.options, token, client.client_id, relayed_address).await {
+            let sees_added = client.sees_added_partitions.load(Ordering::Relaxed);
+            match Connection::attach(&connection, &client.options, token, client.client_id, relayed_address, sees_added)
+                .await
+            {
                 // Older servers do not know the request.
                 Err(Error::Server {
                     code: code @ (ErrorCode::ValidationError | ErrorCode::AuthorizationDenied),

@@ -69,6 +69,7 @@ impl WorkerOptions {
             lease_ms: self.lease.as_millis() as u32,
             labels,
             marks_steps: true,
+            sees_added_partitions: true,
             ..Default::default()
         }
     }

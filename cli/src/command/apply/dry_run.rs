@@ -7,7 +7,7 @@ use arqon_proto::wire::{self, metadata_command::Command};
 
 struct Broker(arqon_spine::DryRun);
 
-pub(super) fn start(state: &wire::MetadataState) -> Result<Box<dyn DryRun>, Error> {
+pub(crate) fn start(state: &wire::MetadataState) -> Result<Box<dyn DryRun>, Error> {
     Ok(Box::new(Broker(arqon_spine::DryRun::new(state).map_err(Error::failed)?)))
 }
 

@@ -1,16 +1,22 @@
 //! `arqon topic alter`.
 
+mod plan;
+mod wait;
+
 use std::time::Duration;
 
-use arqon_admin::key_order::{GroupsAtRisk, is_switch_pending};
+use arqon_admin::key_order::{GroupsAtRisk, is_switch_pending, moved_keys_warning};
 use arqon_admin::quantity::parse_message_size;
 use arqon_proto::{Compression, quantity::parse_size, wire};
 
+use self::plan::Plan;
 use super::compaction::{self, CompactionArgs};
-use super::{UnprocessedJobs, check_key_order, companions, description, print_key_order, retention, unprocessed_jobs};
-use crate::connect::ConnectControl;
+use super::{
+    UnprocessedJobs, check_key_order, companions, description, growth, print_key_order, retention, unprocessed_jobs,
+};
+use crate::connect::{ConnectControl, Control};
 use crate::time::{millis, parse_duration};
-use crate::{Failure, change, output};
+use crate::{Failure, change, confirm, output};
 
 /// Arguments of `arqon topic alter`.
 #[derive(Clone, Debug, clap::Args)]
@@ -38,9 +44,22 @@ pub struct AlterArgs {
     /// Maximum attempts before a job is dead-lettered
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     attempts_max: Option<u32>,
-    /// Number of partitions; can only be increased, and for a jobs topic only while it is empty
+    /// Number of partitions; can only be increased. In a queue that has had jobs, keys and job ids keep to the earlier
+    /// partitions until --spread-keys
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     partitions: Option<u32>,
+    /// Let the keys and job ids of a queue use the partitions that were added to it; asks for confirmation
+    #[arg(long)]
+    spread_keys: bool,
+    /// With --spread-keys: do not wait until earlier job ids have expired, so a job that is submitted again can run twice
+    #[arg(long, requires = "spread_keys")]
+    forget_job_ids: bool,
+    /// Replicas per partition, also of a queue's results, dead letters and artifacts; lowering asks for confirmation
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    replication: Option<u32>,
+    /// Let the events of a topic that `topic undelete` has restored expire by age again
+    #[arg(long)]
+    release_retention: bool,
     /// Make consumer groups read added partitions only after the earlier events, which keeps each key's order; the
     /// partition count can then only be multiplied
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
@@ -54,6 +73,15 @@ pub struct AlterArgs {
     /// What to do with unprocessed jobs at a retention limit: `drop` deletes them, `keep` rejects new jobs if full
     #[arg(long, value_name = "WHAT")]
     unworked_jobs: Option<UnprocessedJobs>,
+    /// Check the settings and show the plan without applying it
+    #[arg(long)]
+    dry_run: bool,
+    /// Skip the confirmation prompt
+    #[arg(long)]
+    yes: bool,
+    /// Do not wait for replicas, added partitions or spread keys
+    #[arg(long)]
+    no_wait: bool,
     #[command(flatten)]
     connect: ConnectControl,
     /// Print one JSON document
@@ -73,96 +101,90 @@ fn uneven_increase(leaders: &[wire::PartitionStatus]) -> Option<String> {
     ))
 }
 
-/// Changes the settings of a topic.
-///
-/// # Errors
-/// No setting is given, or the control plane is unreachable or rejects the request.
-pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
-    let mut change = wire::AlterTopicRequest {
-        topic: args.topic,
+/// The request for `args`, without the compaction settings.
+fn requested(args: &AlterArgs) -> Result<wire::AlterTopicRequest, Failure> {
+    let change = wire::AlterTopicRequest {
+        topic: args.topic.clone(),
         retention_ms: args.retention.map(millis),
         retention_bytes: args.retention_bytes,
         local_retention_ms: args.local_retention.map(millis),
         local_retention_bytes: args.local_retention_bytes,
         attempts_max: args.attempts_max,
         strict_retention: args.strict_retention,
-        schemas: None,
         partitions: args.partitions,
         keep_key_order: args.keep_key_order,
         compression: args.compression.map(Compression::number),
-        compaction: None,
-        kafka_settings: None,
         message_size_max: args.max_message_size,
         keeps_unworked: args.unworked_jobs.map(|unprocessed_jobs| unprocessed_jobs == UnprocessedJobs::Keep),
+        replication: args.replication,
+        release_retention: args.release_retention,
+        ..Default::default()
     };
-    let compaction_flag = args.compaction.first();
-    if compaction_flag.is_none()
-        && change == (wire::AlterTopicRequest { topic: change.topic.clone(), ..Default::default() })
-    {
-        return Err(Failure::usage(
+    let is_empty = args.compaction.first().is_none()
+        && change == (wire::AlterTopicRequest { topic: change.topic.clone(), ..Default::default() });
+    match (is_empty, args.spread_keys) {
+        (true, false) => Err(Failure::usage(
             "nothing to change: specify --retention, --retention-bytes, --strict-retention, --local-retention, \
-             --local-retention-bytes, --attempts-max, --compression, --compaction-delay, --compaction-lag, \
-             --tombstone-retention, --keep-key-order, --max-message-size, --partitions or --unworked-jobs",
-        ));
+             --local-retention-bytes, --release-retention, --attempts-max, --compression, --compaction-delay, \
+             --compaction-lag, --tombstone-retention, --keep-key-order, --max-message-size, --partitions, \
+             --spread-keys, --replication or --unworked-jobs",
+        )),
+        (false, true) => Err(Failure::usage("--spread-keys cannot be combined with other changes; make those first")),
+        (_, spread_keys) => Ok(wire::AlterTopicRequest { spread_keys, forget_job_ids: args.forget_job_ids, ..change }),
     }
+}
+
+async fn status(control: &mut Control, topic: &str) -> Result<wire::TopicStatus, Failure> {
+    let request = control.request(wire::DescribeTopic { topic: topic.to_owned() });
+    Ok(control.client().describe_topic(request).await?.into_inner())
+}
+
+/// Changes the settings of a topic.
+///
+/// # Errors
+/// No setting is given, the change is not confirmed, or the control plane is unreachable or rejects the request.
+pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
+    let mut change = requested(&args)?;
     let mut control = args.connect.control().await?;
-    let request = control.request(wire::DescribeTopic { topic: change.topic.clone() });
-    let before = control.client().describe_topic(request).await.map(tonic::Response::into_inner);
-    let before = if compaction_flag.is_some() { before? } else { before.unwrap_or_default() };
-    let (before, leaders) = (before.description, before.leaders);
+    let compaction_flag = args.compaction.first();
+    let needs_plan = args.dry_run || args.replication.is_some() || args.spread_keys || args.release_retention;
+    let before = status(&mut control, &args.topic).await;
+    let before = if needs_plan || compaction_flag.is_some() { before? } else { before.unwrap_or_default() };
     // The request replaces all compaction settings, and needs them to set a retention limit.
-    let current = before.as_ref().and_then(|before| before.compaction.as_deref().copied());
+    let current = before.description.as_ref().and_then(|before| before.compaction.as_deref().copied());
     if let (Some(flag), None) = (compaction_flag, current) {
         return Err(Failure::usage(format!("{flag} applies only to a topic that was created with --compact")));
     }
     change.compaction = current.map(|current| args.compaction.applied_to(current));
-    let wants_order = args.keep_key_order == Some(true);
-    before.iter().try_for_each(|before| check_key_order(wants_order, before))?;
+    before.description.iter().try_for_each(|before| check_key_order(args.keep_key_order == Some(true), before))?;
+    let plan = Plan::new(&mut control, &change, &before, args.dry_run).await?;
+    if args.dry_run {
+        return print_dry_run(&args, &mut control, &before, &plan).await;
+    }
+    plan.lines.iter().for_each(|line| eprintln!("{line}"));
+    if let Some(question) = plan.question.as_ref().filter(|_| !args.yes) {
+        confirm::confirm(question)?;
+    }
     let request = control.request(change.clone());
     let response = control.client().alter_topic(request).await?;
     let unconfirmed_nodes = arqon_admin::unconfirmed_nodes(&response);
-    let topic = response.into_inner();
+    let mut topic = response.into_inner();
     // If the old settings are unknown, this only warns.
-    let raised = companions::raise_retention(&mut control, before.as_ref().unwrap_or(&topic), &change).await;
-    check_key_order(wants_order, &topic)?;
-    super::check_compression(args.compression, &topic)?;
-    super::check_message_size(args.max_message_size, &topic)?;
-    let has_grown = args.partitions.is_some()
-        && before.as_ref().is_none_or(|before| before.partitions.len() < topic.partitions.len());
-    let mut at_risk = GroupsAtRisk(Some(Vec::new()));
-    if has_grown && !topic.keep_key_order {
-        at_risk = GroupsAtRisk::find(&mut control, &topic.topic, &topic.class).await;
+    let raised =
+        companions::raise_retention(&mut control, before.description.as_ref().unwrap_or(&topic), &change).await;
+    check_applied(&args, &topic)?;
+    let at_risk = warn_of_moved_keys(&args, &mut control, &before, &topic).await;
+    if args.replication.is_some() && !args.no_wait {
+        topic = wait::replicas(&mut control, &topic).await?;
     }
-    if has_grown && is_switch_pending(&mut control, &topic.topic).await {
-        eprintln!(
-            "arqon: warning: to keep key order, producers of {} get backpressure until the circuits that write to it \
-             have written their backlog, and a queue's earlier jobs have ended; resume paused circuits",
-            topic.topic
-        );
+    if args.partitions.is_some() && !args.no_wait {
+        topic = wait::added_partitions(&mut control, topic).await?;
     }
-    let remedy = format!("stop them and run `arqon topic alter {} --keep-key-order`", topic.topic);
-    if let Some(warning) = at_risk.warning(&remedy).or_else(|| uneven_increase(&leaders).filter(|_| wants_order)) {
-        eprintln!("arqon: warning: {warning}");
+    if args.spread_keys && !args.no_wait {
+        wait::spread_keys(&mut control, &topic, args.forget_job_ids).await?;
     }
-    if args.strict_retention.is_some_and(|wanted| wanted != topic.strict_retention) {
-        return Err(Failure::failed("UPGRADE_UNFINISHED: the node's version has ignored --strict-retention"));
-    }
-    let settings = |topic: &wire::TopicDescription| {
-        let retention =
-            [topic.retention_ms, topic.retention_bytes, topic.local_retention_ms, topic.local_retention_bytes];
-        (
-            retention,
-            topic.strict_retention,
-            topic.keep_key_order,
-            topic.compression,
-            topic.message_size_max,
-            topic.compaction.as_deref().copied(),
-            topic.attempts_max,
-            topic.partitions.len(),
-            topic.keeps_unworked,
-        )
-    };
-    let changed = before.map(|before| settings(&before) != settings(&topic));
+    let has_effect = !plan.topics.is_empty() || args.forget_job_ids;
+    let changed = before.description.map(|before| has_effect || settings(&before) != settings(&topic));
     if args.json {
         let mut document = description(&topic);
         document["unconfirmed_nodes"] = unconfirmed_nodes.into();
@@ -170,6 +192,96 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
         document["companions_raised"] = raised.iter().map(description).collect();
         return change::json(document, changed);
     }
+    print(&args, &topic, &raised)?;
+    if changed == Some(false) {
+        return change::unchanged(format_args!("{} already has these settings", topic.topic));
+    }
+    Ok(())
+}
+
+async fn print_dry_run(
+    args: &AlterArgs,
+    control: &mut Control,
+    before: &wire::TopicStatus,
+    plan: &Plan,
+) -> Result<(), Failure> {
+    let topic = before.description.clone().unwrap_or_default();
+    let at_risk = warn_of_moved_keys(args, control, before, &topic).await;
+    if args.json {
+        let mut document = description(&topic);
+        document["dry_run"] = true.into();
+        document["plan"] = serde_json::json!(plan.lines);
+        document["groups_at_risk"] = serde_json::json!(at_risk.0);
+        return change::json(document, Some(false));
+    }
+    plan.lines.iter().try_for_each(output::line)?;
+    output::line("nothing was changed")
+}
+
+/// Fails if an older node has ignored a flag.
+fn check_applied(args: &AlterArgs, topic: &wire::TopicDescription) -> Result<(), Failure> {
+    check_key_order(args.keep_key_order == Some(true), topic)?;
+    super::check_compression(args.compression, topic)?;
+    super::check_message_size(args.max_message_size, topic)?;
+    for (flag, is_ignored) in [
+        ("--strict-retention", args.strict_retention.is_some_and(|wanted| wanted != topic.strict_retention)),
+        ("--replication", args.replication.is_some_and(|wanted| wanted != topic.replication)),
+    ] {
+        if is_ignored {
+            return Err(Failure::failed(format!("UPGRADE_UNFINISHED: the node's version has ignored {flag}")));
+        }
+    }
+    Ok(())
+}
+
+async fn warn_of_moved_keys(
+    args: &AlterArgs,
+    control: &mut Control,
+    before: &wire::TopicStatus,
+    topic: &wire::TopicDescription,
+) -> GroupsAtRisk {
+    let name = &topic.topic;
+    let old_count = before.description.as_ref().map_or(0, |before| before.partitions.len());
+    let keeps_order = args.keep_key_order.unwrap_or(topic.keep_key_order);
+    let remedy = format!("run `arqon topic alter {name} --keep-key-order`");
+    let mut at_risk = GroupsAtRisk(Some(Vec::new()));
+    let mut warnings = Vec::new();
+    if let Some(count) = args.partitions.filter(|count| *count as usize > old_count && topic.growth.is_none()) {
+        let is_multiple = (count as usize).is_multiple_of(old_count.max(1));
+        let other_remedy = "the count must be multiplied, with --keep-key-order";
+        warnings.extend(moved_keys_warning(
+            &topic.class,
+            keeps_order,
+            if is_multiple { &remedy } else { other_remedy },
+        ));
+        if !keeps_order {
+            at_risk = GroupsAtRisk::find(control, name, &topic.class).await;
+        }
+        if is_switch_pending(control, name).await {
+            warnings.push(format!(
+                "to keep key order, producers of {name} get backpressure until the circuits that write to it have \
+                 written their backlog, and a queue's earlier jobs have ended; resume paused circuits"
+            ));
+        }
+    }
+    let uneven = uneven_increase(&before.leaders).filter(|_| args.keep_key_order == Some(true));
+    warnings.extend(at_risk.warning(&format!("stop them and {remedy}")).or(uneven));
+    warnings.iter().for_each(|warning| eprintln!("arqon: warning: {warning}"));
+    at_risk
+}
+
+/// What this command can change.
+fn settings(topic: &wire::TopicDescription) -> impl PartialEq + use<> {
+    (
+        [topic.retention_ms, topic.retention_bytes, topic.local_retention_ms, topic.local_retention_bytes],
+        [topic.strict_retention, topic.keep_key_order, topic.keeps_unworked, topic.restore_hold],
+        [topic.compression, topic.message_size_max, topic.attempts_max, topic.replication, topic.key_partition_count()],
+        topic.compaction.as_deref().copied(),
+        topic.partitions.len(),
+    )
+}
+
+fn print(args: &AlterArgs, topic: &wire::TopicDescription, raised: &[wire::TopicDescription]) -> Result<(), Failure> {
     let attempts = match topic.attempts_max {
         0 => String::new(),
         count => format!(", at most {count} attempts per job"),
@@ -178,20 +290,22 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
         "{}: {}, retention {}{attempts}",
         topic.topic,
         output::counted(topic.partitions.len(), "partition"),
-        retention(&topic)
+        retention(topic)
     ))?;
-    for companion in &raised {
+    let unawaited = if args.no_wait { " (requested; `arqon topic describe` shows the progress)" } else { "" };
+    if args.replication.is_some() {
+        output::line(format_args!("replication factor {}{unawaited}", topic.replication))?;
+    }
+    if args.spread_keys {
+        output::line(format_args!("keys and job ids use all partitions{unawaited}"))?;
+    }
+    growth::lines(topic).iter().try_for_each(output::line)?;
+    for companion in raised {
         output::line(format_args!("{}: retention also raised to {}", companion.topic, retention(companion)))?;
     }
-    compaction::print_settings(&topic)?;
-    print_key_order(&topic)?;
-    super::print_compression(&topic)?;
-    super::print_message_size(&topic)?;
-    if let Some(policy) = unprocessed_jobs(&topic) {
-        output::line(policy)?;
-    }
-    if changed == Some(false) {
-        return change::unchanged(format_args!("{} already has these settings", topic.topic));
-    }
-    Ok(())
+    compaction::print_settings(topic)?;
+    print_key_order(topic)?;
+    super::print_compression(topic)?;
+    super::print_message_size(topic)?;
+    unprocessed_jobs(topic).map_or(Ok(()), output::line)
 }

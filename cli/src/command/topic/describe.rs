@@ -6,7 +6,7 @@ use arqon_admin::settings::TopicSettings;
 use arqon_proto::{kafka, wire};
 use serde_json::{Value, json};
 
-use super::{compaction, description, retention, rig, unprocessed_jobs};
+use super::{compaction, description, growth, retention, rig, unprocessed_jobs};
 use crate::command::queue::settings;
 use crate::connect::ConnectControl;
 use crate::time::format_time;
@@ -49,6 +49,20 @@ fn print_kafka_settings(topic: &wire::TopicDescription) -> Result<(), Failure> {
     Ok(())
 }
 
+fn print_unfinished_changes(topic: &wire::TopicDescription, leaders: &[wire::PartitionStatus]) -> Result<(), Failure> {
+    growth::lines(topic).iter().try_for_each(output::line)?;
+    for blocker in growth::blockers(topic, leaders) {
+        output::line(format_args!("keys cannot be spread yet: {blocker}"))?;
+    }
+    if topic.restore_hold {
+        output::line(format_args!(
+            "restored from a backup: nothing expires by age until `arqon topic alter {} --release-retention`",
+            topic.topic
+        ))?;
+    }
+    Ok(())
+}
+
 /// Prints a topic, its partitions and its queues.
 ///
 /// # Errors
@@ -66,6 +80,7 @@ pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
     if args.json {
         let mut document = description(&topic);
         document["kafka_settings"] = kafka_document(&topic);
+        document["spread_keys_blockers"] = json!(growth::blockers(&topic, &status.leaders));
         document["replicas_here"] = status.partitions.iter().map(partition_status).collect();
         document["leaders"] = status.leaders.iter().map(partition_status).collect();
         document["partitions_without_answer"] = json!(unresponsive);
@@ -89,6 +104,7 @@ pub async fn describe(args: DescribeArgs) -> Result<(), Failure> {
     if let Some(settings) = topic.queue.as_deref().and_then(settings::text) {
         output::line(format_args!("queue settings: {settings}"))?;
     }
+    print_unfinished_changes(&topic, &status.leaders)?;
     compaction::print_settings(&topic)?;
     super::print_key_order(&topic)?;
     super::print_compression(&topic)?;

@@ -14,6 +14,9 @@ const IDLE_TIME: Duration = Duration::from_secs(2);
 /// Servers that take longer than this to respond may have jobs that they could not deliver.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(1);
 
+/// A worker finds added partitions within this time.
+const DISCOVERY_TIME: Duration = Duration::from_secs(6);
+
 /// How often to print what the worker is waiting for.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -24,12 +27,14 @@ pub(super) struct IdleTimer {
     idle_time: Duration,
     /// When the worker last printed what it is waiting for.
     reported_at: Option<Instant>,
+    /// The queue's partition count, once it has grown.
+    grown_count: u32,
 }
 
 impl IdleTimer {
     pub(super) fn new(linger: Duration) -> Self {
         let idle_time = IDLE_TIME + linger;
-        Self { at: Instant::now() + idle_time, idle_time, reported_at: None }
+        Self { at: Instant::now() + idle_time, idle_time, reported_at: None, grown_count: 0 }
     }
 
     /// Restarts the timer after an attempt. `retry_in` is the delay before the job's retry, if there is one.
@@ -42,6 +47,13 @@ impl IdleTimer {
     pub(super) async fn wait_empty(&mut self, client: &Client, args: &WorkArgs, partition_count: u32) -> bool {
         sleep_until(self.at).await;
         let started = Instant::now();
+        let Ok(topic) = client.describe_topic(&args.topic).await else { return false };
+        let partition_count = partition_count.max(self.grown_count);
+        if topic.partitions.len() as u32 > partition_count {
+            self.grown_count = topic.partitions.len() as u32;
+            self.at = Instant::now() + DISCOVERY_TIME + self.idle_time;
+            return false;
+        }
         for partition in 0..partition_count {
             if client.list_offsets(&args.topic, partition, From::Latest).await.is_err() {
                 return false;

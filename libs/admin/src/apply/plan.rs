@@ -3,13 +3,14 @@
 
 mod deletions;
 mod queues;
+mod replication;
 mod schemas;
 mod topics;
 
 use std::collections::VecDeque;
 
 use arqon_proto::wire::metadata_command::Command;
-use arqon_proto::{QuotaKind, wire};
+use arqon_proto::{Feature, QuotaKind, wire};
 
 use super::objects::{Id, Kind, Objects, TENANT_TOPICS, Topic};
 use super::read::Files;
@@ -54,6 +55,8 @@ pub struct Plan {
     pub warnings: Vec<String>,
     /// Whether it deletes so much that the files are probably those of another tenant.
     pub deletes_everything: bool,
+    /// The topics whose replication factor it lowers.
+    pub lowered: Vec<String>,
     /// The artifacts topics that it deletes.
     artifacts: Vec<Id>,
 }
@@ -183,7 +186,7 @@ fn check_access(files: &Files, tenant: &Tenant) -> Result<(), Error> {
 }
 
 /// The part of the cluster's metadata that changes to the tenant depend on.
-fn metadata(tenant: &Tenant) -> wire::MetadataState {
+pub(super) fn metadata(tenant: &Tenant) -> wire::MetadataState {
     let Objects { quota, policies, bindings, topics, circuits, operators } = tenant.objects.clone();
     let name = || tenant.name.clone();
     let topics = topics.into_values().zip(1..).map(|(topic, topic_id)| wire::TopicState {
@@ -238,7 +241,9 @@ impl Planner<'_> {
         }
         // An approval depends on the quota and on bindings. If the token cannot read them, only the cluster can check.
         let is_known = step.id.kind != Kind::Operator || self.tenant.denied.keys().all(|kind| *kind == Kind::Schedule);
-        if let Some(command) = step.action.command(&self.tenant.name).filter(|_| is_known) {
+        // In earlier formats, only a queue that was found empty gets a step that adds partitions.
+        let is_empty = self.tenant.cluster.format < Feature::QueueGrowth.format();
+        if let Some(command) = step.action.command(&self.tenant.name, is_empty).filter(|_| is_known) {
             let warnings = self.dry_run.apply(command).map_err(|(field, problem)| failure(&field, problem))?;
             self.plan.warnings.extend(warnings.iter().map(|warning| format!("{}: {warning}", step.id)));
         }

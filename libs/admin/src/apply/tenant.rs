@@ -29,6 +29,8 @@ pub struct Tenant {
     pub denied: BTreeMap<Kind, Error>,
     /// The queue settings of each topic, as the cluster stores them.
     pub queues: BTreeMap<String, wire::QueueSettings>,
+    /// The queues whose keys use only some of their partitions, with that number.
+    pub key_partitions: BTreeMap<String, u32>,
     /// The exclusive queues with a pulse that is open or in progress.
     pub active_rigs: Vec<String>,
     /// Empty before [`Self::read_schedules`].
@@ -39,8 +41,8 @@ pub struct Tenant {
 
 impl Tenant {
     /// # Errors
-    /// The control plane is unreachable, or cannot confirm that its state is current.
-    pub async fn read(control: &mut Control) -> Result<Self, Error> {
+    /// The control plane is unreachable.
+    pub async fn without_objects(control: &mut Control) -> Result<Self, Error> {
         let request = control.request(wire::ClusterStatusRequest {});
         let cluster = control.client().cluster_status(request).await?.into_inner();
         let session = cluster.caller.as_ref().map(|caller| Session {
@@ -50,8 +52,28 @@ impl Tenant {
             ..Default::default()
         });
         let name = session.as_ref().map_or("unknown", |session| &session.tenant).to_owned();
-        let mut tenant = Self { name, session, cluster, ..Self::default() };
+        Ok(Self { name, session, cluster, ..Self::default() })
+    }
 
+    /// Reads the topics, without their budgets.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn read_topics(&mut self, control: &mut Control) -> Result<(), Error> {
+        let request = control.request(wire::ListTopicsRequest {});
+        for topic in self.listing(&[Kind::Topic], control.client().list_topics(request).await)?.topics {
+            self.queues.extend(topic.queue.as_deref().map(|queue| (topic.topic.clone(), *queue)));
+            self.key_partitions
+                .extend(topic.growth.as_ref().map(|growth| (topic.topic.clone(), growth.key_partitions)));
+            self.objects.topics.insert(topic.topic.clone(), Topic::from(topic));
+        }
+        Ok(())
+    }
+
+    /// # Errors
+    /// The control plane is unreachable, or cannot confirm that its state is current.
+    pub async fn read(control: &mut Control) -> Result<Self, Error> {
+        let mut tenant = Self::without_objects(control).await?;
         // Each kind is read before those that it depends on, which another client may be creating meanwhile.
         let request = control.request(wire::ListOperatorVersionsRequest::default());
         let response = control.client().list_operator_versions(request).await;
@@ -67,18 +89,15 @@ impl Tenant {
         let listed = tenant.listing(&[Kind::Policy, Kind::Binding, Kind::ShadowBinding], response)?;
         tenant.objects.policies.extend(listed.policies.into_iter().map(|policy| (policy.name.clone(), policy)));
         tenant.objects.bindings.extend(listed.bindings.into_iter().map(|binding| (Id::of_binding(&binding), binding)));
-        let request = control.request(wire::ListTopicsRequest {});
-        for topic in tenant.listing(&[Kind::Topic], control.client().list_topics(request).await)?.topics {
-            tenant.queues.extend(topic.queue.as_deref().map(|queue| (topic.topic.clone(), *queue)));
-            let (name, mut topic) = (topic.topic.clone(), Topic::from(topic));
+        tenant.read_topics(control).await?;
+        for (name, topic) in &mut tenant.objects.topics {
             if topic.config.exclusive
-                && let Some(rig) = leaders(control, &name).await?.pop().and_then(|leader| leader.rig)
+                && let Some(rig) = leaders(control, name).await?.pop().and_then(|leader| leader.rig)
             {
                 topic.budget = rig.budget.unwrap_or_default();
                 let is_active = !rig.open.is_empty() || rig.holder.is_some_and(|holder| holder.firing);
                 tenant.active_rigs.extend(is_active.then(|| name.clone()));
             }
-            tenant.objects.topics.insert(name, topic);
         }
         if tenant.objects.topics.keys().any(|name| name.contains(".replays.")) {
             let request = control.request(wire::ListReplaysRequest {});

@@ -17,7 +17,7 @@ use std::fs::File;
 use std::io::{ErrorKind, Read};
 use std::path::Path;
 
-use arqon_proto::{TopicClass, wire};
+use arqon_proto::{Feature, TopicClass, wire};
 use arqon_sdk::OutputFile;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -54,6 +54,9 @@ pub(super) struct Manifest {
     pub topic_id: String,
     /// Without the topic's name and its number of partitions.
     pub settings: TopicSettings,
+    /// For a queue that has grown: how many partitions its keys and job ids are hashed to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_partitions: Option<u32>,
     /// The SHA-256 of each artifact in the backup, in hexadecimal.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub artifacts: BTreeSet<String>,
@@ -168,6 +171,7 @@ impl Manifest {
             topic: topic.topic.clone(),
             topic_id: String::new(),
             settings: TopicSettings::default(),
+            key_partitions: None,
             artifacts: BTreeSet::new(),
             finished: false,
             partitions: Vec::new(),
@@ -184,6 +188,10 @@ impl Manifest {
         // A description has neither of these, so a run through a Shield keeps those of earlier runs.
         let (budget, schedules) = (self.settings.budget, self.settings.schedules.take());
         self.set_settings(TopicSettings { budget, schedules, ..topic.clone().into() });
+        let may_grow_in_use = topic.class == TopicClass::Jobs.name() && topic.format >= Feature::QueueGrowth.format();
+        let has_grown =
+            topic.growth.is_some() || (1..topic.partitions.len() as u32).contains(&topic.first_partition_count);
+        self.key_partitions = (may_grow_in_use && has_grown).then(|| topic.key_partition_count());
         let known = self.partitions.len();
         let added = (0..).take(topic.partitions.len()).skip(known);
         self.partitions.extend(added.map(|partition| Partition { partition, ..Partition::default() }));

@@ -5,6 +5,7 @@
 //! topic are recognized by that ID and are not written twice.
 
 mod fired;
+mod grown_queue;
 mod merge;
 mod message_size;
 mod references;
@@ -133,6 +134,7 @@ impl Restore {
         let planned = wire::TopicDescription { topic: name.to_owned(), class, keep_key_order, ..Default::default() };
         let existing = client.describe_topic(name).await.ok();
         config.message_size_max = message_size::choose(&self.dir, manifest, &config, existing.as_ref(), progress)?;
+        let exists = existing.is_some();
         let target = existing.unwrap_or(planned);
         if target.compaction.is_some() {
             let problem = "cannot restore into a compacted topic; restore under another name with --as, and copy the \
@@ -160,9 +162,13 @@ impl Restore {
         };
         let has_large_payloads = references.is_queue() && self.check_jobs(&mut references, progress).await?;
         let append_time = timestamps::defer_append_time(&mut config);
-        create_topic(control, config).await?;
+        match exists {
+            true => create_topic(control, config).await?,
+            false => grown_queue::create(control, &self.dir, manifest, config).await?,
+        }
         let topic = client.describe_topic(name).await?;
         check_topic(&topic, manifest)?;
+        grown_queue::warn_of_moved_jobs(&self.dir, manifest, &topic, progress)?;
         if self.options.replication.is_none() {
             warn_of_low_replication(client, &topic, progress).await?;
         }

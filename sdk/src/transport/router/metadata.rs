@@ -31,6 +31,8 @@ pub(super) struct TopicSlot {
     pub(super) leaders: Mutex<HashMap<u32, String>>,
     /// For a results topic: the id of the jobs topic on whose behalf it was described.
     jobs_topic_id: bytes::Bytes,
+    /// See [`Router::refresh_if_due`].
+    refresh_due: Mutex<Option<Instant>>,
 }
 
 impl Router {
@@ -63,7 +65,9 @@ impl Router {
         let slot = self.topic_slot(topic);
         // Partitions are never removed, so a response with fewer is stale.
         let is_known = |known: &Arc<wire::TopicDescription>| {
-            let is_same = known.partitions.len() == now.partitions.len() && known.compression == now.compression;
+            let is_same = known.partitions.len() == now.partitions.len()
+                && known.compression == now.compression
+                && known.growth == now.growth;
             known.topic_id == now.topic_id && (is_same || known.partitions.len() > now.partitions.len())
         };
         if !slot.description.get().is_some_and(is_known) {
@@ -71,6 +75,20 @@ impl Router {
             lock(&self.topics).insert(topic.to_owned(), Arc::new(slot));
         }
         Ok(now)
+    }
+
+    /// Refreshes the cached metadata in the background, at most once per refresh interval.
+    pub(crate) fn refresh_if_due(self: &Arc<Self>, topic: &str) {
+        let slot = self.topic_slot(topic);
+        let now = Instant::now();
+        let next = now + limits::METADATA_REFRESH_INTERVAL;
+        let mut due = lock(&slot.refresh_due);
+        if *due.get_or_insert(next) <= now {
+            *due = Some(next);
+            let router = self.clone();
+            let topic = topic.to_owned();
+            tokio::spawn(async move { router.refresh_topic(&topic).await.is_ok() });
+        }
     }
 
     async fn retry_describe(&self, topic: &str, is_fresh: bool) -> Result<Arc<wire::TopicDescription>, Error> {
@@ -194,7 +212,15 @@ impl Router {
     }
 
     pub(super) async fn partition(&self, topic: &str, partition: u32) -> Result<wire::PartitionDescription, Error> {
-        let description = self.describe(topic).await?;
+        let mut description = self.describe(topic).await?;
+        // The partition may have been added since, and a server may not know that yet.
+        for _ in 0..self.seeds.len() {
+            if (partition as usize) < description.partitions.len() {
+                break;
+            }
+            self.preferred.fetch_add(1, Ordering::Relaxed);
+            description = Box::pin(self.refresh_topic(topic)).await?;
+        }
         match description.partitions.iter().find(|known| known.partition == partition) {
             Some(known) => Ok(known.clone()),
             None => Err(wire::Error {
@@ -224,7 +250,7 @@ impl Router {
 
 async fn describe_at(connection: &Connection, body: &Body, deadline: Instant) -> Result<wire::TopicDescription, Error> {
     match connection.exchange(body.clone(), &[], deadline).await? {
-        (Body::TopicDescription(description), _) => Ok(description),
+        (Body::TopicDescription(description), _) => Ok(description.join_added()),
         (Body::Error(error), _) => Err(error.into()),
         _ => Err(Error::unexpected(connection.address().as_str())),
     }

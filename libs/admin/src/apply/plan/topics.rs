@@ -7,7 +7,7 @@ use crate::Error;
 use crate::apply::objects::{Id, Kind, Topic, is, local_retention, retention};
 use crate::apply::step::{Action, Step};
 use crate::apply::{tenant, write};
-use crate::key_order::{GroupsAtRisk, paused_edge_warning};
+use crate::key_order::{GroupsAtRisk, moved_keys_warning, paused_edge_warning, queue_growth_notes};
 
 impl Planner<'_> {
     /// Plans the declared topics whose names are selected.
@@ -44,12 +44,17 @@ impl Planner<'_> {
                     self.strict_retention(name, topic.strict_retention)?;
                 }
             }
+            // Kafka's `min.insync.replicas` must fit the factor at every step, so raise it first, and lower it last.
+            if topic.config.replication > self.factor(&topic.config.name) {
+                self.replication(&topic.config)?;
+            }
             // More partitions may need the higher concurrency first.
             self.queue(&topic.config.name, wire::QueueSettingsChange { large_payloads: None, ..topic.queue })?;
             self.alter(topic).await?;
             // Last, so that a shorter old retention is never applied strictly.
             self.strict_retention(&topic.config.name, topic.strict_retention)?;
             self.budget(topic)?;
+            self.replication(&topic.config)?;
         }
         Ok(())
     }
@@ -95,11 +100,13 @@ impl Planner<'_> {
     async fn alter(&mut self, wanted: &Topic) -> Result<(), Error> {
         let id = Id::new(Kind::Topic, &wanted.config.name);
         let Some(current) = self.topic(&id.name) else { return Ok(()) };
+        let declared = wanted.queue;
         let mut wanted =
             Topic { budget: current.budget, queue: current.queue, strict_retention: None, ..wanted.clone() };
         let (old, new) = (&current.config, &mut wanted.config);
-        for (count, unchanged) in [(&mut new.partitions, old.partitions), (&mut new.replication, old.replication)] {
-            *count = if *count == 0 { unchanged } else { *count };
+        new.replication = old.replication;
+        if new.partitions == 0 {
+            new.partitions = old.partitions;
         }
         for (limit, unchanged) in [
             (&mut new.local_retention_ms, old.local_retention_ms),
@@ -130,7 +137,6 @@ impl Planner<'_> {
                 ("class", config.class.clone()),
                 ("partitioner", config.partitioner().name().to_owned()),
                 ("compact", config.compaction.is_some().to_string()),
-                ("replication", config.replication.to_string()),
                 ("results", config.results_topic.clone()),
                 ("exclusive", config.exclusive.to_string()),
                 ("artifacts_of", config.artifacts_of.clone()),
@@ -144,12 +150,11 @@ impl Planner<'_> {
             return Err(self.files.failure(&id, key, problem));
         }
         let kafka_settings = self.kafka_settings(&id, old, new)?;
-        if new.partitions > old.partitions && is(old, TopicClass::Jobs) && !self.is_empty(old).await? {
-            let problem = format!(
-                "partitions can only be added before the first job is written; keep `partitions: {}`, or use a new topic",
-                old.partitions
-            );
-            return Err(self.files.failure(&id, "partitions", problem));
+        if new.partitions > old.partitions && self.tenant.objects.topics.contains_key(&id.name) {
+            match is(old, TopicClass::Jobs) && self.is_used(old).await? {
+                true => self.check_queue_growth(&id, old, new.partitions, declared)?,
+                false => self.warn_of_moved_keys(&id, new).await,
+            }
         }
         // A default must not delete events. A retention of 0 is unlimited.
         let is_shorter = new.retention_ms > 0 && (old.retention_ms == 0 || old.retention_ms > new.retention_ms);
@@ -157,14 +162,6 @@ impl Planner<'_> {
             let problem = "retention is omitted, and its default would delete events that the topic keeps now; state the \
                            retention that you want (`arqon export` writes the current one)";
             return Err(self.files.failure(&id, "retention", problem));
-        }
-        if new.partitions > old.partitions && !new.keep_key_order && self.tenant.objects.topics.contains_key(&id.name) {
-            let groups = GroupsAtRisk::find(self.control, &id.name, &old.class).await;
-            self.plan.warnings.extend(groups.warning("set `keep_key_order: true`").map(|text| format!("{id}: {text}")));
-        }
-        if new.partitions > old.partitions && self.tenant.cluster.format >= Feature::KeyOrder.format() {
-            let paused = self.tenant.objects.circuits.values().filter_map(|it| paused_edge_warning(it, &id.name));
-            self.plan.warnings.extend(paused.map(|text| format!("{id}: {text}")));
         }
         fn changed<T: PartialEq>(old: T, new: T) -> Option<T> {
             (old != new).then_some(new)
@@ -180,11 +177,10 @@ impl Planner<'_> {
             compaction: new.compaction,
             kafka_settings,
             message_size_max: changed(old.message_size_max, new.message_size_max),
-            strict_retention: None,
-            schemas: None,
             keeps_unworked: changed(current.keeps_unworked, wanted.keeps_unworked),
             local_retention_ms: changed(old.local_retention_ms, new.local_retention_ms),
             local_retention_bytes: changed(old.local_retention_bytes, new.local_retention_bytes),
+            ..Default::default()
         });
         self.push_if_changed(Step::new(id, action, Some(write::topic(&current)), write::topic(&wanted)))
     }
@@ -212,16 +208,56 @@ impl Planner<'_> {
         Ok((change.expected != change.settings).then_some(change))
     }
 
-    /// Whether a jobs topic, its results and its dead letters have no events.
-    async fn is_empty(&mut self, jobs: &wire::TopicConfig) -> Result<bool, Error> {
+    async fn warn_of_moved_keys(&mut self, id: &Id, new: &wire::TopicConfig) {
+        let remedy = "set `keep_key_order: true`";
+        let mut warnings = Vec::new();
+        if !new.keep_key_order {
+            warnings.extend(GroupsAtRisk::find(self.control, &id.name, &new.class).await.warning(remedy));
+        }
+        if self.tenant.cluster.format >= Feature::KeyOrder.format() {
+            warnings.extend(self.tenant.objects.circuits.values().filter_map(|it| paused_edge_warning(it, &id.name)));
+        }
+        warnings.extend(moved_keys_warning(&new.class, new.keep_key_order, remedy));
+        self.plan.warnings.extend(warnings.iter().map(|text| format!("{id}: {text}")));
+    }
+
+    fn check_queue_growth(
+        &mut self,
+        id: &Id,
+        old: &wire::TopicConfig,
+        count: u32,
+        declared: wire::QueueSettingsChange,
+    ) -> Result<(), Error> {
+        if self.tenant.cluster.format < Feature::QueueGrowth.format() {
+            let problem = format!(
+                "partitions can only be added before the first job is written; keep `partitions: {}`, or upgrade all \
+                 nodes and run `arqon cluster finish-upgrade`",
+                old.partitions
+            );
+            return Err(self.files.failure(id, "partitions", problem));
+        }
+        let current = self.tenant.queues.get(&id.name).copied().unwrap_or_default();
+        let has_limits = declared.concurrency.unwrap_or(current.concurrency) > 0
+            || declared.rate.or(current.rate).is_some_and(|rate| rate.count > 0);
+        let key_count = self.tenant.key_partitions.get(&id.name).copied().unwrap_or(old.partitions);
+        let notes = queue_growth_notes(&id.name, key_count, count, has_limits);
+        self.plan.warnings.extend(notes.iter().map(|text| format!("{id}: {text}")));
+        Ok(())
+    }
+
+    /// Whether a jobs topic, its results or its dead letters have had events. In earlier formats, trimmed ones do not count.
+    async fn is_used(&mut self, jobs: &wire::TopicConfig) -> Result<bool, Error> {
+        let counts_trimmed = self.tenant.cluster.format >= Feature::QueueGrowth.format();
+        let has_events =
+            |leader: &wire::PartitionStatus| leader.log_end > if counts_trimmed { 0 } else { leader.log_start };
         for name in [&jobs.name, &jobs.results_topic, &format!("{}.dead", jobs.name)] {
             if self.tenant.objects.topics.contains_key(name)
-                && tenant::leaders(self.control, name).await?.iter().any(|leader| leader.log_start < leader.log_end)
+                && tenant::leaders(self.control, name).await?.iter().any(has_events)
             {
-                return Ok(false);
+                return Ok(true);
             }
         }
-        Ok(true)
+        Ok(false)
     }
 
     fn strict_retention(&mut self, name: &str, wanted: Option<bool>) -> Result<(), Error> {

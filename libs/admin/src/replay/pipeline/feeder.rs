@@ -38,6 +38,8 @@ struct Child {
     client: Client,
     partitioner: wire::Partitioner,
     partitions: Vec<Partition>,
+    /// How many partitions get jobs. The workers of some versions may not see those that were added to a queue in use.
+    used_count: usize,
     /// Counts the jobs without a key, which go to the partitions in turn.
     keyless_count: AtomicUsize,
     /// Why the feeder has ended.
@@ -79,7 +81,8 @@ impl Feeder {
             ..Default::default()
         };
         let (control, replay) = retry(|| start_child(connect, &spec)).await?;
-        let partitioner = retry(|| client.describe_topic(topic)).await?.partitioner();
+        let queue = retry(|| client.describe_topic(topic)).await?;
+        let partitioner = queue.partitioner();
         let options = ConsumerOptions { from: Start::Latest, ..Default::default() };
         let results = retry(|| client.consumer(&replay.spec.results, options.clone())).await?.with_payload_references();
         let mut partitions = Vec::new();
@@ -91,8 +94,17 @@ impl Feeder {
                 job_added: Notify::new(),
             });
         }
+        let used_count = partitions.len().min(queue.key_partition_count() as usize);
         let keyless_count = AtomicUsize::new(0);
-        let child = Arc::new(Child { replay, client, partitioner, partitions, keyless_count, error: OnceLock::new() });
+        let child = Arc::new(Child {
+            replay,
+            client,
+            partitioner,
+            partitions,
+            used_count,
+            keyless_count,
+            error: OnceLock::new(),
+        });
         let feeder = Self(child.clone());
         let serving: BoxFuture<'a, Error> = Box::pin(async move { child.serve(connect, control, results).await });
         Ok((feeder, serving))
@@ -108,8 +120,8 @@ impl Feeder {
         child.store_large_payload(&mut job).await?;
         check(&job)?;
         let index = match key.is_empty() {
-            true => child.keyless_count.fetch_add(1, Relaxed) % child.partitions.len(),
-            false => child.partitioner.partition_of(&key, child.partitions.len() as u32) as usize,
+            true => child.keyless_count.fetch_add(1, Relaxed) % child.used_count,
+            false => child.partitioner.partition_of(&key, child.used_count as u32) as usize,
         };
         let Event { id, time_ms, schema, headers, payload, .. } = job;
         let job = Event { id, time_ms, schema, key: key.clone(), headers, payload, ..Default::default() };

@@ -1,0 +1,74 @@
+//! Describes a queue that got partitions while it was in use.
+
+use std::time::Duration;
+
+use arqon_proto::{TopicClass, wire};
+
+use crate::output::counted;
+use crate::time::format_duration;
+
+/// Which jobs use which partitions. Empty if all jobs use all of them.
+pub(super) fn lines(topic: &wire::TopicDescription) -> Vec<String> {
+    let Some(growth) = &topic.growth else { return Vec::new() };
+    let count = topic.partitions.len() as u32;
+    let cause = if growth.older_workers {
+        ", because workers of 0.4.0 or earlier, behind such a Shield or in a Kafka share group see no others"
+    } else if growth.spread_partitions < count {
+        "; the others are not ready yet"
+    } else {
+        ""
+    };
+    vec![
+        format!(
+            "jobs with a key or an id use {} of {count} partitions, until `arqon topic alter {} --spread-keys`",
+            growth.key_partitions, topic.topic
+        ),
+        format!("other jobs use {} of {count} partitions{cause}", growth.spread_partitions),
+    ]
+}
+
+/// Whether a leader accepts keys that are hashed to all partitions.
+pub(super) fn has_switched(topic: &wire::TopicDescription, leader: &wire::PartitionStatus) -> bool {
+    leader.layouts.last().is_some_and(|layout| layout.partition_count as usize >= topic.partitions.len())
+}
+
+/// What keeps a queue's keys from using all its partitions, before or after `--spread-keys`.
+pub(super) fn blockers(topic: &wire::TopicDescription, leaders: &[wire::PartitionStatus]) -> Vec<String> {
+    let is_switching = leaders.iter().any(|leader| leader.growth.is_some() && !has_switched(topic, leader));
+    let mut blockers = Vec::new();
+    if topic.class != TopicClass::Jobs.name() || (topic.growth.is_none() && !is_switching) {
+        return blockers;
+    }
+    if leaders.len() < topic.partitions.len() {
+        blockers
+            .push(format!("no leader responded for {}", counted(topic.partitions.len() - leaders.len(), "partition")));
+    }
+    blockers.extend(job_ids_blocker(topic, leaders));
+    let old = || leaders.iter().filter(|leader| leader.partition < topic.key_partition_count());
+    let open = |leader: &wire::PartitionStatus| {
+        let groups = leader.queues.iter().filter(|queue| !queue.group.starts_with("replay/"));
+        let floor = groups.map(|queue| queue.floor).min().unwrap_or(0).max(leader.log_start);
+        leader.committed.saturating_sub(floor)
+    };
+    let open_count: u64 = old().map(open).sum();
+    if open_count > 0 {
+        blockers.push(format!("up to {} must end first, in every group", counted(open_count, "job")));
+    }
+    let scheduled_count: u64 = old().map(|leader| leader.scheduled).sum();
+    if scheduled_count > 0 && topic.queue.as_ref().is_some_and(|it| it.key_concurrency > 0 || it.key_rate.is_some()) {
+        blockers.push(format!("the queue has limits per key, and {}", counted(scheduled_count, "scheduled job")));
+    }
+    blockers
+}
+
+/// Says so if job ids that would move to another partition are still deduplicated.
+pub(super) fn job_ids_blocker(topic: &wire::TopicDescription, leaders: &[wire::PartitionStatus]) -> Option<String> {
+    let reports = leaders.iter().filter_map(|leader| leader.growth.as_ref());
+    let times_ms = reports.map(|it| if topic.growth.is_some() { it.job_ids_ms } else { it.earlier_job_ids_ms });
+    let time_ms = times_ms.max().filter(|time_ms| *time_ms > 0)?;
+    Some(format!(
+        "job ids are deduplicated for another {}; wait, or run `arqon topic alter {} --spread-keys --forget-job-ids`",
+        format_duration(Duration::from_secs(time_ms.div_ceil(60_000) * 60)),
+        topic.topic
+    ))
+}

@@ -1,0 +1,90 @@
+//! More partitions for a queue in use: `topic alter`, topic backups, and clients that were connected before.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use arqon_sdk::{Client, JobOutcome, NewEvent, Producer, WorkerOptions};
+use tokio::time::{sleep, timeout};
+
+use crate::running::{Cluster, documents, fail, succeed};
+
+/// Submits eight jobs with ids, and returns their locations.
+async fn submit_ids(producer: &Producer) -> Vec<(u32, u64)> {
+    let mut locations = Vec::new();
+    for id in 0..8 {
+        let receipt = producer.publish(NewEvent::new("job").job_id(format!("id-{id}"))).await.unwrap();
+        locations.push((receipt.partition, receipt.offset));
+    }
+    locations
+}
+
+async fn work(client: Client) {
+    let mut worker = client.worker("a.jobs", WorkerOptions::default()).await.unwrap();
+    loop {
+        match worker.next().await {
+            Ok(job) => drop(job.unwrap().complete("a.results", NewEvent::new("done")).await),
+            Err(error) => assert!(error.is_transient(), "{error}"),
+        }
+    }
+}
+
+/// Runs jobs until both partitions have returned a result.
+async fn run_in_both_partitions(producer: &Producer, job: fn(u32) -> NewEvent) {
+    let mut used = BTreeSet::new();
+    let mut count = 0;
+    while used.len() < 2 {
+        let handle = producer.submit(job(count)).await.unwrap();
+        assert!(matches!(handle.result().await.unwrap(), JobOutcome::Result(_)));
+        used.insert(handle.location().1);
+        count += 1;
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+async fn grow_under_a_client(address: &str) {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, &folder.path().join("data"));
+    let arqon = |args: &str| {
+        let mut command = cluster.arqon(&Vec::from_iter(args.split(' ')));
+        command.current_dir(folder.path());
+        command
+    };
+    succeed(&mut arqon("topic create a.jobs"), b"");
+    let client =
+        Client::connect(arqon_sdk::Options::new([cluster.text(address)], cluster.text("token"))).await.unwrap();
+    let worker = tokio::spawn(work(client.clone()));
+    let producer = client.producer("a.jobs", Default::default()).await.unwrap();
+    let first = submit_ids(&producer).await;
+    producer.submit(NewEvent::new("job")).await.unwrap().result().await.unwrap();
+
+    let plan = succeed(&mut arqon("topic alter a.jobs --partitions 2 --dry-run"), b"");
+    assert!(plan.contains("~ topic a.results") && plan.contains("keep to 1 of the 2 partitions"), "{plan}");
+    let grown = documents(&mut arqon("topic alter a.jobs --partitions 2 --json"), b"").remove(0);
+    assert!(grown["changed"] == true && grown["key_partitions"] == 1 && grown["spread_partitions"] == 2, "{grown}");
+    run_in_both_partitions(&producer, |_| NewEvent::new("job")).await;
+    assert_eq!(submit_ids(&producer).await, first);
+
+    succeed(&mut arqon("topic backup a.jobs --out grown"), b"");
+    succeed(&mut arqon("topic restore grown --as b.jobs"), b"");
+    assert_eq!(submit_ids(&client.producer("b.jobs", Default::default()).await.unwrap()).await, first);
+
+    assert!(succeed(&mut arqon("topic describe a.jobs"), b"").contains("cannot be spread yet: job ids"));
+    assert!(fail(&mut arqon("topic alter a.jobs --spread-keys"), b"", 2).contains("--yes"));
+    assert!(fail(&mut arqon("topic alter a.jobs --spread-keys --yes"), b"", 1).contains("--forget-job-ids"));
+    succeed(&mut arqon("topic alter a.jobs --spread-keys --forget-job-ids --yes"), b"");
+    run_in_both_partitions(&producer, |key| NewEvent::new("job").key(key.to_string())).await;
+
+    succeed(&mut arqon("topic backup a.jobs --out spread"), b"");
+    assert!(fail(&mut arqon("topic restore spread --as c.jobs"), b"", 1).contains("to let keys and ids move"));
+    assert!(!worker.is_finished());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_queue_grows_under_a_client_of_a_node() {
+    timeout(Duration::from_secs(240), Box::pin(grow_under_a_client("server"))).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_queue_grows_under_a_client_of_a_shield() {
+    timeout(Duration::from_secs(240), Box::pin(grow_under_a_client("shield"))).await.unwrap();
+}

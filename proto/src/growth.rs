@@ -1,0 +1,30 @@
+//! The description of a queue that got partitions while it was in use.
+
+use crate::wire::TopicDescription;
+
+impl TopicDescription {
+    /// The number of partitions that keys and job ids are hashed to.
+    #[must_use]
+    pub fn key_partition_count(&self) -> u32 {
+        self.growth.as_ref().map_or(self.partitions.len() as u32, |growth| growth.key_partitions)
+    }
+
+    /// The form that answers a DescribeTopic frame: `partitions` has only those that keys are hashed to.
+    #[must_use]
+    pub fn split_added(mut self) -> Self {
+        if let Some(growth) = &mut self.growth {
+            let kept = self.partitions.len().min(growth.key_partitions as usize);
+            growth.added.extend(self.partitions.drain(kept..));
+        }
+        self
+    }
+
+    /// The inverse of [`Self::split_added`].
+    #[must_use]
+    pub fn join_added(mut self) -> Self {
+        if let Some(growth) = &mut self.growth {
+            self.partitions.append(&mut growth.added);
+        }
+        self
+    }
+}
