@@ -28,6 +28,7 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use crate::{
     apply_delay::ApplyDelay,
     blocking::run_blocking,
+    copy_limit::CopyLimit,
     damage::{REPAIR_TIMEOUT, Repairs},
     liveness::Liveness,
     machine::{Machine, Raft, Readable, Replay, StateMachine},
@@ -107,12 +108,23 @@ pub struct Group {
     inner: Arc<Inner>,
 }
 
+/// What a handle shares with the replica's store and network.
+pub(crate) struct Parts {
+    pub raft: Raft,
+    pub liveness: Arc<Liveness>,
+    pub apply_delay: ApplyDelay,
+    pub copy_limit: Arc<CopyLimit>,
+    pub appended: Arc<Appended>,
+    pub repairs: Arc<Repairs>,
+}
+
 struct Inner {
     id: GroupId,
     replica: ReplicaId,
     raft: Raft,
     liveness: Arc<Liveness>,
     apply_delay: ApplyDelay,
+    copy_limit: Arc<CopyLimit>,
     halt: HaltState,
     log: Log,
     repairs: Arc<Repairs>,
@@ -173,13 +185,7 @@ impl Group {
     pub(crate) fn new(
         id: GroupId,
         replica: ReplicaId,
-        (raft, liveness, apply_delay, appended, repairs): (
-            Raft,
-            Arc<Liveness>,
-            ApplyDelay,
-            Arc<Appended>,
-            Arc<Repairs>,
-        ),
+        Parts { raft, liveness, apply_delay, copy_limit, appended, repairs }: Parts,
         log: Log,
         readable: watch::Receiver<Readable>,
         blank: Box<dyn StateMachine>,
@@ -205,6 +211,7 @@ impl Group {
                 raft,
                 liveness,
                 apply_delay,
+                copy_limit,
                 halt,
                 log,
                 repairs,
@@ -260,6 +267,10 @@ impl Group {
         &self.inner.apply_delay
     }
 
+    pub(crate) fn copy_limit(&self) -> &CopyLimit {
+        &self.inner.copy_limit
+    }
+
     /// Call for each read that a follower may serve. It then applies entries as soon as it learns of their commit,
     /// instead of in batches.
     pub fn note_follower_read(&self) {
@@ -271,6 +282,8 @@ impl Group {
         if let Err(error) = self.raft().shutdown().await {
             tracing::warn!(group = self.id().0, %error, "group did not stop cleanly");
         }
+        // An append that still waits would keep the log open.
+        self.inner.copy_limit.clear();
     }
 
     /// Saves a checkpoint, so that applied entries are not re-applied at the next open.

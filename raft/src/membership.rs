@@ -3,6 +3,7 @@
 //! ```text
 //!   a wanted replica is not a member                -> add it as a learner
 //!   a wanted learner lags or may not vote yet       -> wait
+//!   voters only leave, and the rest have no quorum  -> wait
 //!   the leader is leaving, a wanted voter exists    -> transfer leadership; the new leader continues
 //!   the leader is leaving, no wanted voter exists   -> promote the wanted replicas alongside it
 //!   voters differ from the target, or joint config  -> joint consensus change to the target
@@ -14,6 +15,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     time::Duration,
 };
 
@@ -26,6 +28,7 @@ use openraft::{
 use tokio::time::timeout;
 
 use crate::{
+    copy_limit::LimitedCopy,
     group::{CAUGHT_UP_LAG_MAX, Group, ProposeError},
     types::{ReplicaAt, TypeConfig},
 };
@@ -45,6 +48,8 @@ pub struct WantedMembers {
     /// Whether a departing replica is removed at once, without waiting for its replacement. Otherwise it stays
     /// until all new replicas have caught up, so the number of copies never drops.
     pub may_shrink: bool,
+    /// Bytes per second at which new replicas get the existing log. The groups that a node leads share this rate.
+    pub copy_rate: Option<u64>,
 }
 
 /// Progress of a membership change.
@@ -52,7 +57,7 @@ pub struct WantedMembers {
 pub enum MembersStep {
     /// The voters match the target, and there are no other members.
     Done,
-    /// A new replica is catching up.
+    /// A replica that the change needs is catching up.
     CatchingUp {
         /// Lag of the slowest replica, in entries.
         behind: u64,
@@ -72,6 +77,9 @@ struct Members {
     is_committed: bool,
     /// Lag of each other replica, in entries; `None` if it has not responded.
     lags: BTreeMap<u64, Option<u64>>,
+    term: u64,
+    /// The indexes of the entries that retention keeps.
+    retained: Range<u64>,
 }
 
 impl Members {
@@ -91,7 +99,23 @@ impl Members {
             is_joint: membership.get_joint_config().len() > 1,
             is_committed: metrics.committed_membership_config.log_id() == metrics.membership_config.log_id(),
             lags: targets.map(|(id, matching)| (*id, lag(matching.as_ref().map(|id| id.index())))).collect(),
+            term: metrics.current_term,
+            retained: metrics.snapshot.as_ref().map_or(0, |id| id.index() + 1)..last_index + 1,
         })
+    }
+
+    /// If a change to `voters` only removes voters: the lag of the best quorum among them, or `u64::MAX` without one.
+    fn lag_after_removal(&self, voters: &BTreeSet<u64>, leader: u64, reachable: &BTreeSet<NodeId>) -> Option<u64> {
+        if self.is_joint || !voters.is_subset(&self.voters) {
+            return None;
+        }
+        let lag = |id: &u64| {
+            let is_reachable = self.nodes.get(id).is_some_and(|at| reachable.contains(&NodeId(at.node)));
+            self.lags.get(id).copied().flatten().filter(|_| is_reachable).unwrap_or(u64::MAX)
+        };
+        let mut lags: Vec<u64> = voters.iter().map(|id| if *id == leader { 0 } else { lag(id) }).collect();
+        lags.sort_unstable();
+        lags.get(voters.len() / 2).copied()
     }
 }
 
@@ -134,6 +158,7 @@ impl Group {
             self.liveness().record_activity();
             let Some(members) = Members::of(self) else { return Err(not_leader()) };
             let wanted_ids: BTreeSet<u64> = wanted.replicas.keys().map(|replica| replica.0).collect();
+            let lag_max = self.limit_copy(&members, &wanted_ids, wanted.copy_rate);
             let mut others = wanted.replicas.iter();
             if let Some((replica, node)) = others.find(|(replica, _)| !members.nodes.contains_key(&replica.0)) {
                 let at = BTreeMap::from([(replica.0, ReplicaAt { node: node.0 })]);
@@ -141,7 +166,7 @@ impl Group {
             }
             let lag = |id: &u64| members.lags.get(id).copied().flatten().unwrap_or(u64::MAX);
             let is_eligible = |id: &u64| wanted.eligible.contains(&ReplicaId(*id));
-            let must_wait = |id: &&u64| lag(id) > CAUGHT_UP_LAG_MAX || !is_eligible(id);
+            let must_wait = |id: &&u64| lag(id) > lag_max || !is_eligible(id);
             let behind = wanted_ids.difference(&members.voters).filter(must_wait).map(lag).max();
             let mut voters = wanted_ids.clone();
             if wanted.may_shrink {
@@ -149,6 +174,11 @@ impl Group {
             }
             if members.voters != voters || members.is_joint {
                 if let Some(behind) = behind.filter(|_| !wanted.may_shrink || voters.is_empty()) {
+                    return Ok(MembersStep::CatchingUp { behind });
+                }
+                // Without that quorum, the joint configuration would stop the group.
+                let remaining_lag = members.lag_after_removal(&voters, self.replica().0, &wanted.reachable);
+                if let Some(behind) = remaining_lag.filter(|lag| !wanted.may_shrink && *lag > CAUGHT_UP_LAG_MAX) {
                     return Ok(MembersStep::CatchingUp { behind });
                 }
                 if !voters.contains(&self.replica().0) {
@@ -166,6 +196,19 @@ impl Group {
                 None => Ok(MembersStep::Changed),
             }
         })
+    }
+
+    /// Sets or lifts the limit on copies to the `wanted` learners. Returns the lag up to which they may become voters:
+    /// a commit must never wait for a limited entry.
+    fn limit_copy(&self, members: &Members, wanted: &BTreeSet<u64>, rate: Option<u64>) -> u64 {
+        let learners = wanted - &members.voters;
+        let Some(bytes_per_second) = rate.filter(|_| !learners.is_empty()) else {
+            self.copy_limit().clear();
+            return CAUGHT_UP_LAG_MAX;
+        };
+        let copy = LimitedCopy { term: members.term, learners, indexes: members.retained.clone(), bytes_per_second };
+        let limited_end = self.copy_limit().set(copy);
+        members.retained.end.saturating_sub(limited_end).min(CAUGHT_UP_LAG_MAX)
     }
 
     /// Handles the case where the leader itself is being removed.

@@ -13,7 +13,7 @@ use arqon_proto::{
 };
 use bytes::Bytes;
 use futures_util::{
-    FutureExt, Stream, StreamExt,
+    Stream, StreamExt,
     future::BoxFuture,
     stream::{self, BoxStream},
 };
@@ -31,6 +31,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     commit_delay::CommitDelay,
+    copy_limit::CopyLimit,
     liveness::Liveness,
     peer::{Failure, framed::Body, pipeline::Pipeline, table::Peer},
     repair,
@@ -57,14 +58,24 @@ static NEXT_SESSION: AtomicU64 = AtomicU64::new(1);
 
 /// Creates clients for one group's replicas.
 pub(crate) struct Network {
-    pub shared: Arc<Shared>,
-    pub group: u64,
-    pub liveness: Arc<Liveness>,
+    shared: Arc<Shared>,
+    group: u64,
+    liveness: Arc<Liveness>,
     /// Maximum delay before followers are notified of a commit.
-    pub commit_delay_max: Duration,
+    commit_delay_max: Duration,
+    pub copy_limit: Arc<CopyLimit>,
 }
 
 impl Network {
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        group: GroupId,
+        liveness: Arc<Liveness>,
+        commit_delay_max: Duration,
+    ) -> Self {
+        Self { shared, group: group.0, liveness, commit_delay_max, copy_limit: Arc::default() }
+    }
+
     fn client(&self, target: u64, at: ReplicaAt, sends_heartbeats: bool) -> Client {
         let peer = self.shared.peers.get(NodeId(at.node));
         let (shared, liveness, commit_delay_max) = (self.shared.clone(), self.liveness.clone(), self.commit_delay_max);
@@ -77,6 +88,7 @@ impl Network {
             liveness,
             sends_heartbeats,
             commit_delay_max,
+            copy_limit: self.copy_limit.clone(),
             acknowledged_end,
         }
     }
@@ -104,6 +116,7 @@ pub(crate) struct Client {
     liveness: Arc<Liveness>,
     sends_heartbeats: bool,
     commit_delay_max: Duration,
+    copy_limit: Arc<CopyLimit>,
     /// The follower has acknowledged the entries before this index. A client lasts for at most one term.
     acknowledged_end: AtomicU64,
 }
@@ -288,10 +301,19 @@ impl RaftNetworkV2<TypeConfig> for Client {
             return Box::pin(std::future::ready(Ok(answer)));
         }
         let session = NEXT_SESSION.fetch_add(1, Relaxed);
-        let sent = CommitDelay::new(input, this.commit_delay_max).then(move |rpc| {
+        // openraft searches for the end of a new learner's log with full appends, which would use up a limited rate.
+        // Such a session sends a single entry instead, and openraft continues from the reply.
+        let is_probe = this.copy_limit.applies_to(this.target) && this.acknowledged_end.load(Relaxed) == 0;
+        let input = input.take(if is_probe { 1 } else { usize::MAX });
+        let sent = CommitDelay::new(input, this.commit_delay_max).then(move |mut rpc| async move {
             let vote = rpc.vote;
+            if is_probe {
+                rpc.entries.truncate(1);
+            } else if this.copy_limit.applies_to(this.target) {
+                this.copy_limit.wait(&this.shared.copy_budget, vote.leader_id.term, this.target, &rpc.entries).await;
+            }
             let (message, body) = append_frame(rpc);
-            this.peer.bulk.submit(this.frame(message, session), body).map(move |sent| (vote, sent))
+            (vote, this.peer.bulk.submit(this.frame(message, session), body).await)
         });
         let responses = Pipeline::new(Box::pin(sent), PIPELINE_DEPTH, APPEND_TIMEOUT)
             .map(move |(vote, answer)| match answer {

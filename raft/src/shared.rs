@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
-use crate::{clock::Clock, damage::Repairs, group_table::GroupTable, peer::table::PeerTable};
+use crate::{clock::Clock, copy_limit::CopyBudget, damage::Repairs, group_table::GroupTable, peer::table::PeerTable};
 
 /// Handles requests that other nodes forward: (from, kind, body).
 pub type ForwardHandler = Arc<dyn Fn(NodeId, String, Bytes) -> BoxFuture<'static, Result<Bytes, String>> + Send + Sync>;
@@ -23,6 +23,7 @@ pub(crate) struct Shared {
     pub peers: Arc<PeerTable>,
     pub groups: GroupTable,
     pub repairs: Arc<Repairs>,
+    pub copy_budget: CopyBudget,
     pub stopping: watch::Sender<bool>,
     pub abstains: AtomicBool,
     forward: RwLock<Option<ForwardHandler>>,
@@ -37,6 +38,7 @@ impl Shared {
             peers,
             groups: GroupTable::new(node),
             repairs: Arc::default(),
+            copy_budget: CopyBudget::default(),
             stopping: watch::Sender::new(false),
             abstains: AtomicBool::new(false),
             forward: RwLock::default(),

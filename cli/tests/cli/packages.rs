@@ -1,5 +1,7 @@
 //! `arqon cluster init` and `arqon completions`. deploy/tests/test_packages.py tests the packages themselves.
 
+mod new_ca;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

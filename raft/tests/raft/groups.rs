@@ -1,5 +1,6 @@
 //! Three nodes in one process: real logs, real sockets, real openraft.
 
+mod members;
 mod snapshots;
 
 use std::{net::Ipv4Addr, path::Path, sync::Arc, time::Duration};
@@ -144,6 +145,7 @@ impl Cluster {
             eligible: voters.iter().map(|node| self.replica(*node)).collect(),
             reachable: (1..=3).map(NodeId).collect(),
             may_shrink: true,
+            copy_rate: None,
         }
     }
 

@@ -150,7 +150,8 @@ impl Cluster {
     async fn set_voters(&self, which: &[usize]) {
         let members = which.iter().map(|at| (first_replica(*at as u64 + 1), NodeId(*at as u64 + 1)));
         let (eligible, reachable) = members.clone().unzip();
-        let wanted = WantedMembers { replicas: members.collect(), eligible, reachable, may_shrink: true };
+        let wanted =
+            WantedMembers { replicas: members.collect(), eligible, reachable, may_shrink: true, copy_rate: None };
         let change = async {
             while !matches!(self.node(self.leader().await).group.step_members(&wanted).await, Ok(MembersStep::Done)) {
                 tokio::task::yield_now().await;

@@ -6,8 +6,9 @@
 //!   metadata leader    its own voters: one replica per node, added only once the node has been seen; a voter that
 //!                      lost its data before then would be mistaken for a new node and vote again
 //!                      a replica is quarantined: ReplaceReplica, one at a time
-//!                      a partition is under-replicated: ExtendPartition, one at a time
+//!                      a partition has too few or too many replicas: ExtendPartition or ShrinkPartition
 //!                      a quorum depends on one zone: MovePartition, a few at a time (balance.rs)
+//!                      a rebalance is running: its next moves (balance/rebalance.rs)
 //!                      otherwise, if leadership is unbalanced: PreferLeader, a few at a time (balance.rs)
 //! ```
 //!
@@ -105,21 +106,7 @@ impl Membership {
             let mut new = wanted.iter().filter(|(replica, _)| !voters.contains_key(replica));
             new.all(|(_, node)| reachable.contains(node))
         };
-        let mut changes = Vec::new();
-        let metadata = self.router.metadata.group();
-        if metadata.is_ready() {
-            let voters = metadata.voters();
-            let all = state.nodes().iter().map(|info| (ReplicaId(metadata_replica(info)), NodeId(info.node)));
-            // An unreachable node must not block other nodes from becoming voters.
-            let replicas: BTreeMap<_, _> =
-                all.filter(|(replica, node)| voters.contains_key(replica) || reachable.contains(node)).collect();
-            if !metadata.has_members(&replicas) {
-                let seen = state.nodes().iter().filter(|info| info.seen);
-                let eligible = seen.map(|info| ReplicaId(metadata_replica(info))).collect();
-                let wanted = WantedMembers { replicas, eligible, reachable: reachable.clone(), may_shrink: true };
-                changes.push(Change { group: metadata.clone(), wanted, finish: None });
-            }
-        }
+        let mut changes = Vec::from_iter(self.metadata_change(state, &reachable));
         let waiting: Vec<u64> = self
             .moves
             .lock()
@@ -138,8 +125,9 @@ impl Membership {
             let wanted: BTreeMap<_, _> =
                 wanted_replicas(placement).iter().map(|at| (ReplicaId(at.replica), NodeId(at.node))).collect();
             let is_moving = !placement.target.is_empty();
-            // Changes that wait for an unresponsive replica do not count towards the concurrency limit.
-            let is_waiting = waiting.contains(&placement.group);
+            let copy_rate = state.copy_rate(placement.group);
+            // Changes that wait for an unresponsive replica or for the throttle must not hold up repairs.
+            let is_waiting = copy_rate.is_some() || waiting.contains(&placement.group);
             if (is_waiting || copying_count < CHANGE_COUNT_MAX) && (is_moving || !group.has_members(&wanted)) {
                 let is_all_reachable = is_reachable(&wanted, group);
                 let wanted =
@@ -152,12 +140,37 @@ impl Membership {
                 let finish = wire::FinishMoveCommand { group: placement.group, target };
                 let finish = (is_moving && is_all_reachable).then_some(finish);
                 let eligible = wanted.keys().copied().collect();
-                let wanted =
-                    WantedMembers { replicas: wanted, eligible, reachable: reachable.clone(), may_shrink: false };
+                let wanted = WantedMembers {
+                    replicas: wanted,
+                    eligible,
+                    reachable: reachable.clone(),
+                    may_shrink: false,
+                    copy_rate,
+                };
                 changes.push(Change { group: group.clone(), wanted, finish });
             }
         }
         changes
+    }
+
+    fn metadata_change(&self, state: &MetadataState, reachable: &BTreeSet<NodeId>) -> Option<Change> {
+        let metadata = self.router.metadata.group();
+        if !metadata.is_ready() {
+            return None;
+        }
+        let voters = metadata.voters();
+        let all = state.nodes().iter().map(|info| (ReplicaId(metadata_replica(info)), NodeId(info.node)));
+        // An unreachable node must not block other nodes from becoming voters.
+        let replicas: BTreeMap<_, _> =
+            all.filter(|(replica, node)| voters.contains_key(replica) || reachable.contains(node)).collect();
+        if metadata.has_members(&replicas) {
+            return None;
+        }
+        let seen = state.nodes().iter().filter(|info| info.seen);
+        let eligible = seen.map(|info| ReplicaId(metadata_replica(info))).collect();
+        let wanted =
+            WantedMembers { replicas, eligible, reachable: reachable.clone(), may_shrink: true, copy_rate: None };
+        Some(Change { group: metadata.clone(), wanted, finish: None })
     }
 
     async fn step(&self, change: Change) {
@@ -196,10 +209,11 @@ impl Membership {
     }
 }
 
-/// On the metadata leader: replaces quarantined replicas, extends under-replicated partitions and balances
-/// leadership, until stopped.
+/// On the metadata leader: replaces quarantined replicas, keeps partitions at their replication factor and balances
+/// replicas and leadership, until stopped.
 pub(crate) async fn run_upkeep(reports: Arc<Reports>, balancer: Arc<Balancer>, mut stopping: watch::Receiver<bool>) {
     let router = &reports.router;
+    let mut last_refused = 0;
     loop {
         tokio::select! {
             () = sleep(UPKEEP_INTERVAL) => {}
@@ -208,14 +222,8 @@ pub(crate) async fn run_upkeep(reports: Arc<Reports>, balancer: Arc<Balancer>, m
         if !router.metadata.group().is_ready() || router.metadata.is_starting() {
             continue;
         }
+        balancer.adjust_replication(&mut last_refused).await;
         let published = router.metadata.published();
-        let to_extend = published.state.to_extend();
-        if let Some(group) = to_extend {
-            let command = Command::ExtendPartition(wire::ExtendPartitionCommand { group });
-            if let Err(error) = router.metadata.submit(command).await {
-                tracing::debug!(error = error.message, "cannot add a replica to an under-replicated partition");
-            }
-        }
         // A report visits every replica of its node several times.
         let is_suspected = !router.replicas.quarantined().is_empty()
             || router.others().into_iter().any(|node| reports.health.may_have_quarantined(node));
@@ -227,8 +235,9 @@ pub(crate) async fn run_upkeep(reports: Arc<Reports>, balancer: Arc<Balancer>, m
                 tracing::debug!(error = error.message, "cannot replace a quarantined replica");
             }
         }
-        if to_extend.is_none() && lost.is_none() {
+        if lost.is_none() {
             balancer.balance_zones().await;
+            balancer.advance_rebalance().await;
             balancer.balance_leaders().await;
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   replicas [1 2 3]  target []        extra []     stable
-//!        │ move, drain, add, replace
+//!        │ move, drain, add, remove, replace
 //!        ▼
 //!   replicas [1 2 3]  target [1 2 9]   extra []     the leader adds 9 as a learner, waits, then changes the voters
 //!        │                │ cancel
@@ -18,6 +18,7 @@
 
 use std::{cmp::Reverse, sync::Arc};
 
+use arqon_proto::limits::NODE_COUNT_MAX;
 use arqon_proto::{Feature, OPERATOR_TOPIC, SYSTEM_TENANT, wire};
 
 use super::{MetadataState, Topic};
@@ -25,8 +26,6 @@ use crate::error::{Error, ErrorKind, error, invalid, not_found};
 
 /// Upper bound on the group and replica ids that lost nodes may have allocated.
 const LOST_ID_COUNT_MAX: u64 = 1 << 32;
-/// Maximum cluster size. Every node is a voter in the metadata group.
-const NODE_COUNT_MAX: usize = 32;
 
 /// The replica of the metadata group on a node.
 #[must_use]
@@ -83,7 +82,7 @@ impl MetadataState {
         known.ok_or_else(|| not_found("node", &node.to_string()).about(field))
     }
 
-    fn placement(&mut self, group: u64) -> Result<&mut wire::PartitionPlacement, Error> {
+    pub(super) fn placement(&mut self, group: u64) -> Result<&mut wire::PartitionPlacement, Error> {
         let topics = self.topics.values_mut().flat_map(|topics| topics.values_mut());
         let topic = topics.into_iter().find(|topic| topic.partitions.iter().any(|at| at.group == group));
         let topic = topic.ok_or_else(|| not_found("partition", &format!("of group {group}")))?;
@@ -207,7 +206,8 @@ impl MetadataState {
         };
         if let Some(topic) = self.topics().filter(settled).find(needs_more_nodes) {
             let message = format!(
-                "topic {:?} has {} replicas, but only {} nodes would remain; add a node first",
+                "topic {:?} has {} replicas, but only {} nodes would remain; add a node first, or lower its \
+                 replication factor and wait until that is done",
                 topic.config.name,
                 topic.config.replication,
                 remaining_nodes.len()
@@ -405,20 +405,6 @@ impl MetadataState {
         Ok(())
     }
 
-    /// A partition that is below its topic's replication factor and can get another replica.
-    #[must_use]
-    pub fn to_extend(&self) -> Option<u64> {
-        let node_count = self.nodes.iter().filter(|info| !info.leaving).count();
-        // The operator topic has a replica on every node.
-        let settled = self.topics().filter(|topic| topic.config.name != OPERATOR_TOPIC);
-        settled.into_iter().find_map(|topic| {
-            let wanted = (topic.config.replication as usize).min(node_count);
-            let is_under_replicated =
-                |at: &&wire::PartitionPlacement| at.target.is_empty() && at.replicas.len() < wanted;
-            topic.partitions.iter().find(is_under_replicated).map(|at| at.group)
-        })
-    }
-
     /// Replica count and id of each node that is not leaving.
     pub(super) fn load(&self) -> Vec<(u64, u64)> {
         let remaining_nodes = self.nodes.iter().filter(|info| !info.leaving);
@@ -491,7 +477,7 @@ impl MetadataState {
 }
 
 /// Cancels a move by targeting the previous replicas again. The replacement of a lost replica is kept.
-fn revert_move(placement: &mut wire::PartitionPlacement) {
+pub(super) fn revert_move(placement: &mut wire::PartitionPlacement) {
     let in_place = |at: &wire::ReplicaNode| {
         let mut successors = placement.target.iter().chain(&placement.extra);
         let successor = successors.find(|new| new.node == at.node);

@@ -1,6 +1,8 @@
 //! Nodes join, leave and lose their disks while clients write.
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod replication;
+
 use std::{
     collections::BTreeSet,
     sync::{

@@ -15,6 +15,7 @@
 //! Everything on a host that expires is in `node/` and `shield/`, so a renewal leaves edited configurations alone.
 
 mod authority;
+mod ca;
 mod configs;
 mod earlier;
 mod inventory;
@@ -28,6 +29,7 @@ use arqon_proto::check_tenant;
 use serde_json::json;
 
 use self::authority::{Authority, Usage};
+use self::ca::{Stage, Validity};
 use self::earlier::Earlier;
 use self::inventory::{Address, Host, Inventory};
 use self::tree::Tree;
@@ -61,6 +63,9 @@ pub struct InitArgs {
     /// Node whose settings each --host gets [default: the first, if all agree on the safety settings]
     #[arg(long, value_name = "NODE", requires = "from")]
     like: Option<u32>,
+    /// Replace the CA without downtime, in three stages; install each one everywhere before you run the next
+    #[arg(long, value_name = "STAGE", requires = "from", conflicts_with_all = ["hosts", "kafka"])]
+    new_ca: Option<Stage>,
     /// Name of the cluster
     #[arg(long, default_value = "arqonbus", conflicts_with = "from")]
     name: String,
@@ -95,7 +100,10 @@ pub fn init(args: &InitArgs) -> Result<(), Failure> {
         Some(from) => {
             let mut inventory = Inventory::load(from)?;
             let earlier = Earlier::load(&absolute(from)?, &mut inventory.hosts, args.like)?;
-            let authority = Authority::load(from, &inventory.name, earlier.audience())?;
+            let mut authority = Authority::load(from, &inventory.name, earlier.audience())?;
+            if let Some(stage) = args.new_ca {
+                authority.ca.advance(stage, now)?;
+            }
             (inventory, authority, earlier)
         }
         None => {
@@ -139,7 +147,18 @@ pub fn init(args: &InitArgs) -> Result<(), Failure> {
         earlier.write(&mut tree, host, "shield.toml", &configs::shield(&inventory, host))?;
     }
     tree.write(&args.out)?;
+    report(args, &inventory, known_count, &out, &validity, authority.ca.pending_stage())
+}
 
+/// Prints what was written to `out`, and the next steps.
+fn report(
+    args: &InitArgs,
+    inventory: &Inventory,
+    known_count: usize,
+    out: &Path,
+    validity: &Validity,
+    next_stage: Option<Stage>,
+) -> Result<(), Failure> {
     let expires = format_time(validity.end * 1_000);
     if args.json {
         let host = |host: &Host| {
@@ -151,6 +170,7 @@ pub fn init(args: &InitArgs) -> Result<(), Failure> {
             "hosts": inventory.hosts.iter().map(host).collect::<Vec<_>>(),
             "environment": out.join("client.env").to_string_lossy(),
             "expires": expires,
+            "next_ca_stage": next_stage.map(Stage::name),
         }));
     }
     let count = output::counted(inventory.hosts.len(), "host");
@@ -162,11 +182,36 @@ pub fn init(args: &InitArgs) -> Result<(), Failure> {
             "arqon: warning: zone {zone} has at least half of the nodes, so the cluster is unavailable without it"
         );
     }
-    output::line(next_steps(&inventory, known_count, &out, args.kafka))
+    if args.new_ca == Some(Stage::Trust) {
+        let ca = out.join("ca.pem");
+        output::line(format_args!("\nGive {} to every client. It has the old CA and the new one.", ca.display()))?;
+    }
+    let changes_ca = args.new_ca.or(next_stage).is_some();
+    output::line(next_steps(inventory, known_count, out, args.kafka, changes_ca))?;
+    if changes_ca { output::line(ca_steps(out, validity, next_stage)) } else { Ok(()) }
+}
+
+/// How to check a stage in the replacement of the CA, and what follows it.
+fn ca_steps(out: &Path, validity: &Validity, next_stage: Option<Stage>) -> String {
+    let check = format!(
+        "\nA node or Shield has loaded these files once its metric arqon_certificate_expiry_timestamp_seconds or\n\
+         arqon_shield_certificate_expiry_timestamp_seconds is {}.",
+        validity.end
+    );
+    let ca = out.join("ca.pem");
+    let Some(stage) = next_stage else {
+        return format!("{check}\nFinally, give {} to every client. It no longer has the old CA.", ca.display());
+    };
+    format!(
+        "{check}\nWhen all have, and every client trusts both CAs, continue with:\n  \
+         arqon cluster init --from {} --out NEW_DIRECTORY --new-ca {}",
+        configs::shell_word(&out.to_string_lossy()),
+        stage.name()
+    )
 }
 
 /// The commands to run next. The first `known_count` hosts come from an earlier run.
-fn next_steps(inventory: &Inventory, known_count: usize, out: &Path, adds_kafka: bool) -> String {
+fn next_steps(inventory: &Inventory, known_count: usize, out: &Path, adds_kafka: bool, changes_ca: bool) -> String {
     let path = |name: &str| configs::shell_word(&out.join(name).to_string_lossy());
     let copy = |host: &Host, what: &str| {
         let directory = path(&format!("hosts/{}", host.directory()));
@@ -181,11 +226,11 @@ fn next_steps(inventory: &Inventory, known_count: usize, out: &Path, adds_kafka:
         lines.push("\nInstall the renewed certificates and tokens; running servers reload them:".to_owned());
     }
     // The cluster secret may have been rotated on the hosts only.
-    let renewed = "node/certificate.pem node/key.pem shield";
+    let renewed = format!("{}node/certificate.pem node/key.pem shield", if changes_ca { "ca.pem " } else { "" });
     for host in known {
         let directory = path(&format!("hosts/{}", host.directory()));
         lines.push(if inventory.has_own_machine(host) {
-            copy(host, renewed)
+            copy(host, &renewed)
         } else {
             format!("  tar -C {directory} -c {renewed} | tar -C DIRECTORY_OF_NODE_{} -x", host.node)
         });

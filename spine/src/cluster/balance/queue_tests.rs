@@ -258,7 +258,7 @@ fn queues_stay_together_when_lost_replicas_are_added_again() {
     let mut cluster = Cluster::new("------", FORMAT).with_queues(12);
     cluster.run(Command::UnsafeRecovery(wire::UnsafeRecoveryCommand { lost: vec![2], ..Default::default() }));
     cluster.finish_moves();
-    while let Some(group) = cluster.0.to_extend() {
+    while let Some(group) = cluster.0.to_extend().first().copied() {
         cluster.run(Command::ExtendPartition(wire::ExtendPartitionCommand { group }));
         cluster.finish_moves();
     }

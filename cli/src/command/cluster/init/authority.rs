@@ -1,20 +1,16 @@
 //! The long-lived keys and secrets of a cluster, and the certificates and tokens that they sign.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
 use arqon_proto::{AUDIENCE_DEFAULT, Claims, TokenAlgorithm, TokenKeyPair, TokenSigner};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    PublicKeyData,
-};
+use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose};
 use uuid::Uuid;
-use x509_parser::pem::Pem;
 
+use super::ca::{Ca, Stage, Validity, damaged, params};
 use super::tree::{Tree, read};
 use crate::Failure;
 use crate::time::{format_duration, format_time};
@@ -22,13 +18,7 @@ use crate::time::{format_duration, format_time};
 /// The tenant of the administrator's and the Shields' tokens. It is their own, because a tenant's administrators can
 /// revoke all its tokens.
 const TENANT: &str = "ops";
-const CA_LIFETIME_SECONDS: u64 = 3_653 * 24 * 3_600;
-/// Certificates are valid from this long ago, for hosts whose clock is behind.
-const BACKDATE_SECONDS: u64 = 3_600;
 const TTL_MIN: Duration = Duration::from_secs(60);
-
-/// From when to when a certificate or token is valid, in Unix seconds.
-pub type Validity = Range<u64>;
 
 /// What a certificate authenticates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,9 +31,7 @@ pub enum Usage {
 
 /// The CA, the token signing key and the shared secrets.
 pub struct Authority {
-    ca: Issuer<'static, KeyPair>,
-    ca_pem: String,
-    ca_expires: u64,
+    pub ca: Ca,
     token_key: TokenKeyPair,
     signer: TokenSigner,
     audience: String,
@@ -54,15 +42,10 @@ pub struct Authority {
 impl Authority {
     /// Generates new keys and secrets.
     pub fn generate(cluster: &str, now: u64) -> Result<Self, Failure> {
-        let key = KeyPair::generate().map_err(Failure::failed)?;
-        let validity = now..now + CA_LIFETIME_SECONDS;
-        let params = ca_params(cluster, &validity);
         let token_key = TokenKeyPair::generate().map_err(Failure::failed)?;
         let secret = || URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>());
         Ok(Self {
-            ca_pem: params.self_signed(&key).map_err(Failure::failed)?.pem(),
-            ca: Issuer::new(params, key),
-            ca_expires: validity.end,
+            ca: Ca::generate(cluster, now)?,
             signer: signer(&token_key)?,
             audience: AUDIENCE_DEFAULT.to_owned(),
             token_key,
@@ -73,26 +56,14 @@ impl Authority {
 
     /// Reads what [`Authority::save`] wrote to `directory`. Its tokens are for `audience`, or the default one.
     pub fn load(directory: &Path, cluster: &str, audience: Option<&str>) -> Result<Self, Failure> {
-        let invalid = |name: &str, problem: String| {
-            Failure::failed(format!("{problem}; restore the directory from a backup"))
-                .at(directory.join(name).display())
-        };
-        let key = KeyPair::from_pem(&read(directory, "ca.key.pem")?);
-        let key = key.map_err(|_| invalid("ca.key.pem", "not a PKCS #8 private key".to_owned()))?;
-        let ca_pem = read(directory, "ca.pem")?;
-        let name = ca_name(cluster);
-        let ca_expires = expiry(&ca_pem, &name, &key)
-            .ok_or_else(|| invalid("ca.pem", format!("no certificate is named {name:?} and matches ca.key.pem")))?;
+        let ca = Ca::load(directory, cluster)?;
         let token_key = TokenKeyPair {
             private_key_pem: read(directory, "token.pem")?,
             public_key_pem: read(directory, "token.pub.pem")?,
         };
         Ok(Self {
-            // An issuer's own validity is not used when it signs.
-            ca: Issuer::new(ca_params(cluster, &(0..0)), key),
-            ca_pem,
-            ca_expires,
-            signer: signer(&token_key).map_err(|error| invalid("token.pem", error.to_string()))?,
+            ca,
+            signer: signer(&token_key).map_err(|error| damaged(directory, "token.pem", &error.to_string()))?,
             audience: audience.unwrap_or(AUDIENCE_DEFAULT).to_owned(),
             token_key,
             cluster_secret: read(directory, "cluster.secret")?,
@@ -102,8 +73,7 @@ impl Authority {
 
     /// Adds all keys and secrets to the top of `tree`.
     pub fn save(&self, tree: &mut Tree) {
-        tree.public("ca.pem", &self.ca_pem);
-        tree.private("ca.key.pem", self.ca.key().serialize_pem());
+        self.ca.save(tree);
         tree.public("token.pub.pem", &self.token_key.public_key_pem);
         tree.private("token.pem", &self.token_key.private_key_pem);
         tree.private("cluster.secret", &self.cluster_secret);
@@ -112,22 +82,26 @@ impl Authority {
 
     /// Adds what every host needs to its `directory`. That excludes the signing keys.
     pub fn share(&self, tree: &mut Tree, directory: &Path) {
-        tree.public(directory.join("ca.pem"), &self.ca_pem);
+        tree.public(directory.join("ca.pem"), self.ca.bundle());
         tree.public(directory.join("token.pub.pem"), &self.token_key.public_key_pem);
         tree.private(directory.join("node/cluster.secret"), &self.cluster_secret);
         tree.private(directory.join("metrics.token"), &self.metrics_token);
     }
 
-    /// The period of `ttl` from `now`, which must end before the CA expires.
+    /// The period of `ttl` from `now`, which must end before the CA expires. It is shortened if that CA is about to be
+    /// replaced.
     pub fn validity(&self, now: u64, ttl: Duration) -> Result<Validity, Failure> {
         let (end, text) = (now.saturating_add(ttl.as_secs()), format_duration(ttl));
         if ttl < TTL_MIN {
             return Err(Failure::usage(format!("--ttl is {text}, the minimum is 1m; use a time such as 365d")));
         }
-        if end > self.ca_expires {
-            let expires = format_time(self.ca_expires * 1_000);
+        if self.ca.pending_stage() == Some(Stage::Switch) {
+            return Ok(now..end.min(self.ca.expires()).max(now + TTL_MIN.as_secs()));
+        }
+        if end > self.ca.expires() {
+            let expires = format_time(self.ca.expires() * 1_000);
             return Err(Failure::usage(format!(
-                "--ttl is {text}, but the CA expires at {expires}; use a shorter time"
+                "--ttl is {text}, but the CA expires at {expires}; use a shorter time, or replace an old CA with --new-ca"
             )));
         }
         Ok(now..end)
@@ -154,7 +128,7 @@ impl Authority {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
         }
         let key = KeyPair::generate().map_err(Failure::failed)?;
-        Ok((params.signed_by(&key, &self.ca).map_err(Failure::failed)?.pem(), key.serialize_pem()))
+        Ok((params.signed_by(&key, self.ca.issuer()).map_err(Failure::failed)?.pem(), key.serialize_pem()))
     }
 
     /// Issues an access token.
@@ -174,34 +148,4 @@ impl Authority {
 
 fn signer(key: &TokenKeyPair) -> Result<TokenSigner, Failure> {
     TokenSigner::from_pem(TokenAlgorithm::EdDSA, None, key.private_key_pem.as_bytes()).map_err(Failure::failed)
-}
-
-fn params(name: &str, validity: &Validity) -> CertificateParams {
-    let time = |seconds| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds);
-    let mut params = CertificateParams::default();
-    params.distinguished_name.push(DnType::CommonName, name);
-    params.not_before = time(validity.start.saturating_sub(BACKDATE_SECONDS));
-    params.not_after = time(validity.end);
-    params
-}
-
-fn ca_name(cluster: &str) -> String {
-    format!("{cluster} CA")
-}
-
-fn ca_params(cluster: &str, validity: &Validity) -> CertificateParams {
-    let mut params = params(&ca_name(cluster), validity);
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    params
-}
-
-/// When the certificate in `bundle` that has this `name` and `key` expires.
-fn expiry(bundle: &str, name: &str, key: &KeyPair) -> Option<u64> {
-    Pem::iter_from_buffer(bundle.as_bytes()).map_while(Result::ok).find_map(|pem| {
-        let certificate = pem.parse_x509().ok()?;
-        let is_match = certificate.subject().to_string() == format!("CN={name}")
-            && certificate.public_key().raw == key.subject_public_key_info();
-        u64::try_from(certificate.validity().not_after.timestamp()).ok().filter(|_| is_match)
-    })
 }
