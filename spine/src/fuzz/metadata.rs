@@ -23,6 +23,8 @@ fn hint(state: &MetadataState, random: &mut Random, message: &str, field: &str) 
     let extreme = [0, 1_001, u64::from(u32::MAX), u64::MAX];
     Some(match (message, field) {
         ("ReplaySpec", "pipeline" | "parent") if !random.one_in(8) => Value::Absent,
+        // Nodes take these from a backup; no client chooses them.
+        ("TopicRestore", "topics" | "partitions") => Value::Absent,
         (_, "tenant") if random.one_in(20) => random.text(&["other", "system", "a/b"]),
         (_, "tenant") => random.text(&["acme"]),
         ("TopicConfig" | "DeleteTopicCommand" | "AlterTopicCommand", "name")
@@ -42,6 +44,10 @@ fn hint(state: &MetadataState, random: &mut Random, message: &str, field: &str) 
         {
             Value::Absent
         }
+        ("UpdateGrowthCommand", "name") => random.text(TOPICS),
+        ("AlterTopicCommand", "spread_keys" | "forget_job_ids" | "release_retention") if !random.one_in(8) => {
+            Value::Absent
+        }
         ("SetQuotaRequest", "unset") if random.one_in(2) => Value::Absent,
         ("SetQuotaRequest", "unset") => random.text(&["partitions", "circuits", "policies", "running_jobs", "a"]),
         // High enough that topics are still created after a quota is set.
@@ -51,6 +57,12 @@ fn hint(state: &MetadataState, random: &mut Random, message: &str, field: &str) 
         ("ChangeOperatorVersionRequest", "delete" | "slo" | "load_test") if !random.one_in(3) => Value::Absent,
         ("Slo", "success_ppm" | "latency_ppm") => Value::Number(random.pick(&[0, 900_000, 999_000, 1_000_001])),
         ("DriveReplayCommand", "number") => Value::Number(random.below(state.next_replay())),
+        ("RebalanceCommand", "number") => {
+            Value::Number(state.rebalance_status().map_or(1, |latest| latest.number + u64::from(!latest.running)))
+        }
+        ("RebalanceCommand", "advance") => Value::Number(state.running_rebalance().map_or(0, |it| it.next.into())),
+        ("Rebalance", "bytes_per_second") => Value::Number(random.pick(&extreme)),
+        ("RebalanceMove", "groups") => Value::Number(random.below(state.next_group() + 1)),
         (_, "pattern") => random.text(&["a", "a.*", "*", ""]),
         (_, "client_address" | "peer_address" | "control_address") => {
             Value::Text(format!("node:{}", 1 + random.below(999)))
