@@ -1,5 +1,18 @@
 //! All limits of the wire protocol, the log and the broker. Sizes are in bytes.
 
+/// Nodes of a cluster, including those that were added later. Each is a voter in the metadata group.
+pub const NODE_COUNT_MAX: usize = 32;
+/// Nodes of a new cluster, and `[[peers]]` in the configuration of a node.
+pub const PEER_COUNT_MAX: usize = 31;
+/// A zone name, as for a Kubernetes label.
+pub const ZONE_SIZE_MAX: usize = 63;
+/// Partitions of a cluster, including those of results, dead letters, artifacts and internal topics.
+pub const PARTITION_TOTAL_MAX: usize = 20_000;
+/// Replica moves of one rebalance.
+pub const REBALANCE_MOVE_COUNT_MAX: usize = 10_000;
+/// Restores of single topics that run at a time, or whose outcome is kept.
+pub const TOPIC_RESTORE_COUNT_MAX: usize = 16;
+
 /// Payload of one event.
 pub const PAYLOAD_SIZE_MAX: usize = 1 << 20;
 /// One record with key, schema, headers and payload.
@@ -206,7 +219,7 @@ pub const QUOTA_COUNT_MAX: usize = 10_000;
 pub const POLICY_BINDING_COUNT_MAX: usize = 1_000;
 /// The compressed module of one policy. It must fit in a control plane request.
 pub const POLICY_SIZE_MAX: usize = 1_000_000;
-/// A policy module after decompression.
+/// A stored policy module after decompression. The policy engine compiles only modules of up to 4 MiB.
 pub const POLICY_MODULE_SIZE_MAX: usize = 8 << 20;
 /// Policy modules of all tenants combined, since every node keeps them in memory.
 pub const POLICY_SIZE_TOTAL: usize = 32 << 20;
@@ -309,6 +322,45 @@ pub const REVOCATION_COUNT_OF_TENANT: usize = 1_000;
 pub const REVOCATION_NAME_SIZE_MAX: usize = 256;
 /// Lifetime of a revocation entry when the expiry of its tokens is unknown, in seconds.
 pub const REVOCATION_SECONDS_MAX: u64 = 366 * 24 * 3_600;
+
+/// Edges of one circuit.
+pub const EDGE_COUNT_MAX: usize = 100;
+/// Edges of all circuits of a cluster.
+pub const EDGE_TOTAL_MAX: usize = 10_000;
+/// Revisions of a circuit that are kept for rollback.
+pub const REVISION_COUNT_MAX: usize = 20;
+/// An edge stops after an expression fails on this many consecutive events.
+pub const EDGE_FAILURE_COUNT_MAX: u32 = 100;
+/// After this many hops (derivations and results), an edge considers an event to be in a cycle.
+pub const HOP_COUNT_MAX: u32 = 32;
+/// Stored replays per tenant, including finished ones.
+pub const REPLAY_COUNT_MAX: usize = 200;
+/// Running replays of one queue.
+pub const RUNNING_REPLAY_COUNT_MAX: usize = 8;
+/// The operator version that a replay names.
+pub const VERSION_SIZE_MAX: usize = 200;
+/// Stored promotions per tenant.
+pub const PROMOTION_COUNT_MAX: usize = 200;
+/// Stored canaries per tenant.
+pub const CANARY_COUNT_MAX: usize = 200;
+/// The stored promotion of a canary.
+pub const PROMOTION_SIZE_MAX: usize = 16 << 10;
+/// A request that changes an app, most of which is stored.
+pub const APP_REQUEST_SIZE_MAX: usize = 128 << 10;
+/// All strings in the registration of one operator.
+pub const REGISTRATION_SIZE_MAX: usize = 16 << 10;
+/// The cron expression of a schedule.
+pub const CRON_SIZE_MAX: usize = 512;
+/// Leases that one ack, nack or renewal may name.
+pub const SETTLE_COUNT_MAX: usize = 10_000;
+/// Queue groups and replays that may write to one results partition, counted once for each jobs partition.
+pub const RESULT_SCOPE_COUNT_MAX: usize = 4_096;
+/// Kafka settings of one topic.
+pub const KAFKA_SETTING_COUNT_MAX: usize = 100;
+/// Assignment strategies that one member of a Kafka consumer group may offer.
+pub const KAFKA_PROTOCOL_COUNT_MAX: usize = 32;
+/// Topics that one member of a share group subscribes to.
+pub const KAFKA_SHARE_TOPIC_COUNT_MAX: usize = 100;
 
 const _: () = assert!(LARGE_RECORD_SIZE_MAX + 4096 <= BATCH_SIZE_MAX);
 const _: () = assert!(FETCH_SIZE_MAX + BATCH_SIZE_MAX + FRAME_HEADER_SIZE_MAX <= FRAME_SIZE_MAX);

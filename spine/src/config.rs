@@ -73,6 +73,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use arqon_proto::limits::{PEER_COUNT_MAX, ZONE_SIZE_MAX};
 use arqon_proto::{
     AUDIENCE_DEFAULT, Issuer, NodeId, TokenAlgorithm, TokenKey, Verifier, check_tenant, limits, planted, quantity, wire,
 };
@@ -85,10 +86,6 @@ pub use self::{admin::Admin, archive::Archive, kafka::Kafka, tls::Tls, traces::T
 pub const CLUSTER_SECRET_SIZE_MIN: usize = 32;
 /// Maximum number of runtime threads.
 const THREAD_COUNT_MAX: usize = 1_024;
-/// Maximum number of nodes in a cluster.
-const NODE_COUNT_MAX: usize = 31;
-/// Longest zone name, as for a Kubernetes label.
-const ZONE_SIZE_MAX: usize = 63;
 /// Entries in the metadata's log before its older half is dropped.
 const METADATA_ENTRY_COUNT_DEFAULT: u64 = 10_000;
 /// Lower bound for `metadata_entries_max`, so that a slightly lagging follower does not need a snapshot.
@@ -599,8 +596,8 @@ impl Config {
     }
 
     fn check_peers(&self) -> Result<(), ConfigError> {
-        if self.peers.len() > NODE_COUNT_MAX {
-            return reject("peers", format!("{} peers are listed, the limit is {NODE_COUNT_MAX}", self.peers.len()));
+        if self.peers.len() > PEER_COUNT_MAX {
+            return reject("peers", format!("{} peers are listed, the limit is {PEER_COUNT_MAX}", self.peers.len()));
         }
         let (mut nodes, mut addresses) = (HashSet::new(), HashSet::new());
         for (index, peer) in self.peers.iter().enumerate() {

@@ -5,6 +5,7 @@
 
 use std::cmp::Ordering;
 
+use arqon_proto::limits::CRON_SIZE_MAX;
 use croner::{
     CivilDate, CivilDateTime, CivilTime, CronDateTime, CronError, Resolution, Weekday,
     parser::{CronParser, FixedTimeRule, Year},
@@ -12,8 +13,6 @@ use croner::{
 use tz::{DateTime, TimeZone, TimeZoneRef, datetime::FoundDateTimeKind};
 
 use crate::error::{Error, invalid};
-
-const EXPRESSION_SIZE_MAX: usize = 512;
 
 /// A parsed expression with its time zone. Times are in ms since 1970.
 pub(crate) struct Cron {
@@ -29,8 +28,8 @@ impl Cron {
             let expected = "use minute, hour, day of month, month and weekday, as in \"30 2 * * MON-FRI\"";
             invalid("cron", format_args!("cron \"{expression:.100}\" is not valid ({cause}); {expected}"))
         };
-        if expression.len() > EXPRESSION_SIZE_MAX || !expression.is_ascii() {
-            return Err(bad(&format_args!("it must be at most {EXPRESSION_SIZE_MAX} ASCII characters")));
+        if expression.len() > CRON_SIZE_MAX || !expression.is_ascii() {
+            return Err(bad(&format_args!("it must be at most {CRON_SIZE_MAX} ASCII characters")));
         }
         let parser = CronParser::builder().year(Year::Disallowed).fixed_time_rule(FixedTimeRule::NoWildcard).build();
         // Two restricted day fields match if either does. As in Kubernetes, `*/1` is no restriction.

@@ -1,6 +1,7 @@
 //! Applies one edge definition to one event. Deterministic on every node: it uses no clocks or randomness.
 
 use arqon_expressions::{CompileError, Expression, ResultType, Value};
+use arqon_proto::limits::HOP_COUNT_MAX;
 use arqon_proto::{
     ARTIFACTS_HEADER, EventType, LARGE_PAYLOAD_HEADER, Outcome, Record, RecordLimit, TopicClass, is_job_header,
     is_tombstone, retried_run,
@@ -17,8 +18,6 @@ use crate::{job_options::JobOptions, source::SourceEvent};
 pub const LANGUAGE: u32 = 2;
 /// Headers that describe the payload, and become wrong when it is replaced.
 const ARRAY_HEADERS: [&str; 2] = ["arqonbus-dtype", "arqonbus-shape"];
-/// After this many hops (derivations and results), an event is considered to be in a cycle.
-const HOP_COUNT_MAX: u32 = 32;
 /// Events without a key move to the next partition after this many source offsets.
 const ROUND_ROBIN_LENGTH: u64 = 16;
 /// Headers of an event on which an expression has failed.

@@ -6,6 +6,7 @@ mod status;
 
 use std::{collections::BTreeSet, time::Duration};
 
+use arqon_proto::limits::APP_REQUEST_SIZE_MAX;
 use arqon_proto::{
     Feature, Need, Session, Verb, check_tenant, limits,
     wire::{self, App, AppChange, AppPhase, AppVersion, Promotion, metadata_command::Command},
@@ -27,8 +28,6 @@ const DRAIN_GRACE_MS_DEFAULT: u64 = 30_000;
 /// How long a change waits for a leader to be elected, or for workers to reach it.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Limit on a request, most of which is stored, in bytes.
-const REQUEST_SIZE_MAX: usize = 128 << 10;
 
 fn authorize_queues(session: &Session, queues: &[Promotion]) -> Result<(), Error> {
     queues.iter().try_for_each(|queue| authorize(session, &Need::Topic(Verb::Admin, &queue.topic)))
@@ -47,8 +46,11 @@ impl OperatorApi {
         authorize_queues(session, &request.queues)?;
         check_tenant("app", &request.app)?;
         let size = request.encoded_len();
-        if size > REQUEST_SIZE_MAX {
-            return Err(invalid("queues", format!("the request has {size} bytes, the limit is {REQUEST_SIZE_MAX}")));
+        if size > APP_REQUEST_SIZE_MAX {
+            return Err(invalid(
+                "queues",
+                format!("the request has {size} bytes, the limit is {APP_REQUEST_SIZE_MAX}"),
+            ));
         }
         self.router.require_started()?;
         let metadata = &self.router.metadata;

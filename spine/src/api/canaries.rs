@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use arqon_proto::limits::PROMOTION_SIZE_MAX;
 use arqon_proto::{Feature, Need, Session, Verb, limits, wire};
 use prost::Message;
 use wire::metadata_command::Command;
@@ -17,8 +18,6 @@ use crate::{
     state::truncated,
 };
 
-/// Limit on the stored promotion of a canary, in bytes.
-const PROMOTION_SIZE_MAX: usize = 16 << 10;
 /// How long an undo waits for the current figures.
 pub(super) const REVIEW_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -8,6 +8,7 @@
 
 use std::sync::Arc;
 
+use arqon_proto::limits::CANARY_COUNT_MAX;
 use arqon_proto::{
     Feature, TopicClass,
     wire::{Canary, CanaryLimits, CanaryPhase, Promotion, SetCanaryCommand, UpdateCanaryCommand},
@@ -16,8 +17,6 @@ use arqon_proto::{
 use super::{MetadataState, has_same_topic_and_operator};
 use crate::error::{Error, invalid, not_found};
 
-/// Limit on stored canaries per tenant.
-const CANARY_COUNT_MAX: usize = 200;
 /// Applying a command fills these in, so other values need a new cluster format.
 pub(crate) const CANARY_LIMITS_DEFAULT: CanaryLimits = CanaryLimits {
     extra_failures: Some(50_000),

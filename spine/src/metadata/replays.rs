@@ -8,6 +8,7 @@ mod pipelines;
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use arqon_proto::limits::{PROMOTION_COUNT_MAX, REPLAY_COUNT_MAX, RUNNING_REPLAY_COUNT_MAX, VERSION_SIZE_MAX};
 use arqon_proto::{
     Feature, TopicClass, check_schema, check_tenant, limits,
     wire::{
@@ -19,14 +20,6 @@ use bytes::Bytes;
 pub(crate) use self::pipelines::may_drive;
 use super::{MetadataState, Topic};
 use crate::error::{Error, ErrorKind, error, invalid, not_found};
-
-/// Limit on stored replays per tenant, including finished ones.
-const REPLAY_COUNT_MAX: usize = 200;
-/// Limit on concurrent replays per topic.
-const RUNNING_COUNT_MAX: usize = 8;
-/// Limit on stored promotions per tenant.
-const PROMOTION_COUNT_MAX: usize = 200;
-const VERSION_SIZE_MAX: usize = 200;
 
 /// By tenant and name.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -254,11 +247,11 @@ impl MetadataState {
         let running = self.replays_of(&new.tenant).filter(|other| !has_ended(other)).map(|other| spec(other));
         let running = running.filter(|other| other.source == new.source && other.is_pipeline() == new.is_pipeline());
         let mut names = Vec::from_iter(running.map(listed_name));
-        if names.len() >= RUNNING_COUNT_MAX {
+        if names.len() >= RUNNING_REPLAY_COUNT_MAX {
             names.dedup();
             let message = format!(
-                "the limit of {RUNNING_COUNT_MAX} running replays of {:?} is reached; wait for one to finish, or \
-                 cancel one: {}",
+                "the limit of {RUNNING_REPLAY_COUNT_MAX} running replays of {:?} is reached; wait for one to finish, \
+                 or cancel one: {}",
                 new.source,
                 names.join(", ")
             );

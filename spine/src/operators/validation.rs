@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use arqon_proto::limits::REGISTRATION_SIZE_MAX;
 use arqon_proto::{
     Batch, BatchBuilder, Compression, DecodeError, Record, RecordRef, Session, check_tenant, limits,
     operator::{HEARTBEAT_SCHEMA, REGISTRATION_SCHEMA, ROSTER_HEADER, ROSTER_SCHEMA},
@@ -12,9 +13,6 @@ use prost::Message;
 
 use super::{OperatorKey, Operators, is_other_version, may_execute, registry::Registry};
 use crate::error::{Error, ErrorKind, bad_batch, error, invalid, not_found};
-
-/// Maximum total size of the strings in one registration, in bytes.
-const REGISTRATION_SIZE_MAX: usize = 16 << 10;
 
 impl Operators {
     /// Validates a client's batch for the operator topic and sets each record's key to `tenant/operator_id` or

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use arqon_proto::limits::RESULT_SCOPE_COUNT_MAX;
 use arqon_proto::planted::{self, Bug};
 use arqon_proto::{
     DecodeError,
@@ -17,9 +18,6 @@ use super::{
     in_flight::InFlightResults,
     offsets::{Offsets, to_bytes, to_offsets},
 };
-
-/// Queues (group of a jobs partition, or a replay of it) that may write to one partition.
-const SCOPE_COUNT_MAX: usize = 4_096;
 
 /// The queue that granted a job.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -100,7 +98,7 @@ impl Results {
         if !known.is_empty() {
             return Err(Rejection::Duplicate(known));
         }
-        if new_scope_count > 0 && self.scopes.len() + in_flight.len() + new_scope_count > SCOPE_COUNT_MAX {
+        if new_scope_count > 0 && self.scopes.len() + in_flight.len() + new_scope_count > RESULT_SCOPE_COUNT_MAX {
             return Err(Rejection::TooManyScopes);
         }
         Ok(())

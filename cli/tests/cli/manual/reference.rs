@@ -56,7 +56,7 @@ fn with_unit(name: &str, value: u64) -> String {
         &[(86_400_000, " d"), (3_600_000, " h"), (60_000, " min"), (1_000, " s"), (1, " ms")]
     } else if has("SECONDS") {
         &[(86_400, " d"), (1, " s")]
-    } else if has("SIZE") || has("RATE") || (has("TOTAL") && !has("REQUESTS")) {
+    } else if has("SIZE") || has("RATE") || (has("TOTAL") && !["REQUESTS", "PARTITION", "EDGE"].into_iter().any(has)) {
         &[(1 << 30, " GiB"), (1 << 20, " MiB"), (1 << 10, " KiB"), (1, " bytes")]
     } else {
         &[(1, "")]
@@ -70,7 +70,9 @@ fn the_limits_reference_is_current() {
     let source = read("proto/src/limits.rs");
     let mut constants = HashMap::new();
     let mut page = "\nThese limits are fixed. See also the [configuration](configuration.md) and a node's\n\
-                    [capacity](../operating/operations.md#capacity).\n\n| Name | Value | Applies to |\n|---|--:|---|\n"
+                    [capacity](../operating/operations.md#capacity). [Expressions](../guides/circuits.md#expressions) and\n\
+                    [JSON Schemas](../guides/schemas.md#what-a-schema-may-contain) have limits of their own.\n\n\
+                    | Name | Value | Applies to |\n|---|--:|---|\n"
         .to_owned();
     for (line, doc) in documented(&source) {
         let Some((name, rest)) = line.strip_prefix("pub const ").and_then(|rest| rest.split_once(':')) else {

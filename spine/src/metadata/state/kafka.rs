@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use arqon_proto::limits::KAFKA_SETTING_COUNT_MAX;
 use arqon_proto::{Feature, check_tenant, check_topic, limits, wire};
 
 use super::MetadataState;
@@ -9,7 +10,6 @@ use crate::error::{Error, invalid};
 
 /// The field of the error for a change that was computed from outdated Kafka settings.
 pub(crate) const KAFKA_SETTINGS_CONFLICT: &str = "kafka_settings.expected";
-const SETTING_COUNT_MAX: usize = 100;
 
 /// Replaces the Kafka settings. A repeated command succeeds again.
 pub(super) fn change_settings(config: &mut wire::TopicConfig, change: &wire::KafkaSettingsChange) -> Result<(), Error> {
@@ -26,9 +26,9 @@ impl MetadataState {
     pub(super) fn check_kafka_settings(&self, config: &wire::TopicConfig) -> Result<(), Error> {
         let count = config.kafka_settings.len();
         let size: usize = config.kafka_settings.iter().map(String::len).sum();
-        if count > SETTING_COUNT_MAX || size > limits::KAFKA_SETTINGS_SIZE_MAX {
+        if count > KAFKA_SETTING_COUNT_MAX || size > limits::KAFKA_SETTINGS_SIZE_MAX {
             let problem = format!(
-                "{count} Kafka settings take {size} bytes, the limits are {SETTING_COUNT_MAX} and {} bytes; remove some",
+                "{count} Kafka settings take {size} bytes, the limits are {KAFKA_SETTING_COUNT_MAX} and {} bytes; remove some",
                 limits::KAFKA_SETTINGS_SIZE_MAX
             );
             return Err(invalid("kafka_settings", problem));

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use arqon_edges::{Rule, SourceEvent, Transformed};
+use arqon_proto::limits::EDGE_FAILURE_COUNT_MAX;
 use arqon_proto::{
     Batch,
     planted::{self, Bug},
@@ -20,8 +21,6 @@ use crate::{
     state::{self, OutOfSequence, Predecessor},
 };
 
-/// The edge stops after an expression fails on this many consecutive events.
-const FAILURES_MAX: u32 = 100;
 /// The edge stops reading when this many outputs are buffered. The byte limit depends on the number of edges.
 const WAITING_COUNT_MAX: usize = 32_768;
 /// Window over which the rate is measured.
@@ -227,8 +226,10 @@ impl Edge {
             outlet.push(Output { offset, revision, hops: event.hops + 1, record });
             self.update_is_full();
         }
-        if self.failures >= FAILURES_MAX {
-            let reason = format!("it failed on {FAILURES_MAX} events in a row; the last ones say why in their headers");
+        if self.failures >= EDGE_FAILURE_COUNT_MAX {
+            let reason = format!(
+                "it failed on {EDGE_FAILURE_COUNT_MAX} events in a row; the last ones say why in their headers"
+            );
             self.stops_after_flush = true;
             self.stop(event.offset, reason);
         }

@@ -2,6 +2,7 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
+use arqon_proto::limits::SETTLE_COUNT_MAX;
 use arqon_proto::{
     Feature, TopicClass, WorkRequestId, check_tenant, key_hash, limits,
     wire::{self, JobDescription, JobState, JobWait, WaitReason, WorkReplays},
@@ -42,8 +43,6 @@ use crate::{
 
 /// Maximum number of worker requests queued for the queue task.
 const REQUEST_COUNT_MAX: usize = 4_096;
-/// Leases that one ack, nack or renewal may name.
-const SETTLE_COUNT_MAX: usize = 10_000;
 /// Cancelled jobs listed in one response.
 const CANCELLED_PAGE_COUNT: usize = 4_096;
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use arqon_kafka::{Code, RequestHeader, consumer, messages::*};
+use arqon_proto::limits::KAFKA_PROTOCOL_COUNT_MAX;
 use arqon_proto::{Need, Session, TopicClass, Verb, limits, wire};
 use bytes::Bytes;
 
@@ -16,9 +17,6 @@ use crate::{
     error::{ErrorKind, error},
     partition::{GroupCaller, GroupView},
 };
-
-/// Assignment strategies that one member may offer.
-const PROTOCOL_COUNT_MAX: usize = 32;
 
 /// The topics that a group reads or has offsets for, or the name that stands in for them.
 fn topics_of(view: &GroupView) -> BTreeSet<&str> {
@@ -105,7 +103,7 @@ impl Client {
         }
         let instance_id = request.instance.clone().filter(|id| !id.is_empty());
         instance_id.iter().try_for_each(|id| check_group_name(id))?;
-        if check_group_name(&request.protocol_type).is_err() || request.protocols.len() > PROTOCOL_COUNT_MAX {
+        if check_group_name(&request.protocol_type).is_err() || request.protocols.len() > KAFKA_PROTOCOL_COUNT_MAX {
             return Err(Code::InconsistentGroupProtocol);
         }
         if request.protocols.iter().map(|it| it.metadata.len()).sum::<usize>() > limits::KAFKA_GROUP_SIZE_MAX {

@@ -8,6 +8,7 @@ use std::{
 };
 
 use arqon_kafka::{Code, Refusal, RequestHeader, messages::*};
+use arqon_proto::limits::KAFKA_SHARE_TOPIC_COUNT_MAX;
 use arqon_proto::{Need, TopicClass, check_tenant, check_topic, limits, wire};
 use futures_util::future::join_all;
 use tokio::time::{Instant, timeout};
@@ -25,7 +26,6 @@ use crate::{
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 const SESSION_TIMEOUT: Duration = Duration::from_millis(limits::LEASE_MS_DEFAULT as u64);
-const TOPIC_COUNT_MAX: usize = 100;
 
 /// By tenant, and then by group and worker name.
 pub(super) type Members = BTreeMap<String, BTreeMap<(String, String), Member>>;
@@ -49,7 +49,7 @@ impl Member {
 }
 
 fn partitions_of(topic: &Topic) -> Vec<u32> {
-    (0..topic.partitions.len() as u32).collect()
+    (0..topic.key_partition_count()).collect()
 }
 
 impl Client {
@@ -109,17 +109,18 @@ impl Client {
         let mut subscribed =
             topics.or_else(|| Some(known.as_ref()?.subscribed.clone())).ok_or(Code::UnknownMemberId)?;
         deduplicate(&mut subscribed, String::clone);
-        if members.len() >= limits::KAFKA_SHARE_MEMBER_COUNT_MAX || subscribed.len() > TOPIC_COUNT_MAX {
+        if members.len() >= limits::KAFKA_SHARE_MEMBER_COUNT_MAX || subscribed.len() > KAFKA_SHARE_TOPIC_COUNT_MAX {
             let count = limits::KAFKA_SHARE_MEMBER_COUNT_MAX;
-            let message =
-                format_args!("the limits are {count} share consumers per node, and {TOPIC_COUNT_MAX} topics for each");
+            let message = format_args!(
+                "the limits are {count} share consumers per node, and {KAFKA_SHARE_TOPIC_COUNT_MAX} topics for each"
+            );
             return Err(Code::GroupMaxSizeReached.because(message));
         }
         let queues = subscribed.iter().map(|name| self.queue(name, &key.0));
         let assigned = queues.filter(|queue| !matches!(queue, Err(Error { kind: ErrorKind::NotFound, .. })));
         let assigned: Vec<_> = assigned.collect::<Result<_, _>>()?;
 
-        let shape = |topic: &Arc<Topic>| (topic.id, topic.partitions.len());
+        let shape = |topic: &Arc<Topic>| (topic.id, topic.key_partition_count());
         let is_current =
             |known: &Member| known.epoch == epoch && known.assigned.iter().map(shape).eq(assigned.iter().map(shape));
         let has_changed = !known.as_ref().is_some_and(is_current);

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::str::FromStr;
 
 use arqon_proto::check_tenant;
+use arqon_proto::limits::PEER_COUNT_MAX;
 use rustls::pki_types::DnsName;
 use serde::{Deserialize, Serialize};
 
@@ -15,8 +16,6 @@ use crate::local_cluster::ports::{BASE_DEFAULT, KAFKA_DEFAULT, KAFKA_STEP, SHIEL
 
 /// The inventory's file name.
 pub const FILE: &str = "cluster.toml";
-/// The most `[[peers]]` that a node accepts.
-const HOST_COUNT_MAX: usize = 31;
 const PORT_MAX: u16 = u16::MAX - SHIELD_ADMIN_STEP;
 
 /// Parses a DNS name or an IP address into its canonical form.
@@ -228,8 +227,8 @@ impl Inventory {
     }
 
     fn check(&self) -> Result<(), String> {
-        if !(1..=HOST_COUNT_MAX).contains(&self.hosts.len()) {
-            return Err(format!("{} hosts are listed; a cluster has 1 to {HOST_COUNT_MAX}", self.hosts.len()));
+        if !(1..=PEER_COUNT_MAX).contains(&self.hosts.len()) {
+            return Err(format!("{} hosts are listed; a cluster has 1 to {PEER_COUNT_MAX}", self.hosts.len()));
         }
         for (index, host) in self.hosts.iter().enumerate() {
             if !(1..=PORT_MAX).contains(&host.port) {
