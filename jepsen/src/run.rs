@@ -471,6 +471,10 @@ impl Attempt {
         for workload in &workloads {
             inconclusive_reasons.extend(workload.inconclusive_reason().await);
         }
+        // Its rebalances move the replicas that the other workloads are about to read.
+        if let Some(index) = kinds.iter().position(|kind| *kind == workload::Kind::Reshape) {
+            workloads.remove(index).finish().await.map_err(|error| error.to_string())?;
+        }
         report::progress(quiet, "reading every replica to its end");
         let mut ends = JoinSet::new();
         for workload in workloads {

@@ -14,6 +14,7 @@
 //!   replay     past jobs rerun on another version                 │
 //!   rig        an exclusive queue: dying gateways, budget, stops  │
 //!   compaction keyed writes, tombstones and frequent passes       │
+//!   reshape    queue growth, replication changes, rebalances      │
 //!   metadata   topics created, altered, moved, deleted, listed    │
 //!                                                                 └─ drain: reads every replica to its end
 //! ```
@@ -112,11 +113,13 @@ pub enum Kind {
     Shield,
     /// Changes of retention, tokens, policies and approvals, each of which must take effect.
     Settings,
+    /// Jobs on a queue that grows, changes its replication factor and is rebalanced.
+    Reshape,
 }
 
 impl Kind {
     /// All workloads.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::Append,
         Self::Producers,
         Self::Queue,
@@ -134,6 +137,7 @@ impl Kind {
         Self::Archive,
         Self::Shield,
         Self::Settings,
+        Self::Reshape,
     ];
 
     /// The name used on the command line.
@@ -157,6 +161,7 @@ impl Kind {
             Self::Shield => "shield",
             Self::Archive => "archive",
             Self::Settings => "settings",
+            Self::Reshape => "reshape",
         }
     }
 
@@ -181,6 +186,7 @@ impl Kind {
             Self::Kafka => "an idempotent Kafka producer and a consumer group; needs python3 with confluent-kafka",
             Self::Compaction => "a compacted topic with tombstones, frequent passes and a lagging reader",
             Self::Settings => "changes of retention, tokens, policies and approvals, each of which must take effect",
+            Self::Reshape => "jobs on a queue that grows, changes its replication factor and is rebalanced",
             Self::Shield => "appends and leader reads through a Shield (the WebSocket gateway)",
             Self::Archive => "appends that are reread from the archive, which is on for all topics of the run",
         }
@@ -195,6 +201,7 @@ impl Kind {
             Self::Rig => Some(arqon_queue_checks::Kind::Rig),
             Self::Compaction => Some(arqon_queue_checks::Kind::Compaction),
             Self::Settings => Some(arqon_queue_checks::Kind::Settings),
+            Self::Reshape => Some(arqon_queue_checks::Kind::Reshape),
             _ => None,
         }
     }
@@ -222,6 +229,8 @@ const ARCHIVE_TOPIC: &str = "jepsen.archive";
 const SHIELD_TOPIC: &str = "jepsen.shield";
 /// The topic of [`Kind::Compaction`].
 pub(crate) const COMPACTED_TOPIC: &str = "jepsen.compacted";
+/// The topic of [`Kind::Reshape`].
+pub(crate) const RESHAPED_TOPIC: &str = "jepsen.reshaped.jobs";
 
 /// The topics of [`Kind::Jobs`], [`Kind::Composed`], [`Kind::Replay`] and [`Kind::Rig`].
 const JOB_OPTIONS_TOPIC: &str = "jepsen.promised.jobs";
@@ -282,6 +291,7 @@ impl Setup {
             Kind::Shield => &[SHIELD_TOPIC],
             Kind::Archive => &[ARCHIVE_TOPIC],
             Kind::Settings => &["jepsen.settings.jobs"],
+            Kind::Reshape => &[RESHAPED_TOPIC],
         };
         topics.iter().map(|topic| (*topic).to_owned()).collect()
     }
@@ -492,7 +502,8 @@ impl Workload {
     pub async fn start(kind: Kind, setup: Setup, history: Arc<Writer>) -> Result<Self, Error> {
         let control = Control::new(&setup);
         if let Some(shared_kind) = kind.shared() {
-            let partition_count = if matches!(kind, Kind::Rig | Kind::Settings) { 1 } else { setup.partition_count };
+            let partition_count =
+                if matches!(kind, Kind::Rig | Kind::Settings | Kind::Reshape) { 1 } else { setup.partition_count };
             let shared = Shared::new(kind, Setup { partition_count, ..setup }, "", history);
             let consumers = Some(Consumers::Clients(jobs::start(&shared, kind, shared_kind).await?));
             return Ok(Self { kind, shared, tasks: JoinSet::new(), consumers });
@@ -518,7 +529,13 @@ impl Workload {
             Kind::Circuit => circuit::start(&shared, &control, &mut tasks).await?,
             Kind::Group => consumers = Some(Consumers::Members(group::start(&shared, &mut tasks)?)),
             Kind::Kafka => consumers = Some(Consumers::Kafka(kafka::start(&shared, &mut tasks).await?)),
-            Kind::Jobs | Kind::Composed | Kind::Replay | Kind::Rig | Kind::Compaction | Kind::Settings => {}
+            Kind::Jobs
+            | Kind::Composed
+            | Kind::Replay
+            | Kind::Rig
+            | Kind::Compaction
+            | Kind::Settings
+            | Kind::Reshape => {}
         }
         Ok(Self { kind, shared, tasks, consumers })
     }

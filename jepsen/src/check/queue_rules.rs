@@ -2,9 +2,9 @@
 
 use std::collections::HashMap;
 
-use arqon_queue_checks::{Event, Fact, check_with_clock_jump, cut_pulse_count, unproven_settings};
+use arqon_queue_checks::{Event, Fact, check_with_clock_jump, cut_pulse_count, operation_counts, unproven_settings};
 
-use super::Anomaly;
+use super::{Anomaly, liveness::heal_time};
 use crate::history::{History, Outcome};
 
 /// `clock-majority` sets the clocks from an hour ahead to an hour behind.
@@ -26,7 +26,7 @@ pub(super) fn check(history: &History) -> Vec<Anomaly> {
 }
 
 /// An exclusive queue, which is the only kind with a budget, is tested only if some pulse was cut short.
-/// The settings workload needs each kind of change to have had an effect.
+/// The settings workload needs each kind of change to have had an effect, and `reshape` one before the heal.
 pub(super) fn inconclusive_reasons(history: &History) -> impl Iterator<Item = String> + '_ {
     let is_untested = |events: &[Event]| {
         events.iter().any(|event| matches!(event.fact, Fact::Budgets { .. })) && cut_pulse_count(events) == 0
@@ -34,7 +34,12 @@ pub(super) fn inconclusive_reasons(history: &History) -> impl Iterator<Item = St
     let untested = history.queues.iter().filter(move |(_, events)| is_untested(events));
     let pulses = untested.map(|(topic, _)| format!("no pulse of {topic} was interrupted or orphaned"));
     let settings = history.queues.values().flat_map(|events| unproven_settings(events));
-    pulses.chain(settings.map(|setting| format!("no {setting:?} change was seen in effect")))
+    let healed_ns = heal_time(history).unwrap_or(u64::MAX);
+    let unchanged = history.queues.iter().filter(move |(_, events)| {
+        events.iter().any(|event| event.fact == Fact::Reshapes) && operation_counts(events, healed_ns).is_empty()
+    });
+    let reshapes = unchanged.map(|(topic, _)| format!("{topic} neither grew nor moved during the faults"));
+    pulses.chain(reshapes).chain(settings.map(|setting| format!("no {setting:?} change was seen in effect")))
 }
 
 /// The partition, send time and outcome of each published job.

@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
 use super::{Fault, active::Active, nemesis::Nemesis};
-use crate::{cluster::Error, history::Line};
+use crate::{cluster::Error, history::Line, workload::RESHAPED_TOPIC};
 
 /// Timeout for a change to finish after the disruption ends.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -285,6 +285,16 @@ impl Nemesis<'_> {
         while Instant::now() < end {
             if self.is_done(change).await {
                 return true;
+            }
+            if self.plan.topics.iter().any(|topic| topic == RESHAPED_TOPIC) {
+                // The moves and higher replication factor of that workload can block a change for a while, or undo it.
+                let _ = match change {
+                    Change::Move { topic, partition, from, to } => {
+                        self.cluster.move_partition(topic, *partition, *from, *to).await
+                    }
+                    Change::Lead { topic, partition, to } => self.cluster.transfer_leader(topic, *partition, *to).await,
+                    Change::Leave { node } => self.cluster.drain_node(*node, false).await,
+                };
             }
             sleep(POLL_INTERVAL).await;
         }

@@ -1,5 +1,5 @@
-//! The `jobs`, `replay`, `rig`, `compaction` and `settings` workloads. Their clients and checker are shared with the
-//! simulation, and their facts are recorded in the history.
+//! The `jobs`, `replay`, `rig`, `compaction`, `settings` and `reshape` workloads. Their clients and checker are shared
+//! with the simulation, and their facts are recorded in the history.
 
 use std::{
     sync::{

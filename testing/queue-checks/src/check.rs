@@ -10,6 +10,7 @@ mod order;
 mod paused;
 mod pipelines;
 mod replays;
+mod reshape;
 mod restored;
 mod rig;
 mod settings;
@@ -23,6 +24,7 @@ use crate::{
 
 pub(crate) use composed::FIRING_INTERVAL_MS;
 pub(crate) use replays::REPLAYED_VERSION;
+pub use reshape::operation_counts;
 pub use rig::{cut_pulse_count, stop_delays_ms};
 pub use settings::unproven_settings;
 pub(crate) use starvation::OVERTAKE_COUNT_MAX;
@@ -92,9 +94,9 @@ pub const RULES: [(&str, &str); 46] = [
     ("tombstone-lost", "a reader of a compacted topic missed a deletion within the tombstone retention"),
     ("not-compacted", "no compaction pass removed a record, or the last one kept a replaced record"),
     ("inconsistent-offsets", "two writes to a compacted topic have the same offset"),
-    ("read-error", "a read of a compacted topic failed with an unexpected gap or bad data"),
+    ("read-error", "a read failed with an unexpected gap or bad data, or a worker or waiter failed permanently"),
     ("setting-ignored", "a node acted on old settings after it had confirmed their change"),
-    ("no-convergence", "the final read did not complete"),
+    ("no-convergence", "the final read, or a change of partitions or replicas, did not complete"),
 ];
 
 type Check = fn(&History<'_>) -> Vec<Violation>;
@@ -130,6 +132,9 @@ pub fn check_with_clock_jump(events: &[Event], clock_jump_ns: u64) -> Vec<Violat
     });
     if events.iter().any(|event| matches!(event.fact, Fact::Compacts { .. })) {
         return compaction::check(events).into_iter().chain(timeout).collect();
+    }
+    if events.iter().any(|event| event.fact == Fact::Reshapes) {
+        return reshape::check(events).into_iter().chain(timeout).collect();
     }
     if settings::has_changes(events) {
         return settings::check(events).into_iter().chain(timeout).collect();

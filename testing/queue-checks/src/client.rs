@@ -13,6 +13,7 @@
 //! | `compaction` | write and read a compacted topic, instead of all the others |
 //! | `settings` | change retention, tokens, policies and approvals, instead of all the others |
 //! | `pipelines` | submit, run and follow jobs that hand over, instead of all the others |
+//! | `reshape` | submit, run and await jobs while the queue grows and moves, instead of all the others |
 //! | `registration` | keep the operators registered |
 //! | `restore` | continue on a restored cluster |
 //! | `final_read` | wait until every job has finished, then read all jobs and results |
@@ -26,6 +27,7 @@ mod gateway;
 mod pipelines;
 mod registration;
 mod replay;
+mod reshape;
 mod restore;
 mod rig_admin;
 mod settings;
@@ -89,6 +91,9 @@ pub enum Kind {
     Settings,
     /// Jobs that hand over between two queues, with joins and a schedule that skips overlaps.
     Pipelines,
+    /// A queue that grows from one or two partitions to four, changes its replication factor, and is rebalanced together
+    /// with all other topics. It needs at least three nodes.
+    Reshape,
 }
 
 /// Configuration of one topic's clients.
@@ -266,7 +271,10 @@ pub async fn set_up(setup: &Setup) {
         partitions: setup.partitions,
         replication: setup.replication,
         retention_ms: RETENTION_MS,
-        attempts_max: if setup.kind == Kind::Pipelines { pipelines::ATTEMPT_COUNT_MAX } else { ATTEMPT_COUNT_MAX },
+        attempts_max: match setup.kind {
+            Kind::Pipelines | Kind::Reshape => pipelines::ATTEMPT_COUNT_MAX,
+            _ => ATTEMPT_COUNT_MAX,
+        },
         exclusive: setup.kind == Kind::Rig,
         ..Default::default()
     };
@@ -288,7 +296,7 @@ pub async fn set_up(setup: &Setup) {
         Kind::Compaction => compaction::fill(Arc::new(shared), &mut random).await,
         Kind::Settings => settings::set_up(&shared, &mut random).await,
         Kind::Pipelines => pipelines::set_up(&shared, config).await,
-        Kind::Jobs | Kind::Replay | Kind::Backlog => {}
+        Kind::Jobs | Kind::Replay | Kind::Backlog | Kind::Reshape => {}
     }
 }
 
@@ -314,6 +322,7 @@ async fn run_clients(shared: Arc<Shared>, mut random: StdRng) {
         Kind::Compaction => return compaction::run(shared, random).await,
         Kind::Settings => return settings::run(shared, random).await,
         Kind::Pipelines => return pipelines::run(shared, random).await,
+        Kind::Reshape => return reshape::run(shared, random).await,
         _ => {}
     }
     let mut fork = || StdRng::seed_from_u64(random.random());
@@ -329,7 +338,7 @@ async fn run_clients(shared: Arc<Shared>, mut random: StdRng) {
             }
         }
         match shared.setup.kind {
-            Kind::Rig | Kind::Compaction | Kind::Settings | Kind::Pipelines => {}
+            Kind::Rig | Kind::Compaction | Kind::Settings | Kind::Pipelines | Kind::Reshape => {}
             Kind::Backlog => {
                 producers.spawn(backlog::submit(shared.clone(), partition, fork()));
                 workers.spawn(work::work(shared.clone(), partition, work::Role::PLAIN, fork()));
@@ -357,7 +366,7 @@ async fn run_clients(shared: Arc<Shared>, mut random: StdRng) {
         }
     }
     match shared.setup.kind {
-        Kind::Backlog | Kind::Compaction | Kind::Settings | Kind::Pipelines => {}
+        Kind::Backlog | Kind::Compaction | Kind::Settings | Kind::Pipelines | Kind::Reshape => {}
         Kind::Jobs | Kind::Composed => {
             if shared.setup.kind == Kind::Composed {
                 producers.spawn(compose::change_limits(shared.clone(), fork()));

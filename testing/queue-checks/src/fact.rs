@@ -159,7 +159,7 @@ pub enum Fact {
     Deletes { job: u64 },
     /// A reader got its next records from `node` or the leader: each offset, and its write unless the record is corrupt.
     Read { node: Option<u64>, records: Vec<(u64, Option<u64>)> },
-    /// A read failed with an unexpected gap or bad data.
+    /// A read failed with an unexpected gap or bad data, or a worker or waiter failed permanently.
     ReadFailed { error: String },
     /// After the last write, a pass compacted the records before `end`.
     Compacted { end: u64 },
@@ -175,6 +175,20 @@ pub enum Fact {
     StepEnds { step: String, end: StepEnd },
     /// The broker reported that the pipeline of `first` ended at `last`. `None` is any outcome that no worker causes.
     PipelineEnded { first: String, last: String, end: Option<StepEnd>, reason: String },
+    /// The queue will grow and move. Its facts are all recorded for partition 0.
+    Reshapes,
+    /// A worker starts an attempt of a job of such a queue.
+    JobStarts { job: u64, in_partition: u32 },
+    /// The worker starts to write that job's result.
+    JobEnds { job: u64 },
+    /// The submitter of `job` got the result of the job `result_of`, or an outcome without a result.
+    Awaited { job: u64, result_of: Option<u64> },
+    /// An administrator is about to spread the keys, which forgets the job ids.
+    ForgetsIds,
+    /// The cluster reported an operation as complete.
+    Reshaped { operation: Operation },
+    /// An operation did not end in time after the faults.
+    Unfinished { what: String },
     /// The cluster was lost, and restored with everything that was acknowledged before `complete_ns`.
     Restored { complete_ns: u64 },
     /// The final read found a job. `first` is its original offset, and `letter` the dead letter that it retries.
@@ -185,6 +199,24 @@ pub enum Fact {
     Closed,
     /// What the queue has spent, read after `Closed`.
     Spent { spent: Usage },
+}
+
+/// A change of a queue's partitions or replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Operation {
+    /// Added partitions take jobs.
+    Growth,
+    /// Keys and job ids use all partitions.
+    SpreadKeys,
+    /// Every partition has one more replica.
+    RaiseReplication,
+    /// Every partition has lost that replica again.
+    LowerReplication,
+    /// A rebalance has moved replicas and ended.
+    Rebalance,
+    /// A rebalance was cancelled and has ended.
+    CancelRebalance,
 }
 
 /// A change of the cluster's settings.

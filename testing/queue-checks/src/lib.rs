@@ -17,8 +17,11 @@ mod history;
 mod mix;
 mod payload;
 
-pub use check::{RULES, Violation, check, check_with_clock_jump, cut_pulse_count, stop_delays_ms, unproven_settings};
+pub use check::{
+    RULES, Violation, check, check_with_clock_jump, cut_pulse_count, operation_counts, stop_delays_ms,
+    unproven_settings,
+};
 pub use client::{Gateway, Kind, Setup, StopFlag, run, run_restored, set_up};
 pub use deadline::ProgressDeadline;
-pub use fact::{Event, Fact, JobOptions, Outcome, PulseEnd, Setting, StepEnd, Usage};
+pub use fact::{Event, Fact, JobOptions, Operation, Outcome, PulseEnd, Setting, StepEnd, Usage};
 pub use mix::Mix;

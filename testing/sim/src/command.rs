@@ -47,6 +47,15 @@ enum Command {
         #[arg(long, default_value_t = 1)]
         seed: u64,
     },
+    /// Count the packets of an idle cluster and of a metadata change, and print them as JSON.
+    Scale {
+        /// Number of brokers.
+        #[arg(long, value_parser = clap::value_parser!(u8).range(1..=arqon_proto::limits::PEER_COUNT_MAX as i64))]
+        nodes: u8,
+        /// Determines the delays of packets and disks.
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+    },
     /// List the fault kinds.
     List,
     /// Attempt an operation that cannot be simulated, to test that it is caught.
@@ -68,7 +77,7 @@ struct RunOptions {
     /// Positive control: make the disks ignore fsync.
     #[arg(long)]
     lying_disks: bool,
-    /// Draw no backlog, exclusive queue, archive, restore, quotas, job options or queue settings.
+    /// Draw no backlog, exclusive queue, archive, restore, reshaping, quotas, job options or queue settings.
     #[arg(long)]
     basic: bool,
     /// Always run the job option, replay and backlog workloads, with little other load.
@@ -86,6 +95,9 @@ struct RunOptions {
     /// Always change retention, tokens, policies and approvals, with little other load.
     #[arg(long, conflicts_with = "restore")]
     settings: bool,
+    /// Always grow a queue, change its replication factor and rebalance, while nodes join and leave.
+    #[arg(long, conflicts_with = "restore")]
+    reshape: bool,
     /// Always archive to a faulty object store, with a short local retention.
     #[arg(long)]
     archive: bool,
@@ -207,6 +219,10 @@ pub fn main() -> ExitCode {
             // Exit without running destructors, as in `run_one`.
             std::process::exit(0)
         }
+        Command::Scale { nodes, seed } => {
+            println!("{}", serde_json::json!(crate::scale::run(nodes, seed)));
+            std::process::exit(0)
+        }
         Command::Costs { seed } => {
             println!("{}", serde_json::json!(crate::costs::run(seed)));
             std::process::exit(0)
@@ -234,6 +250,12 @@ fn run_one(one: &OneArgs) -> ExitCode {
     {
         eprintln!("warning: cannot set the parent death signal, so a hung seed may outlive this run: {error}");
     }
+    if let Some(nodes @ ..3) = one.options.nodes
+        && one.options.reshape
+    {
+        eprintln!("error: --nodes is {nodes}, but --reshape needs at least 3");
+        return ExitCode::from(2);
+    }
     crate::trace::print(one.trace);
     let kinds = (!one.options.faults.is_empty()).then(|| one.options.faults.clone());
     let settings = Settings {
@@ -251,6 +273,7 @@ fn run_one(one: &OneArgs) -> ExitCode {
         archive: one.options.archive || one.options.store_faults.is_some(),
         store_fault_percent: one.options.store_faults,
         restore: one.options.restore,
+        reshape: one.options.reshape,
     };
     let report = run(&settings);
     match serde_json::to_string(&report) {
@@ -276,6 +299,7 @@ fn option_arguments(options: &RunOptions) -> Vec<String> {
         ("--settings", options.settings),
         ("--archive", options.archive),
         ("--restore", options.restore),
+        ("--reshape", options.reshape),
     ];
     out.extend(flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_owned()));
     if !options.faults.is_empty() {
@@ -398,6 +422,9 @@ fn summarise(totals: &Totals) -> ExitCode {
     );
     if totals.pulse_count > 0 {
         eprintln!("{} pulses, {} interrupted or orphaned", totals.pulse_count, totals.cut_pulse_count);
+    }
+    if !totals.operations.is_empty() {
+        eprintln!("completed during the faults: {:?}", totals.operations);
     }
     if totals.remote_count > 0 {
         eprintln!("{} events were only in the archive", totals.remote_count);

@@ -110,20 +110,20 @@ async fn idle(client: Client) -> Result<Cost, Error> {
 }
 
 async fn measure(count: u32, work: impl Future<Output = Result<(), Error>>) -> Result<Cost, Error> {
-    let before = counters().await.expect("the nodes serve their metrics");
+    let before = counters(NODE_COUNT).await.expect("the nodes serve their metrics");
     let start = Instant::now();
     work.await?;
     let ms = start.elapsed().as_secs_f64() * 1_000.0;
-    let after = counters().await.expect("the nodes serve their metrics");
+    let after = counters(NODE_COUNT).await.expect("the nodes serve their metrics");
     let count = f64::from(count);
     let entries = (after[1] - before[1]) / f64::from(NODE_COUNT);
     Ok(Cost { requests: (after[0] - before[0]) / count, entries: entries / count, ms: ms / count })
 }
 
 /// The requests and the appended entries of all nodes.
-async fn counters() -> std::io::Result<[f64; 2]> {
+pub(crate) async fn counters(node_count: u8) -> std::io::Result<[f64; 2]> {
     let mut text = String::new();
-    for node in 1..=NODE_COUNT {
+    for node in 1..=node_count {
         let mut stream = TcpStream::connect(admin_address(node)).await?;
         stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
         stream.read_to_string(&mut text).await?;

@@ -36,6 +36,9 @@ pub struct Found {
     /// Whether `--restore` was given.
     #[serde(default)]
     pub restore: bool,
+    /// Whether `--reshape` was given or drawn. A recorded seed does not draw it.
+    #[serde(default)]
+    pub reshape: bool,
     /// The violated invariants.
     pub found: Vec<String>,
     /// Description of the bug.
@@ -58,6 +61,7 @@ impl Found {
             ("--compaction", self.compaction),
             ("--pipelines", self.pipelines),
             ("--restore", self.restore),
+            ("--reshape", self.reshape),
         ];
         out.extend(flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_owned()));
         if !self.faults.is_empty() {

@@ -13,6 +13,7 @@
 //!
 //!   logs.rs   reads the disks after the run  ──►  invariants/  checked after every run
 //!   costs.rs     no faults, to count the requests and entries of a job
+//!   scale.rs     no faults, to count idle and metadata traffic by cluster size
 //!   failover.rs  one fault instead of many, to measure how long clients wait
 //!   trace.rs  the event trace and its hash
 //! ```
@@ -35,6 +36,7 @@ mod progress;
 mod random;
 mod run;
 mod runner;
+mod scale;
 mod scripted;
 mod system;
 mod trace;

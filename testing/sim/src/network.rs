@@ -94,6 +94,8 @@ pub struct Network {
     next_port: u16,
     /// Number of delivered packets.
     pub delivered_count: u64,
+    /// Their payload, in bytes.
+    pub delivered_size: u64,
     /// Number of failed delivery attempts.
     pub dropped_count: u64,
 }
@@ -121,6 +123,7 @@ impl Network {
             next_arrival: 1,
             next_port: PORT_MIN,
             delivered_count: 0,
+            delivered_size: 0,
             dropped_count: 0,
         }
     }
@@ -217,6 +220,7 @@ impl Network {
             let Some((_, packet)) = pipe.packets.pop_front() else { return };
             pipe.size -= packet.size();
             self.delivered_count += 1;
+            self.delivered_size += packet.size() as u64;
             trace::detail_bytes("arrives", &[id, from as u64, packet.kind()], packet.bytes());
             self.handle_packet(id, from, packet);
         }

@@ -13,7 +13,7 @@ use std::{
 };
 
 use arqon_proto::wire;
-use arqon_queue_checks::{Fact as QueueFact, Kind as QueueKind};
+use arqon_queue_checks::{Fact as QueueFact, Kind as QueueKind, Operation, operation_counts};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -104,6 +104,8 @@ pub struct Settings {
     pub store_fault_percent: Option<u64>,
     /// As `archive`. The cluster is first destroyed under load and restored.
     pub restore: bool,
+    /// Always grows a queue, changes its replication factor and rebalances.
+    pub reshape: bool,
 }
 
 /// The result of a run.
@@ -131,6 +133,9 @@ pub struct Report {
     /// Number of attempts at joins within pipelines.
     #[serde(default)]
     pub pipeline_join_count: u64,
+    /// Number of changes of partitions and replicas that completed before the faults were healed.
+    #[serde(default)]
+    pub operations: BTreeMap<Operation, u64>,
     /// Number of pulses of the exclusive queue.
     pub pulse_count: u64,
     /// Number of those that were interrupted or orphaned.
@@ -198,6 +203,7 @@ struct Run {
     random: Random,
     topic_partitions: Vec<TopicPartition>,
     observations: Observations,
+    healed_ns: u64,
     resumed_ms: u64,
     /// The checker of the backups, if the run has an archive.
     backups: Option<Backups>,
@@ -244,6 +250,7 @@ pub fn run(settings: &Settings) -> Report {
         (QueueKind::Compaction, settings.compaction),
         (QueueKind::Settings, features.changes_settings),
         (QueueKind::Pipelines, settings.pipelines),
+        (QueueKind::Reshape, features.reshape),
     ] {
         queues.extend(is_on.then(|| queue_checks::Queue::new(kind, &cluster.access, &mut random)));
     }
@@ -266,6 +273,7 @@ pub fn run(settings: &Settings) -> Report {
         random,
         topic_partitions: Vec::new(),
         observations: Observations::default(),
+        healed_ns: 0,
         resumed_ms: 0,
         backups: None,
         remote_count: 0,
@@ -361,6 +369,7 @@ impl Run {
         self.inject_faults(length, &producers, &workers);
         self.backups.iter().for_each(|backups| backups.stores.heal());
         self.faults.heal(&mut self.world, &mut self.cluster);
+        self.healed_ns = now_ns();
         self.check_resumption();
         producers.set();
         self.queues.iter().for_each(queue_checks::Queue::end);
@@ -381,6 +390,9 @@ impl Run {
     fn inject_faults(&mut self, length: Duration, producers: &Stop, workers: &Stop) {
         let end_ns = now_ns() + length.as_nanos() as u64;
         self.faults.plan(now_ns(), end_ns);
+        if self.features.reshape {
+            self.faults.plan_member_changes(length.as_nanos() as u64);
+        }
         self.start_archive(producers, end_ns);
         if self.features.quotas != Quotas::default() {
             let program = self.features.quotas.administer(self.cluster.access.clone(), end_ns, self.random.fork());
@@ -762,6 +774,7 @@ impl Run {
             acked_count: count(|fact| matches!(fact, Fact::Acked(_))),
             completed_count: count(|fact| matches!(fact, Fact::Completed(_))),
             pipeline_join_count: joins.count() as u64,
+            operations: queues.clone().flat_map(|events| operation_counts(events, self.healed_ns)).collect(),
             pulse_count: pulses.count() as u64,
             stop_delays_ms: queues.clone().flat_map(|events| arqon_queue_checks::stop_delays_ms(events)).collect(),
             cut_pulse_count: queues.map(|events| arqon_queue_checks::cut_pulse_count(events)).sum(),

@@ -1,6 +1,7 @@
 //! Runs many seeds in parallel, each in its own process so that they cannot affect each other.
 
 use std::{
+    collections::BTreeMap,
     io,
     path::PathBuf,
     process::{Command, Stdio},
@@ -10,6 +11,8 @@ use std::{
     },
     time::{Duration, Instant},
 };
+
+use arqon_queue_checks::Operation;
 
 use crate::run::Report;
 
@@ -61,6 +64,8 @@ pub struct Totals {
     pub cut_pulse_count: u64,
     /// Number of events that were only in the archive.
     pub remote_count: u64,
+    /// As in [`Report`].
+    pub operations: BTreeMap<Operation, u64>,
     /// Wall-clock time.
     pub took: Duration,
 }
@@ -77,6 +82,13 @@ impl Totals {
         self.pulse_count += report.pulse_count;
         self.cut_pulse_count += report.cut_pulse_count;
         self.remote_count += report.remote_count;
+        self.add_operations(&report.operations);
+    }
+
+    fn add_operations(&mut self, counts: &BTreeMap<Operation, u64>) {
+        for (operation, count) in counts {
+            *self.operations.entry(*operation).or_default() += count;
+        }
     }
 
     /// Adds the totals of later seeds.
@@ -91,6 +103,7 @@ impl Totals {
         self.pulse_count += other.pulse_count;
         self.cut_pulse_count += other.cut_pulse_count;
         self.remote_count += other.remote_count;
+        self.add_operations(&other.operations);
         self.took += other.took;
     }
 }

@@ -3,6 +3,7 @@
 
 use std::process::Command;
 
+use arqon_queue_checks::Operation;
 use arqon_sim::{Cost, FailoverReport, Report};
 
 /// `ARQON_SIM_PROGRAM` names a release build for the slow tests.
@@ -117,6 +118,30 @@ fn a_cluster_grows_and_shrinks_under_load() {
     let report = run(15, &["--faults", "Members", "--length=20s"]);
     assert!(report.faults.get("Members").is_some_and(|count| *count >= 2), "{report:?}");
     assert!(report.violation.is_empty(), "{:?}", report.violation);
+}
+
+#[test]
+fn a_queue_grows_and_moves_while_nodes_crash() {
+    // The queue grows and spreads its keys in every run, after the faults if need be. This seed has little other load.
+    let report = run(93, &["--reshape", "--nodes=3", "--faults", "Kill"]);
+    assert!(report.features.contains(&"reshape".to_owned()) && report.faults.contains_key("Kill"), "{report:?}");
+    assert!(report.violation.is_empty(), "{:?}", report.violation);
+}
+
+#[test]
+#[ignore = "slow, or tests the harness; ./test --full runs it"]
+fn every_change_of_partitions_and_replicas_completes_during_faults() {
+    use Operation::{CancelRebalance, Growth, LowerReplication, RaiseReplication, Rebalance, SpreadKeys};
+    let mut missing = vec![Growth, SpreadKeys, RaiseReplication, LowerReplication, Rebalance, CancelRebalance];
+    for seed in 1..=30 {
+        let report = run(seed, &["--reshape", "--faults", "Kill,Partition", "--length=40s"]);
+        assert!(report.violation.is_empty(), "seed {seed}: {:?}", report.violation);
+        missing.retain(|operation| !report.operations.contains_key(operation));
+        if missing.is_empty() {
+            return;
+        }
+    }
+    panic!("never completed: {missing:?}");
 }
 
 #[test]

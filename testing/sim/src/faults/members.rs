@@ -18,6 +18,12 @@ pub(super) struct Change {
 }
 
 impl Faults {
+    /// Schedules two more membership changes. The first is early, so that three nodes soon become four.
+    pub fn plan_member_changes(&mut self, length_ns: u64) {
+        self.later(0..length_ns / 10 + 1, Step::Begin(Kind::Members));
+        self.later(length_ns / 2..length_ns + 1, Step::Begin(Kind::Members));
+    }
+
     /// Starts adding or removing a node, unless another change is in progress.
     pub(super) fn change_members(&mut self, world: &mut World, cluster: &mut Cluster) {
         if self.change.is_some() {

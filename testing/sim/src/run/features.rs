@@ -2,6 +2,7 @@
 
 use super::{Run, Settings};
 use crate::{
+    found,
     random::Random,
     workload::{queue_checks::Queue, quotas::Quotas},
 };
@@ -15,6 +16,7 @@ pub(super) struct Features {
     pub restore: bool,
     pub quotas: Quotas,
     pub changes_settings: bool,
+    pub reshape: bool,
 }
 
 impl Features {
@@ -22,7 +24,11 @@ impl Features {
     pub fn draw(settings: &Settings) -> Self {
         let mut random = Random::new(!settings.seed);
         let mut percent = |percent| random.percent(percent) && !settings.basic;
-        let restore = (percent(15) && !settings.changes_settings) || settings.restore;
+        let restore = (percent(15) && !settings.changes_settings && !settings.reshape) || settings.restore;
+        // It adds and removes nodes, which would change a run whose nodes or faults are given or recorded.
+        let may_reshape = settings.kinds.is_none()
+            && settings.node_count.is_none()
+            && found::all().iter().all(|found| found.seed != settings.seed);
         Self {
             backlog: percent(15) || settings.queues,
             rig: percent(20) || settings.rigs,
@@ -31,6 +37,7 @@ impl Features {
             quotas: Quotas { publish_rate: percent(15), running_jobs: percent(20), stored_bytes: percent(15) },
             // A restore undoes the changes since its backup.
             changes_settings: (percent(25) || settings.changes_settings) && !restore,
+            reshape: (percent(15) && may_reshape && !restore) || settings.reshape,
         }
     }
 }

@@ -26,8 +26,8 @@ const PACE: Duration = Duration::from_millis(700);
 const RIG_PACE: Duration = Duration::from_secs(2);
 /// How long the remaining jobs may go without progress after healing.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The compacted topic is read on every replica, and a damaged one is replaced only after a minute.
-const COMPACTION_TIMEOUT: Duration = Duration::from_secs(180);
+/// For workloads that need every replica. A damaged one is replaced only after a minute.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// One jobs topic and its clients.
 #[derive(Clone)]
@@ -55,6 +55,7 @@ impl Queue {
             Kind::Rig => ("sim.rig", 1, RIG_PACE),
             Kind::Settings => ("sim.settings", 1, PACE),
             Kind::Pipelines => ("sim.pipelines", random.range(1..3) as u32, PACE),
+            Kind::Reshape => ("sim.reshaped", random.range(1..3) as u32, PACE),
             Kind::Backlog => ("sim.backlog", 1, PACE),
             Kind::Compaction => ("sim.compacted", random.range(1..3) as u32, PACE),
         };
@@ -79,7 +80,7 @@ impl Queue {
             mint: access.mint.clone(),
             seed: random.next(),
             pace,
-            timeout: if kind == Kind::Compaction { COMPACTION_TIMEOUT } else { TIMEOUT },
+            timeout: if matches!(kind, Kind::Compaction | Kind::Reshape) { REPAIR_TIMEOUT } else { TIMEOUT },
             note: Arc::new(note),
         };
         Self { setup, stop_flag: StopFlag::default(), events, is_over: Arc::default() }
