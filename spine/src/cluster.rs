@@ -13,6 +13,7 @@
 //!   members.rs         reconciles Raft membership with the metadata
 //!   shortfall.rs       missing replicas that need the administrator
 //!   balance.rs         chooses the preferred leaders, so that nodes lead evenly
+//!   growth.rs          opens the partitions that a queue got while in use
 //!   leadership.rs      returns leadership to the preferred leaders
 //!   remote_leaders.rs  tracks the leaders of partitions that have no local replica
 //!   lost_quorums.rs    sends clients away from leaders without a quorum
@@ -20,6 +21,7 @@
 //! ```
 
 mod balance;
+mod growth;
 mod health;
 mod join;
 mod join_handler;
@@ -36,7 +38,8 @@ mod shortfall;
 mod slow_disk;
 mod token_keys;
 
-pub(crate) use balance::Balancer;
+pub(crate) use balance::{Balancer, rebalance_status};
+pub(crate) use growth::run_queue_growth;
 pub(crate) use health::Health;
 pub(crate) use join::open_metadata;
 pub(crate) use join_handler::JoinHandler;

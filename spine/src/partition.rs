@@ -17,6 +17,7 @@
 //!   canary_results.rs  reads and scores results for the canary monitor
 //!   pipelines/  follows handovers
 //!   deletions.rs  orders deletions with changes of the settings
+//!   growth.rs   reports whether a queue may use added partitions
 //!   live_jobs.rs  which live jobs a worker gets because of its version
 //!   leader_tasks.rs  lists the loops that a leader runs
 //!   idle.rs     suspends periodic checks while nothing is due (alarms.rs: deadlines on the wall clock)
@@ -35,6 +36,7 @@ mod consumers;
 mod deletions;
 mod depths;
 mod error;
+mod growth;
 mod idle;
 mod job_offer;
 mod leader_tasks;
@@ -84,8 +86,9 @@ pub(crate) use self::{
     canary::{RUN_TIME_COUNT_MIN, hang_limit_ms, latency_ratio, quantile_ms, run_time_count, run_time_ms},
     consumers::kafka::{GroupCaller, GroupView, KafkaGroups},
     depths::QueueDepth,
-    log::has_only_tombstones,
+    log::sweep_index::SweepName,
     log::time_search::{SearchPermits, TimeTarget},
+    log::{Chain, has_only_tombstones},
     metrics::{RUN_TIME_BOUNDS_MS, VersionCounters, VersionLabels},
     pipelines::{Follower, Ownership, Trail},
     queue::{Clearance, HeldLeases, JobQuery, PollKind, WorkReply, job_of},
@@ -125,6 +128,7 @@ struct Parts {
     holds: Arc<Holds>,
     size_limits: Arc<SizeLimits>,
     queue: QueueHandle,
+    worker_polls: growth::WorkerPolls,
     dead_letters: DeadLetterAdmin,
     consumer_groups: Arc<ConsumerGroups>,
     circuits: Circuits,
@@ -183,6 +187,7 @@ impl Parts {
         Self {
             writer: Writer::new(replica.clone(), submissions.clone(), policies.clone()),
             reader: Reader::new(replica.clone()),
+            worker_polls: growth::WorkerPolls::default(),
             time_search: TimeSearch::new(replica.clone()),
             dead_letters: DeadLetterAdmin::new(replica.clone(), submissions.clone()),
             edge_sink: EdgeSink::new(replica.clone(), submissions.clone(), policies),
@@ -304,6 +309,7 @@ impl Partition {
         let layouts = self.replica().machine.lock().state.layouts().to_vec();
         wire::PartitionStatus {
             layouts,
+            growth: growth::status(self.replica(), self.parts.worker_polls.has_older_workers(self.led_for())),
             partition_count_min,
             archive,
             compaction: self.parts.compactor.status(),
@@ -349,13 +355,24 @@ impl Partition {
 impl Partition {
     /// Writes a batch on behalf of the broker itself and waits for the outcome.
     pub async fn produce(&self, request: wire::Produce, batch: Batch) -> Result<wire::Produced, Error> {
-        self.parts.writer.submit(Submitter::Broker, request, batch)?.outcome().await
+        self.parts.writer.submit(Submitter::Broker, request, batch, None)?.outcome().await
     }
 
     /// Validates a client's batch and queues it. The caller must have authorized the client and checked that it is
     /// trusted to set `judged_by`.
+    pub(crate) fn submit_in(
+        &self,
+        chain: Option<Chain>,
+        session: Option<&Session>,
+        request: wire::Produce,
+        batch: Batch,
+    ) -> Result<Submitted, Error> {
+        self.parts.writer.submit(Submitter::Client(session), request, batch, chain)
+    }
+
+    #[cfg(test)]
     pub fn submit(&self, session: Option<&Session>, request: wire::Produce, batch: Batch) -> Result<Submitted, Error> {
-        self.parts.writer.submit(Submitter::Client(session), request, batch)
+        self.submit_in(None, session, request, batch)
     }
 
     /// The topic's current maximum message size; 0 if it has none.
@@ -514,6 +531,19 @@ impl Partition {
         kind: PollKind,
     ) -> impl Future<Output = WorkReply> {
         self.parts.queue.lease(request, operator, kind)
+    }
+
+    /// Records whether a worker sees added partitions. All workers poll partition 0, so only that one keeps track.
+    pub(crate) fn record_poll(&self, request: &wire::Work) {
+        if request.partition == 0 {
+            self.parts.worker_polls.record(request.sees_added_partitions, tokio::time::Instant::now());
+        }
+    }
+
+    /// Whether the job at `offset` has a retry, or is not delivered from there, like a follow-up.
+    pub(crate) fn is_retried_or_parked(&self, offset: u64) -> bool {
+        let shared = self.replica().machine.lock();
+        shared.state.jobs().retry_of(offset).is_some() || shared.state.jobs().is_parked(offset)
     }
 
     /// Resolves at the next change of the settings, or at once if the topic has more than `partition_count` partitions.

@@ -41,15 +41,24 @@ impl QueueApi {
         }
         let topic = self.jobs_topic(&session.tenant, &request.topic)?;
         let pause = wire::QueuePause { group: request.group.clone(), paused: request.paused };
-        let (topic, pause) = (&topic, &pause);
+        self.pause_partitions(&topic, &pause).await?;
+        // Partitions that were added meanwhile may have copied the earlier pauses.
+        self.router.metadata.refresh().await;
+        let current = self.jobs_topic(&session.tenant, &request.topic)?;
+        if current.id == topic.id && current.partitions.len() > topic.partitions.len() {
+            self.pause_partitions(&current, &pause).await?;
+        }
+        Ok(wire::PauseQueueResponse {})
+    }
+
+    async fn pause_partitions(&self, topic: &Topic, pause: &wire::QueuePause) -> Result<(), Error> {
         let calls = (0..topic.partitions.len()).map(|partition| async move {
             let placement = &topic.partitions[partition];
             let raft_group = placement.group;
             let request = wire::PauseRequest { group: raft_group, pause: Some(pause.clone()) };
             self.router.call_at_leader::<PauseQueue>(placement, &request).await.map(drop)
         });
-        stream::iter(calls).buffered(PARTITION_COUNT_MAX).try_collect::<()>().await?;
-        Ok(wire::PauseQueueResponse {})
+        stream::iter(calls).buffered(PARTITION_COUNT_MAX).try_collect::<()>().await
     }
 
     /// Lists a jobs topic's dead letters and which of them are still unhandled.

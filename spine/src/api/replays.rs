@@ -104,7 +104,7 @@ impl ReplayApi {
             spec.ranges.clear();
         } else if !spec.samples.is_empty() {
             self.router.metadata.published().state.require_feature(Feature::OperatorLifecycle)?;
-            spec.ranges = sample_ranges(&spec, topic.partitions.len() as u64)?;
+            spec.ranges = sample_ranges(&spec, topic.key_partition_count().into())?;
             spec.job_count_max = 0;
         } else if spec.ranges.is_empty() {
             spec.ranges = self.ranges(&topic, request.from.as_ref(), request.to.as_ref()).await?;

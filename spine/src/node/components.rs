@@ -15,7 +15,7 @@ use crate::{
     clock::Clock,
     cluster::{
         Balancer, Health, HealthMonitor, JoinHandler, Membership, Readiness, Reports, TokenKeys,
-        restore_preferred_leaders, run_upkeep, track_lost_quorums, track_remote_leaders, watch_disk,
+        restore_preferred_leaders, run_queue_growth, run_upkeep, track_lost_quorums, track_remote_leaders, watch_disk,
     },
     config::{Config, certificates::Certificates, keys::Origin},
     extensions::{Extensions, Providers},
@@ -260,6 +260,10 @@ impl Components {
             supervisor.spawn("operator registry", tracker.clone().follow()),
             supervisor.spawn("canary monitor", canaries.clone().run()),
             supervisor.spawn("drain monitor", self.api.operators.drains.clone().run()),
+            supervisor.spawn(
+                "queue growth",
+                run_queue_growth(PartitionStatuses { router: router.clone(), operators: operators.clone() }),
+            ),
             supervisor.spawn("operator expiry", tracker.expire()),
         ];
         tasks.extend(self.backups.clone().map(|backups| supervisor.spawn("backups", backups.run())));

@@ -52,6 +52,7 @@ pub(super) use self::{
         scheduler::Scheduler,
         schedules::{ScheduleRunner, overdue_ms},
     },
+    dispatch::{limits::Limits, replayed_count},
     ending::{expiry::expire_jobs, stranded::end_stranded_jobs},
     handle::QueueHandle,
     inspection::steps::members_of,

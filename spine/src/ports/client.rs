@@ -134,8 +134,15 @@ async fn run(port: Arc<ClientPort>, accepted: Accepted) -> &'static str {
     let (responses, queue) = mpsc::channel(RESPONSE_COUNT_MAX);
     let writer = tokio::spawn(writer::run(write_half, queue, port.metrics.clone(), budget.clone()));
     let welcome = wire::Welcome { batch_limit: quota.batch_limit(), ..welcome(port, &session, version) };
-    let requests =
-        Requests::new(port.clone(), budget.clone(), (session, quota), hello.credit_bytes, responses.clone(), 0);
+    let requests = Requests::new(
+        port.clone(),
+        budget.clone(),
+        (session, quota),
+        hello.credit_bytes,
+        responses.clone(),
+        0,
+        hello.sees_added_partitions,
+    );
     requests.set_origin(Origin { client: Some(client), shield: None });
     let attached = is_shield.then(|| {
         reader.share();

@@ -30,7 +30,7 @@ fn edge_settings(state: &MetadataState, circuit: &CircuitState, edge: &wire::Cir
     let target = |topic: &Arc<Topic>| wire::EdgeTarget {
         topic: topic.config.name.clone(),
         topic_id: topic.uuid(),
-        partition_count: topic.partitions.len() as u32,
+        partition_count: topic.key_partition_count(),
         partitioner: topic.config.partitioner,
         is_class_overridden: TopicClass::is_overridden(&topic.config.name, &topic.config.class),
         is_compacted: topic.config.compaction.is_some(),

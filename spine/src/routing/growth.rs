@@ -4,12 +4,15 @@
 //! count have ended. It waits only for upstream edges, lower partitions, workers and fences, which a waiting partition
 //! logs at once, so the waits form no cycle.
 
+mod queues;
+
 use std::time::Duration;
 
 use arqon_proto::{Feature, TopicClass, wire};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
+pub(crate) use self::queues::{check_spread, check_switched};
 use super::statuses::PartitionStatuses;
 use crate::{
     error::{Error, ErrorKind, error, invalid},
@@ -68,7 +71,7 @@ impl InboundEdge {
             return resume("is paused with a backlog, which would block the topic's other writers");
         }
         if is_queue(target) && has_backlog {
-            return retry("has a backlog, but a queue must be empty");
+            return retry("has a backlog, which would block the queue's other writers");
         }
         None
     }
@@ -135,7 +138,7 @@ pub(crate) async fn wait_for_switch(statuses: &PartitionStatuses, topic: &Topic)
     while statuses.router.metadata.published().state.format() >= Feature::KeyOrder.format() && Instant::now() < deadline
     {
         let leaders = statuses.leader_statuses(topic).await;
-        if leaders.iter().all(|leader| has_logged(leader, topic.config.partitions)) {
+        if leaders.iter().all(|leader| has_logged(leader, topic.key_partition_count())) {
             return;
         }
         sleep(POLL_INTERVAL).await;
@@ -151,8 +154,9 @@ pub(crate) async fn next_partition_count(
     wanted: u32,
 ) -> Option<u32> {
     let (router, first_count) = (&statuses.router, topic.first_partition_count.max(1));
+    // No key moves to a partition that the topic was created with, or that is beyond the count.
     if router.metadata.published().state.format() < Feature::KeyOrder.format()
-        || (logged == 0 && partition < first_count)
+        || (logged == 0 && (partition < first_count || partition >= wanted))
     {
         return Some(wanted);
     }
@@ -162,7 +166,8 @@ pub(crate) async fn next_partition_count(
     if count <= logged.max(partition) {
         return None;
     }
-    let switch = Switch { partition, first_count, logged, count, is_queue: is_queue(&topic.config) };
+    let awaits_job_ids = topic.growth.is_some_and(|growth| growth.awaits_job_ids);
+    let switch = Switch { partition, first_count, logged, count, is_queue: is_queue(&topic.config), awaits_job_ids };
     if !switch.is_safe(&statuses.leader_statuses(topic).await) {
         return None;
     }
@@ -178,15 +183,16 @@ struct Switch {
     logged: u32,
     count: u32,
     is_queue: bool,
+    awaits_job_ids: bool,
 }
 
 impl Switch {
     /// Whether the partitions of all earlier counts are done with the keys that move here.
     fn is_safe(&self, leaders: &[wire::PartitionStatus]) -> bool {
-        let Self { partition, first_count, logged, count, is_queue } = *self;
+        let Self { partition, first_count, logged, count, is_queue, awaits_job_ids } = *self;
         let counts = leaders.iter().flat_map(|leader| &leader.layouts).map(|layout| layout.partition_count);
         let older_count = counts.filter(|earlier| *earlier < count).fold(first_count.max(logged), u32::max);
-        let is_added = logged == 0;
+        let is_added = logged <= partition;
         let waits_for_jobs = is_queue && (is_added || !count.is_multiple_of(logged));
         let is_done = |leader: &wire::PartitionStatus| {
             // Keys can also move between old partitions, which cannot all log last. They wait for each other's fences.
@@ -194,7 +200,8 @@ impl Switch {
                 true => has_logged(leader, count),
                 false => leader.partition_count_min >= count,
             };
-            rejects_old_count && !(waits_for_jobs && has_earlier_jobs(leader, count))
+            let has_earlier_ids = awaits_job_ids && leader.growth.is_none_or(|it| it.earlier_job_ids_ms > 0);
+            rejects_old_count && !(waits_for_jobs && (has_earlier_ids || has_earlier_jobs(leader, count)))
         };
         let mut others = (0..older_count).filter(|other| *other != partition);
         others.all(|other| leaders.iter().any(|leader| leader.partition == other && is_done(leader)))
@@ -206,11 +213,15 @@ fn has_logged(leader: &wire::PartitionStatus, count: u32) -> bool {
 }
 
 /// Whether a partition has unsettled jobs from before the change to `count` partitions. They can be written after the
-/// check that the queue is empty.
+/// check that the queue has none.
 fn has_earlier_jobs(leader: &wire::PartitionStatus, count: u32) -> bool {
+    settled_end(leader) < mark_above(&leader.layouts, count - 1).unwrap_or(leader.log_end)
+}
+
+/// The offset below which all groups have settled all jobs.
+fn settled_end(leader: &wire::PartitionStatus) -> u64 {
     let groups = leader.queues.iter().filter(|queue| !queue.group.starts_with(REPLAY_GROUP));
-    let floor = groups.map(|queue| queue.floor).min().unwrap_or(0).max(leader.log_start);
-    floor < mark_above(&leader.layouts, count - 1).unwrap_or(leader.log_end)
+    groups.map(|queue| queue.floor).min().unwrap_or(0).max(leader.log_start)
 }
 
 #[cfg(test)]
@@ -224,7 +235,7 @@ mod tests {
     }
 
     fn switch(partition: u32, logged: u32, count: u32) -> Switch {
-        Switch { partition, first_count: 2, logged, count, is_queue: false }
+        Switch { partition, first_count: 2, logged, count, is_queue: false, awaits_job_ids: false }
     }
 
     /// An edge with a backlog in two source partitions, whose leaders report these target counts.
@@ -264,6 +275,17 @@ mod tests {
             Switch { is_queue: true, ..switch(partition, logged, count) }.is_safe(&leaders)
         };
         assert_eq!([is_safe(2, 0, 4), is_safe(0, 2, 3), is_safe(0, 2, 4)], [false, false, true]);
+    }
+
+    #[test]
+    fn a_late_job_id_holds_back_the_spread_of_keys_until_it_expires_or_is_forgotten() {
+        let is_safe = |log_start, earlier_job_ids_ms, awaits_job_ids| {
+            let growth = Some(wire::PartitionGrowth { earlier_job_ids_ms, ..Default::default() });
+            let leaders = [0, 1].map(|other| wire::PartitionStatus { growth, log_start, ..leader(other, &[2, 4], 4) });
+            Switch { is_queue: true, awaits_job_ids, ..switch(3, 2, 4) }.is_safe(&leaders)
+        };
+        assert_eq!([is_safe(1, 9, true), is_safe(1, 0, true), is_safe(1, 9, false)], [false, true, true]);
+        assert!(!is_safe(0, 0, false), "the job itself has not ended");
     }
 
     #[test]

@@ -94,7 +94,7 @@ async fn added_partitions_are_immediately_writable_and_existing_ones_keep_their_
         fill(&cluster, "a.events", partition, 1).await;
     }
     assert_eq!(status(&cluster, 2, "a.events").await.committed, 2);
-    // A jobs topic can grow, with its companions, until the first job is written.
+    // A jobs topic grows with its companions. Its keys move at once only before the first job.
     cluster.create(0, "a.jobs", 1).await.unwrap();
     let grow =
         |count| wire::AlterTopicRequest { topic: "a.jobs".into(), partitions: Some(count), ..Default::default() };
@@ -105,7 +105,7 @@ async fn added_partitions_are_immediately_writable_and_existing_ones_keep_their_
             .await;
     }
     fill(&cluster, "a.jobs", 1, 1).await;
-    assert_rejected(alter(&cluster, 2, grow(3)).await, tonic::Code::InvalidArgument, "holds jobs");
+    assert_eq!(alter(&cluster, 2, grow(3)).await.unwrap().growth.unwrap().key_partitions, 2);
     assert_rejected(alter(&cluster, 2, grow(1)).await, tonic::Code::InvalidArgument, "never fewer");
     // Altering and trimming require the admin permission.
     let token = cluster.token("acme", &["publish:a.*", "subscribe:a.*"]);

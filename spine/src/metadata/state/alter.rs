@@ -4,7 +4,7 @@
 //! |---|---|
 //! | retention, attempts | any, but a topic needs compaction or a retention limit, by time or by size |
 //! | partitions of events and streams | increase, to a multiple with `keep_key_order`; keys move from the next event on |
-//! | partitions of jobs | increase before the first write, together with the results and dead-letter topics |
+//! | partitions of jobs | increase, together with the results and dead-letter topics; see `growth.rs` |
 //! | partitions of results and dead letters | only together with their jobs topic |
 
 use super::{compaction, kafka, queue_settings};
@@ -15,6 +15,7 @@ use arqon_proto::{Feature, QUARANTINE_TOPIC, RecordLimit, SYSTEM_TENANT, TopicCl
 use super::{MetadataState, PARTITION_TOTAL_MAX, Topic, dead_topic};
 use crate::{
     error::{Error, ErrorKind, error, invalid, not_found},
+    metadata::replay_results,
     schemas::TopicSchemas,
 };
 
@@ -28,24 +29,7 @@ impl MetadataState {
         compaction::check_change(&topic.config, command)?;
         let mut config = altered(&topic.config, command)?;
         self.complete_cleanup(&mut config)?;
-        if command.keeps_unworked.is_some() {
-            if config.class != TopicClass::Jobs.name() {
-                return Err(invalid("keeps_unworked", "this setting only applies to jobs topics"));
-            }
-            self.require_feature(Feature::UnworkedJobs)?;
-        }
-        if command.local_retention_ms.or(command.local_retention_bytes).is_some() {
-            self.require_feature(Feature::Archive)?;
-        }
-        if command.strict_retention.is_some() {
-            self.require_feature(Feature::StrictRetention)?;
-        }
-        if command.queue.is_some() {
-            self.require_feature(Feature::QueueSettings)?;
-            if config.class != TopicClass::Jobs.name() {
-                return Err(invalid("topic", format!("topic {name:?} is not a jobs topic")));
-            }
-        }
+        self.check_applicable(&config, command)?;
         let queue = queue_settings::changed(topic.queue, command.queue.unwrap_or_default(), config.partitions)?;
         self.check_rig_settings(&config, queue)?;
         self.check_compression(&config)?;
@@ -53,39 +37,16 @@ impl MetadataState {
         self.check_message_size(&config)?;
         if config.keep_key_order {
             self.check_key_order(&config.class)?;
-            let (old, new) = (topic.config.partitions, config.partitions);
-            if !new.is_multiple_of(old) {
-                let problem = format!(
-                    "going from {old} to {new} partitions moves keys between existing partitions, so consumer groups \
-                     cannot keep their order; use a multiple of {old}, such as {}, or turn keep_key_order off",
-                    new.next_multiple_of(old.max(1))
-                );
-                return Err(invalid("partitions", problem));
-            }
+            check_multiple(topic.config.partitions, config.partitions)?;
         }
+        self.check_replication(&topic, command)?;
+        let growth = self.changed_growth(&topic, command)?;
         let mut growing = Vec::new();
         if config.partitions > topic.config.partitions {
-            growing = self.topics_to_grow(&config, command.empty)?;
-            let active_node_count = self.nodes.iter().filter(|info| !info.leaving).count();
-            if self.format() < Feature::KeptReplication.format()
-                && let Some(topic) = growing.iter().find(|topic| topic.config.replication as usize > active_node_count)
-            {
-                let problem = format!(
-                    "topic {:?} has {} replicas per partition, but only {active_node_count} nodes are available",
-                    topic.config.name, topic.config.replication
-                );
-                return Err(invalid("partitions", problem));
-            }
-            let added: u32 = growing.iter().map(|topic| config.partitions - topic.config.partitions).sum();
-            let existing: usize = self.topics().map(|topic| topic.partitions.len()).sum();
-            if existing + added as usize > PARTITION_TOTAL_MAX {
-                return Err(invalid(
-                    "partitions",
-                    format!("the cluster would exceed the limit of {PARTITION_TOTAL_MAX} partitions"),
-                ));
-            }
+            growing = self.topics_to_grow(&config, growth.is_some())?;
+            self.check_added_partitions(&growing, config.partitions)?;
         }
-        let mut changed = Topic { queue, ..(*topic).clone() };
+        let mut changed = Topic { queue, growth, ..(*topic).clone() };
         if let Some(change) = &command.schemas {
             let list = topic.changed_schemas(change);
             self.check_schemas(&topic, &list)?;
@@ -114,7 +75,62 @@ impl MetadataState {
         let keeps_unworked = command.keeps_unworked.unwrap_or(topic.keeps_unworked);
         let strict_retention = command.strict_retention.unwrap_or(topic.strict_retention);
         let replaced = self.replace(&Topic { keeps_unworked, strict_retention, ..changed }, config);
-        Ok(self.place_queue(replaced, first_group))
+        let placed = self.place_queue(replaced, first_group);
+        if command.release_retention {
+            self.release_topic_hold(&placed);
+        }
+        self.set_replication(&topic, command);
+        Ok(self.topic(tenant, name).cloned().unwrap_or(placed))
+    }
+
+    /// Checks that the cluster can hold `count` partitions of each of these topics.
+    fn check_added_partitions(&self, growing: &[Arc<Topic>], count: u32) -> Result<(), Error> {
+        let active_node_count = self.nodes.iter().filter(|info| !info.leaving).count();
+        if self.format() < Feature::KeptReplication.format()
+            && let Some(topic) = growing.iter().find(|topic| topic.config.replication as usize > active_node_count)
+        {
+            let problem = format!(
+                "topic {:?} has {} replicas per partition, but only {active_node_count} nodes are available",
+                topic.config.name, topic.config.replication
+            );
+            return Err(invalid("partitions", problem));
+        }
+        let added: u32 = growing.iter().map(|topic| count - topic.config.partitions).sum();
+        let existing: usize = self.topics().map(|topic| topic.partitions.len()).sum();
+        if existing + added as usize > PARTITION_TOTAL_MAX {
+            return Err(invalid(
+                "partitions",
+                format!("the cluster would exceed the limit of {PARTITION_TOTAL_MAX} partitions"),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Checks that the class of the topic and the format of the cluster allow the settings in `command`.
+    fn check_applicable(&self, config: &wire::TopicConfig, command: &wire::AlterTopicCommand) -> Result<(), Error> {
+        let name = &config.name;
+        if command.keeps_unworked.is_some() {
+            if config.class != TopicClass::Jobs.name() {
+                return Err(invalid("keeps_unworked", "this setting only applies to jobs topics"));
+            }
+            self.require_feature(Feature::UnworkedJobs)?;
+        }
+        if command.local_retention_ms.or(command.local_retention_bytes).is_some() {
+            self.require_feature(Feature::Archive)?;
+        }
+        if command.strict_retention.is_some() {
+            self.require_feature(Feature::StrictRetention)?;
+        }
+        if command.queue.is_some() {
+            self.require_feature(Feature::QueueSettings)?;
+            if config.class != TopicClass::Jobs.name() {
+                return Err(invalid("topic", format!("topic {name:?} is not a jobs topic")));
+            }
+        }
+        if command.release_retention {
+            self.require_feature(Feature::TopicRestores)?;
+        }
+        Ok(())
     }
 
     fn check_rig_settings(&self, config: &wire::TopicConfig, queue: wire::QueueSettings) -> Result<(), Error> {
@@ -137,8 +153,7 @@ impl MetadataState {
     /// Checks that a topic of this class may have `keep_key_order`.
     pub(super) fn check_key_order(&self, class: &str) -> Result<(), Error> {
         if class != TopicClass::Events.name() && class != TopicClass::Streams.name() {
-            let problem = "keep_key_order only applies to events and streams topics; a queue gets partitions only \
-                           while it is empty";
+            let problem = "keep_key_order only applies to events and streams topics; a queue always keeps key order";
             return Err(invalid("keep_key_order", problem));
         }
         self.require_feature(Feature::KeyOrder)
@@ -192,7 +207,7 @@ impl MetadataState {
     }
 
     /// The topic whose partition count is being increased, and the topics that must grow with it.
-    fn topics_to_grow(&self, config: &wire::TopicConfig, empty: bool) -> Result<Vec<Arc<Topic>>, Error> {
+    fn topics_to_grow(&self, config: &wire::TopicConfig, is_in_use: bool) -> Result<Vec<Arc<Topic>>, Error> {
         let (tenant, name) = (&config.tenant, &config.name);
         let own = self.topic(tenant, name).ok_or_else(|| not_found("topic", name))?.clone();
         let is = |class: TopicClass| class.name() == config.class;
@@ -202,12 +217,6 @@ impl MetadataState {
         if !is(TopicClass::Jobs) {
             let problem =
                 format!("topic {name:?} has class {}; add partitions to its jobs topic instead", config.class);
-            return Err(invalid("partitions", problem));
-        }
-        if !empty {
-            let problem = format!(
-                "topic {name:?} already holds jobs; partitions can only be added before the first job is written"
-            );
             return Err(invalid("partitions", problem));
         }
         let shares = |topic: &&Arc<Topic>| {
@@ -223,7 +232,14 @@ impl MetadataState {
             );
             return Err(invalid("partitions", problem));
         }
-        let companions = [config.results_topic.clone(), dead_topic(name)];
+        let mut companions = vec![config.results_topic.clone(), dead_topic(name)];
+        let replayed = self.topic(tenant, &replay_results(name)).map(|topic| &topic.config).filter(|it| {
+            // A queue may have taken this name for its own results.
+            is_in_use
+                && it.class == TopicClass::Results.name()
+                && self.topics_of(tenant).all(|queue| queue.config.results_topic != it.name)
+        });
+        companions.extend(replayed.map(|it| it.name.clone()));
         let companions = companions.iter().filter_map(|name| self.topic(tenant, name).cloned());
         let fewer = companions.filter(|topic| topic.config.partitions < config.partitions);
         Ok(std::iter::once(own).chain(fewer).collect())
@@ -240,6 +256,18 @@ impl MetadataState {
         self.topics.entry(tenant).or_default().insert(name, topic.clone());
         topic
     }
+}
+
+fn check_multiple(old: u32, new: u32) -> Result<(), Error> {
+    if !new.is_multiple_of(old) {
+        let problem = format!(
+            "going from {old} to {new} partitions moves keys between existing partitions, so consumer groups \
+             cannot keep their order; use a multiple of {old}, such as {}, or turn keep_key_order off",
+            new.next_multiple_of(old.max(1))
+        );
+        return Err(invalid("partitions", problem));
+    }
+    Ok(())
 }
 
 /// The settings after the change.
@@ -356,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_empty_jobs_topic_can_grow_and_its_companions_grow_too() {
+    fn before_format_18_only_an_empty_jobs_topic_can_grow_and_its_companions_grow_too() {
         let mut state = with_topics(&["a.jobs"]);
         let error = alter(&mut state, "a.jobs", |c| c.partitions = Some(3)).unwrap_err();
         assert_eq!((error.kind, error.field.as_str()), (ErrorKind::Invalid, "partitions"));

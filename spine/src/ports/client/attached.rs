@@ -185,7 +185,15 @@ fn run_session(
         if !send(&responses, 0, request_id, Body::Welcome(welcome.clone())).await {
             return;
         }
-        let requests = Requests::new(port.clone(), budget, (session, quota), attach.credit_bytes, responses, client);
+        let requests = Requests::new(
+            port.clone(),
+            budget,
+            (session, quota),
+            attach.credit_bytes,
+            responses,
+            client,
+            attach.sees_added_partitions,
+        );
         requests.set_origin(Origin { client: attach.address.parse().ok(), shield: Some(shield) });
         port.metrics.attached_clients.inc();
         let (last_error, end) = receive(&port, &requests, &mut Frames::Queue(frames), &welcome, false).await;

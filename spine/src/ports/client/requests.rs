@@ -84,6 +84,10 @@ struct Shared {
     origin: OnceLock<Origin>,
     /// Client id on a Shield's connection; 0 for a direct connection.
     client: u64,
+    /// As in `Hello`.
+    sees_added_partitions: bool,
+    /// Partitions with this Raft group or a higher one were created during the session.
+    next_group: u64,
 }
 
 impl Drop for Requests {
@@ -127,9 +131,12 @@ impl Requests {
         credit_bytes: u64,
         responses: mpsc::Sender<Outgoing>,
         client: u64,
+        sees_added_partitions: bool,
     ) -> Self {
         let window = usize::try_from(credit_bytes).unwrap_or(CREDIT_SIZE_MAX).min(CREDIT_SIZE_MAX);
         let credit = (window > 0).then(|| Credit { available: Arc::new(Semaphore::new(window)), window });
+        let metadata = &port.router.metadata;
+        let next_group = if metadata.is_starting() { u64::MAX } else { metadata.published().state.next_group() };
         let shared = Shared {
             port,
             credentials: Credentials::new(session),
@@ -143,6 +150,8 @@ impl Requests {
             watches: Watches::default(),
             origin: OnceLock::new(),
             client,
+            sees_added_partitions,
+            next_group,
         };
         Self { shared: Arc::new(shared) }
     }
@@ -335,7 +344,13 @@ impl Shared {
 
     // Thousands of fetches may long-poll at the end of a log, so keep that future small by boxing
     // all other handlers.
-    async fn handle(self: &Arc<Self>, request: Body) -> Response {
+    async fn handle(self: &Arc<Self>, mut request: Body) -> Response {
+        if !self.sees_added_partitions {
+            let session = self.credentials.session();
+            if let Some(queue) = self.port.api.topics.scanned_queue(&session, &request) {
+                Box::pin(self.port.api.topics.check_older_scan(&session, &queue, &mut request)).await?;
+            }
+        }
         let metadata = &self.port.router.metadata;
         // The metadata can become outdated during a long poll. Jobs in a dropped reply return to their queue.
         let if_usable = |reply| metadata.require_usable().map(|()| reply).map_err(redirect);

@@ -33,6 +33,8 @@ pub(super) struct Client {
     pub credentials: Credentials,
     pub quota: ClientQuota,
     pub share: Share,
+    /// Whether the log says why this client may not read a queue that has grown.
+    pub has_logged_hidden_jobs: std::sync::atomic::AtomicBool,
     pub gaps: Mutex<Gaps>,
     pub order: Mutex<Order>,
     /// The group and the topics for which a commit without membership has been audited.
@@ -56,6 +58,7 @@ impl Client {
             router: port.clients.router.clone(),
             share: Share::new(port.clients.budget.clone()),
             credentials: Credentials::new(session),
+            has_logged_hidden_jobs: false.into(),
             gaps: Mutex::default(),
             order: Mutex::default(),
             audited_commits: Mutex::default(),

@@ -1,6 +1,6 @@
 //! Fetches and offset look-ups.
 
-use std::{cmp::Ordering, time::Duration};
+use std::{cmp::Ordering, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use arqon_kafka::{Code, OutgoingBatch, RequestHeader, headers::CAUSE, messages::*};
 use arqon_proto::{
@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{client::Client, connection::Reply};
 use crate::{
+    error::ErrorKind,
     partition::{Partition, SearchPermits, TimeTarget},
     routing::{PARTITION_COUNT_MAX, placement},
 };
@@ -213,17 +214,34 @@ impl Client {
         }
     }
 
+    /// Refuses to read a queue that has jobs in partitions which Kafka clients do not see.
+    async fn check_sees_all_jobs(&self, topic: &str) -> Result<(), Code> {
+        let session = self.session();
+        let Some(queue) = self.api.topics.grown_queue(&session, topic) else { return Ok(()) };
+        let Err(cause) = Box::pin(self.api.topics.check_no_hidden_jobs(&session, &queue)).await else { return Ok(()) };
+        // The response has no field for the reason.
+        if cause.kind != ErrorKind::Overloaded && !self.has_logged_hidden_jobs.swap(true, Relaxed) {
+            tracing::warn!(
+                topic,
+                "Kafka fetch refused: added partitions hold jobs; run `arqon topic alter --spread-keys`"
+            );
+        }
+        Err(cause.into())
+    }
+
     pub(super) async fn fetch(&self, header: &RequestHeader, request: FetchRequest) -> Reply {
         if request.session_id != 0 {
             return Reply::new(header, &FetchResponse { code: Code::FetchSessionIdNotFound, ..Default::default() });
         }
         let deadline =
             Instant::now() + Duration::from_millis(request.wait_ms.clamp(0, limits::POLL_WAIT_MS_MAX as i32) as u64);
-        let sources = request
-            .topics
-            .iter()
-            .map(|topic| topic.map(|it| (it, self.source(&topic.name, it.index, it.leader_epoch))));
-        let sources: Vec<_> = sources.collect();
+        let mut sources = Vec::with_capacity(request.topics.len());
+        for topic in &request.topics {
+            let checked = self.check_sees_all_jobs(&topic.name).await;
+            sources.push(topic.map(|it| {
+                (it, self.source(&topic.name, it.index, it.leader_epoch).and_then(|source| checked.map(|()| source)))
+            }));
+        }
         let all = || sources.iter().flat_map(|topic| &topic.partitions);
         let is_at_end = all().all(|(wanted, source)| source.as_ref().is_ok_and(|it| it.end() as i64 == wanted.offset));
         if is_at_end && request.size_min > 0 {

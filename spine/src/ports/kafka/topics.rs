@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     api::authorize,
-    error::{Error, not_found},
+    error::{Error, invalid, not_found},
     metadata::{KAFKA_SETTINGS_CONFLICT, REPLICATION_DEFAULT, Topic},
 };
 
@@ -195,6 +195,15 @@ impl Client {
 
     async fn alter(&self, topic: &Topic, request: wire::AlterTopicRequest, validate_only: bool) -> Result<(), Error> {
         let (tenant, name) = (topic.config.tenant.clone(), topic.config.name.clone());
+        let grows_queue = request.partitions.is_some() && topic.config.class == TopicClass::Jobs.name();
+        if grows_queue && (topic.growth.is_some() || !self.api.topics.is_empty(&tenant, topic).await?) {
+            authorize(&self.session(), &Need::Topic(Verb::Admin, &name))?;
+            let problem = format!(
+                "queue {name} already holds jobs, so Kafka clients would not see added partitions yet; use `arqon \
+                 topic alter` with --partitions, and then with --spread-keys"
+            );
+            return Err(invalid("partitions", problem));
+        }
         if validate_only {
             let command = wire::AlterTopicCommand {
                 tenant,
@@ -210,7 +219,7 @@ impl Client {
                 message_size_max: request.message_size_max,
                 attempts_max: request.attempts_max,
                 partitions: request.partitions,
-                empty: request.partitions.is_some() && self.api.topics.is_empty(&topic.config.tenant, topic).await?,
+                empty: grows_queue,
                 ..Default::default()
             };
             return self.validate(&topic.config.name, Command::AlterTopic(command)).map(drop);

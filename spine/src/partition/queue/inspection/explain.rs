@@ -49,6 +49,10 @@ pub(crate) struct GroupFacts<'a> {
     pub rig: Option<&'a RigKeeper<'a>>,
 }
 
+fn is_hidden_from_workers(replica: &Replica) -> bool {
+    replica.settings().growth.is_some_and(|growth| growth.older_workers && replica.partition.0 >= growth.key_partitions)
+}
+
 /// Why a group is not running a job that it has yet to finish.
 pub(crate) fn explain(replica: &Replica, state: &PartitionState, group: &GroupFacts<'_>, job: &WaitingJob) -> JobWait {
     let (now, limits, queue) = (Instant::now(), Limits::of(replica), state.queue(group.name));
@@ -84,6 +88,13 @@ pub(crate) fn explain(replica: &Replica, state: &PartitionState, group: &GroupFa
         (WaitReason::NoWorkers, message)
     } else if let Some(obstacle) = group.workers.obstacle(group.name, &job.needs, now).filter(|_| !has_match) {
         (WaitReason::NoWorkers, obstacle)
+    } else if !has_match && is_hidden_from_workers(replica) {
+        let message = format!(
+            "it is in an added partition, which the queue's older workers do not see; start a current worker, or run \
+             `arqon topic alter {} --spread-keys`",
+            replica.topic.name
+        );
+        (WaitReason::NoWorkers, message)
     } else if workers.is_empty() {
         let needs = if job.needs.is_empty() { String::new() } else { format!("; it needs {}", job.needs) };
         (WaitReason::NoWorkers, format!("no worker is taking jobs from this queue{needs}"))

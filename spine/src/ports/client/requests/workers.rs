@@ -22,8 +22,13 @@ impl Shared {
         let (partition, operator) = self.port.api.jobs.admit_worker(&session, &mut request)?;
         // A client that does not read gets no more jobs.
         drop(self.share.lock_responses().await);
-        let (leased, batches, receipt) =
-            self.port.api.jobs.lease(&session, &partition, request, operator, kind).await?;
+        let jobs = &self.port.api.jobs;
+        let is_older = !request.sees_added_partitions && !self.sees_added_partitions;
+        let (leased, batches, receipt) = tokio::select! {
+            biased;
+            cause = jobs.worker_outdated(&session, &partition.topic().name, self.next_group), if is_older => Err(cause),
+            leased = jobs.lease(&session, &partition, request, operator, kind) => leased,
+        }?;
         Ok(Reply { body: Body::Leased(leased), batches, quota: None, receipt: Some(receipt) })
     }
 
