@@ -12,6 +12,7 @@
 //!   members.rs    commands that change membership and replica placement
 //!   policies.rs   commands that change policies and attach them to topics
 //!   quotas.rs     the limits of each tenant
+//!   rebalance.rs  plans the moves that even out the nodes, and tracks their progress
 //!   replays.rs    commands for replays, and for promoting operator versions to live jobs
 //!   group.rs      the metadata Raft group on every node: submitting, watching, and the leader's duties
 //!   freshness.rs  whether this node's copy is recent enough to serve clients, and to delete data
@@ -32,6 +33,7 @@ mod members;
 mod policies;
 mod queue_versions;
 pub(crate) mod quotas;
+mod rebalance;
 mod replays;
 mod state;
 

@@ -9,6 +9,7 @@ mod decommission;
 mod finish_upgrade;
 mod init;
 mod r#move;
+mod rebalance;
 mod recover;
 mod release_retention;
 mod remove_node;
@@ -48,6 +49,7 @@ pub enum ClusterCommand {
     #[command(after_help = "Examples:\n  arqon cluster init --host bus1 --host bus2 --host bus3 --out cluster\n  \
         arqon cluster init --from cluster --out renewed\n  \
         arqon cluster init --from cluster --host bus4 --out extended\n  \
+        arqon cluster init --from cluster --new-ca trust --out trusted\n  \
         arqon cluster init --host localhost:7700 --host localhost:7730 --host localhost:7760 --data data --out trial\n\n\
         Writes one directory per host, to copy to /etc/arqonbus, and prints the next steps. It contacts no\n\
         host and overwrites no file.")]
@@ -61,6 +63,12 @@ pub enum ClusterCommand {
             Requires the admin:cluster permission, like all commands that change the cluster."
     )]
     AddNode(AddNodeArgs),
+    /// Even out replicas, bytes and leaders across the nodes
+    #[command(after_help = "Examples:\n  arqon cluster rebalance --dry-run\n  \
+        arqon cluster rebalance --rate 100MiB --yes\n\n\
+        Shows the plan, asks, and waits until replicas and leaders have moved. If a rebalance is already\n\
+        running, waits for that one. Exits with 1 if moves were skipped or it was cancelled meanwhile.")]
+    Rebalance(rebalance::RebalanceArgs),
     /// Move all replicas off a node
     #[command(after_help = "Example: arqon cluster decommission 2")]
     Decommission(DecommissionArgs),
@@ -134,6 +142,7 @@ pub async fn cluster(command: ClusterCommand) -> Result<(), Failure> {
         ClusterCommand::Init(args) => init::init(&args),
         ClusterCommand::Status(args) => status::status(args).await,
         ClusterCommand::AddNode(args) => add_node::add_node(args).await,
+        ClusterCommand::Rebalance(args) => rebalance::rebalance(args).await,
         ClusterCommand::Decommission(args) => decommission::decommission(args).await,
         ClusterCommand::RemoveNode(args) => remove_node::remove_node(args).await,
         ClusterCommand::FinishUpgrade(args) => finish_upgrade::finish_upgrade(args).await,
@@ -163,7 +172,7 @@ fn describe(change: &wire::MoveStatus) -> String {
 /// terminal. Without one it is printed periodically, so that a script's log shows what it is waiting for.
 async fn watch(
     control: &mut Control,
-    remaining: impl Fn(&wire::ClusterStatusResponse) -> Option<String>,
+    mut remaining: impl FnMut(&wire::ClusterStatusResponse) -> Option<String>,
 ) -> Result<(), Failure> {
     let bar = spinner();
     let mut failure_count = 0;

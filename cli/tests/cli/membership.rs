@@ -86,6 +86,33 @@ fn a_node_is_replaced_by_adding_one_and_decommissioning_the_other() {
 }
 
 #[test]
+fn a_rebalance_is_suggested_planned_confirmed_and_awaited() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(3, folder.path());
+    let [client, peer, control] = write_config(folder.path());
+    let mut node = arqon(&["node", "--config"]);
+    let node = node.arg(folder.path().join("node-4.toml")).stdout(Stdio::null()).stderr(Stdio::null());
+    let _node = ExtraNode(node.spawn().unwrap());
+    let add = ["cluster", "add-node", "4", "--client", &client, "--peer", &peer, "--control-address", &control];
+    succeed(&mut cluster.arqon(&add), b"");
+    let is_suggested = || succeed(&mut cluster.arqon(&["cluster", "status"]), b"").contains("arqon cluster rebalance");
+    eventually("the status suggests a rebalance", Duration::from_secs(30), is_suggested);
+
+    let rebalance = |flag: &str| cluster.arqon(&["cluster", "rebalance", "--json", flag]);
+    let planned = documents(&mut rebalance("--dry-run"), b"").remove(0);
+    assert_eq!(planned["plan"]["nodes"][3]["after"]["replica_count"], 4, "{planned}");
+    assert!(fail(&mut rebalance("--no-wait"), b"", 2).contains("--yes"));
+    assert!(fail(rebalance("--yes").arg("--rate=1KiB"), b"", 1).contains("at least 64KiB"));
+    let done = documents(&mut rebalance("--yes"), b"").remove(0);
+    assert_eq!(done["rebalance"]["done_count"], 3, "{done}");
+    assert!(!is_suggested());
+    for flag in ["--yes", "--cancel"] {
+        assert_eq!(documents(&mut rebalance(flag), b"")[0]["changed"], false);
+    }
+    cluster.stop();
+}
+
+#[test]
 fn unsafe_recovery_shows_possible_losses_and_requires_confirmation() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(3, folder.path());

@@ -277,7 +277,7 @@ impl Service<http::Request<Body>> for FailoverChannel {
 /// Whether the gRPC method at `path` changes nothing, or only fills a cache.
 fn is_read(path: &str) -> bool {
     let method = path.rsplit('/').next().unwrap_or_default();
-    ["List", "Describe", "Get"].iter().any(|verb| method.starts_with(verb))
+    ["List", "Describe", "Get", "Plan"].iter().any(|verb| method.starts_with(verb))
         || ["ClusterStatus", "ArchiveStatus", "ReadAudit", "FeedReplay"].contains(&method)
 }
 

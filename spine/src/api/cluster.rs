@@ -9,7 +9,7 @@ use wire::metadata_command::Command;
 
 use super::authorize;
 use crate::{
-    cluster::Reports,
+    cluster::{Reports, rebalance_status},
     error::{Error, ErrorKind, error, invalid},
     metadata::{MetadataState, Topic},
     peer::{
@@ -17,7 +17,7 @@ use crate::{
         requests::{TransferLeader, format_max},
         status::Report,
     },
-    routing::{Router, has_quorum, is_majority, placement},
+    routing::{Router, has_quorum, is_majority, placement, statuses::PartitionStatuses},
 };
 
 /// How long a node removal waits for the node to stop being a voter.
@@ -29,6 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Serves client requests for cluster administration.
 pub(crate) struct ClusterApi {
     pub(super) router: Arc<Router>,
+    pub(super) statuses: PartitionStatuses,
     pub(super) reports: Arc<Reports>,
     pub(super) cluster: String,
 }
@@ -96,6 +97,8 @@ impl ClusterApi {
             format: published.state.format(),
             format_newest: FORMAT_NEWEST,
             restore_hold: published.state.restore_hold(),
+            rebalance: rebalance_status(&published.state, &reports),
+            unbalanced: published.state.is_unbalanced(),
             caller: Some(wire::Caller {
                 tenant: session.tenant.clone(),
                 admin: session.admin,
@@ -249,7 +252,7 @@ impl ClusterApi {
         raised
     }
 
-    async fn change(&self, command: Command) -> Result<wire::ClusterChangeResponse, Error> {
+    pub(super) async fn change(&self, command: Command) -> Result<wire::ClusterChangeResponse, Error> {
         self.router.metadata.submit(command).await?;
         // Make the change visible to the next request to this node.
         self.router.metadata.refresh().await;

@@ -21,6 +21,8 @@
 
 #[cfg(test)]
 mod queue_tests;
+mod rebalance;
+mod replication;
 mod unit;
 
 use std::{
@@ -33,6 +35,7 @@ use std::{
 use arqon_proto::{GroupId, NodeId, wire};
 use wire::metadata_command::Command;
 
+pub(crate) use self::rebalance::rebalance_status;
 use self::unit::Unit;
 use super::Health;
 use crate::{
@@ -46,7 +49,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of concurrent preferred leader changes. A round exceeds it only to complete a unit.
 const CHANGE_COUNT_MAX: usize = 8;
 
-/// No replica is moved to another zone while this many partitions are moving.
+/// No replica is moved to another zone, and no rebalance advances, while this many moves are in flight.
 const MOVE_COUNT_MAX: usize = 4;
 
 /// A change of a group's preferred leader.
@@ -194,7 +197,8 @@ fn settled(state: &MetadataState, statuses: &BTreeMap<u64, ReplicaStatus>) -> (H
 /// Plans changes, in order, that improve the balance or bring a unit together, until there are `count_max`. Considers
 /// only units for all of whose groups `may_change` is true, and plans nothing while replicas are moving.
 fn plan_changes(state: &MetadataState, count_max: usize, may_change: impl Fn(u64) -> bool) -> Vec<Change> {
-    if state.topics().flat_map(|topic| &topic.partitions).any(|at| !at.target.is_empty()) {
+    let is_moving = state.topics().flat_map(|topic| &topic.partitions).any(|at| !at.target.is_empty());
+    if is_moving || state.running_rebalance().is_some() {
         return Vec::new();
     }
     let mut changes = Vec::new();

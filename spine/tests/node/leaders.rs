@@ -5,19 +5,19 @@ use arqon_proto::{ProducerStamp, wire};
 use arqon_test_support::cluster::{Cluster, authorized, batch_of, fetch_from, until};
 use wire::ErrorCode;
 
-const TOPIC: &str = "events";
-const PARTITION_COUNT: u32 = 9;
+pub(crate) const TOPIC: &str = "events";
+pub(crate) const PARTITION_COUNT: u32 = 9;
 
 /// The next sequence number to write to each partition.
-struct Numbers(Vec<u64>);
+pub(crate) struct Numbers(Vec<u64>);
 
 impl Numbers {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(vec![0; PARTITION_COUNT as usize])
     }
 
     /// Writes the next number to each partition, retrying at the current leader until it is acknowledged.
-    async fn write(&mut self, cluster: &Cluster, via: usize) {
+    pub(crate) async fn write(&mut self, cluster: &Cluster, via: usize) {
         for (partition, next) in (0_u32..).zip(&mut self.0) {
             until("the number is acknowledged", async || {
                 let leader = cluster.leader_of(via, TOPIC, partition as usize).await;
@@ -39,7 +39,7 @@ impl Numbers {
     }
 
     /// Checks that every number is stored exactly once and in order.
-    async fn assert_all_stored(&self, cluster: &Cluster, via: usize) {
+    pub(crate) async fn assert_all_stored(&self, cluster: &Cluster, via: usize) {
         for (partition, count) in (0_u32..).zip(&self.0) {
             let expected: Vec<String> = (0..*count).map(|number| number.to_string()).collect();
             let mut found = Vec::new();

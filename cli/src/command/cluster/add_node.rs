@@ -54,5 +54,9 @@ pub async fn add_node(args: AddNodeArgs) -> Result<(), Failure> {
     }
     let (text, unchanged) =
         (format!("node {node} is in the cluster"), format!("node {node} is already in the cluster"));
-    print_change(&common, changed, json!({ "node": node, "added": true }), &text, &unchanged)
+    print_change(&common, changed, json!({ "node": node, "added": true }), &text, &unchanged)?;
+    if !common.json {
+        eprintln!("arqon: to move existing data to new nodes, run `arqon cluster rebalance` after adding the last one");
+    }
+    Ok(())
 }

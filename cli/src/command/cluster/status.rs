@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use arqon_proto::{Feature, wire};
 use serde_json::{Value, json};
 
-use super::describe;
+use super::{describe, rebalance};
 use crate::connect::ConnectControl;
 use crate::{Failure, output};
 
@@ -80,6 +80,17 @@ pub async fn status(args: StatusArgs) -> Result<(), Failure> {
              release-retention`",
             arqon_admin::format_time(hold.backup_time_ms)
         ))?;
+    }
+    print_changes(&status)
+}
+
+/// Prints the rebalance, the replica moves and past unsafe recoveries.
+fn print_changes(status: &wire::ClusterStatusResponse) -> Result<(), Failure> {
+    if let Some(running) = status.rebalance.filter(|latest| latest.running) {
+        output::line(rebalance::summary(&running))?;
+    }
+    if status.unbalanced {
+        output::line("replicas are spread unevenly; `arqon cluster rebalance` evens them out")?;
     }
     status.moves.iter().try_for_each(|change| output::line(describe(change)))?;
     status.unsafe_recoveries.iter().try_for_each(|recovery| {
@@ -180,6 +191,8 @@ fn cluster_document(status: &wire::ClusterStatusResponse) -> Value {
         "format_newest": status.format_newest.max(1),
         "nodes": nodes,
         "restore_hold": status.restore_hold.map(|hold| json!({ "backup_time_ms": hold.backup_time_ms })),
+        "rebalance": status.rebalance.as_ref().map(rebalance::status_document),
+        "unbalanced": status.unbalanced,
         "zone_risks": status.zone_risks,
         "unsafe_recoveries": status.unsafe_recoveries.iter().map(recovery).collect::<Vec<_>>(),
         "moves": status.moves.iter().map(change).collect::<Vec<_>>(),
