@@ -24,6 +24,8 @@ const WORKER_COUNT: u32 = 2;
 const KEY_COUNT: u32 = 5;
 /// Jobs that a submitter has in flight.
 const BURST_COUNT_MAX: usize = 4;
+/// A submitter that awaits more jobs slows down, because a queue with a backlog refuses to spread its keys.
+const OPEN_COUNT_MAX: usize = 6;
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
 
 pub(super) async fn run(shared: Arc<Shared>, mut random: StdRng) {
@@ -90,8 +92,15 @@ async fn submit(shared: Arc<Shared>, connection: Client, reshaped: StopFlag, mut
     };
     let mut waiters = JoinSet::new();
     while !reshaped.is_set() {
+        while let Some(ended) = waiters.try_join_next() {
+            ended.expect("a waiter has panicked");
+        }
+        let (burst_count_max, pace) = match waiters.len() > OPEN_COUNT_MAX {
+            true => (1, shared.setup.pace.saturating_mul(4)),
+            false => (BURST_COUNT_MAX, shared.setup.pace),
+        };
         let mut deliveries = Vec::new();
-        for _ in 0..random.random_range(1..=BURST_COUNT_MAX) {
+        for _ in 0..random.random_range(1..=burst_count_max) {
             let job = shared.next_job.fetch_add(1, Relaxed);
             let (event, options) = draw_job(job, &mut random);
             shared.note(client, 0, Fact::Publishes { job, options });
@@ -109,7 +118,7 @@ async fn submit(shared: Arc<Shared>, connection: Client, reshaped: StopFlag, mut
                 Err(error) => tracing::info!("job {job} of {} may have failed: {error}", shared.jobs),
             }
         }
-        sleep(shared.setup.pace.mul_f64(random.random_range(0.0..2.0))).await;
+        sleep(pace.mul_f64(random.random_range(0.0..2.0))).await;
     }
     // The checker reports the jobs that are still awaited.
     let _ = timeout(shared.setup.timeout, finish(&mut waiters)).await;
