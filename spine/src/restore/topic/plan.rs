@@ -101,7 +101,9 @@ impl TopicBackup {
         for circuit in self.metadata.circuits_of(self.tenant()).filter(|circuit| circuit.edges.iter().any(is_used)) {
             let name = &circuit.name;
             warnings.push(format!(
-                "the edges of the circuit {name} are not restored; apply it again, then run `arqon circuit resume {name}`"
+                "the edges of the circuit {name} are not restored; apply it again, then run `arqon circuit resume {name}`. \
+                 They begin at their `start`: `latest` skips the events that they had not processed, and `earliest` \
+                 repeats the others"
             ));
         }
         warnings.push(format!(

@@ -71,14 +71,14 @@ pub(crate) async fn check_spread(
             minutes % 60
         )));
     }
-    let scheduled_count: u64 = old.iter().map(|leader| leader.scheduled).sum();
-    if scheduled_count > 0 && (queue.queue.key_concurrency > 0 || queue.queue.key_rate.is_some()) {
-        return Err(refusal(format!(
-            "its scheduled jobs ({scheduled_count}) would not count against the limits of keys that move; retry when \
-             they have run, or cancel them"
-        )));
-    }
     let check = |leader: &wire::PartitionStatus| {
+        if leader.scheduled > 0 && leader.partition < queue.key_partition_count() {
+            return Err(refusal(format!(
+                "partition {} has scheduled jobs ({}), which would escape the order and limits of keys that move; retry \
+                 when they have run, or cancel them",
+                leader.partition, leader.scheduled
+            )));
+        }
         let end = old.get(leader.partition as usize).map_or(0, |before| before.committed);
         let first = settled_end(leader);
         if first >= end {

@@ -89,7 +89,7 @@ impl Plan {
             let old = topic.key_partition_count();
             self.lines.extend([
                 format!("{name}: keys and job ids move from {old} to {} partitions", topic.partitions.len()),
-                "producers wait until the earlier jobs have ended".to_owned(),
+                "stop the producers first: they wait for all earlier jobs to end, and may time out".to_owned(),
                 "clients and Shields of 0.4.0 or earlier fail, unless they were started after the queue grew"
                     .to_owned(),
             ]);
