@@ -71,7 +71,10 @@ def leader_changes(side, client, topic):
             move.result()
     offsets += client.write(producer, topic, numbered(len(offsets), len(offsets) + 5))
     yield "each is acknowledged with its offset", offsets == list(range(len(offsets)))
-    yield "each is read once, in order", numbers(records + member.receive(side.end(topic) - 5)) == offsets
+    yield "each is stored once", side.end(topic) == len(offsets)
+    wait_until(lambda: len(offsets) - 1 in numbers(member.poll().records), "the last record")
+    # KafkaJS rejoins after a leader change, and repeats what it had not committed, also on Kafka.
+    yield "each is read, in order", list(dict.fromkeys(numbers(records + member.records))) == offsets
 
 
 def recreated_topic(side, client, topic):
