@@ -73,8 +73,11 @@ def leader_changes(side, client, topic):
     yield "each is acknowledged with its offset", offsets == list(range(len(offsets)))
     yield "each is stored once", side.end(topic) == len(offsets)
     wait_until(lambda: len(offsets) - 1 in numbers(member.poll().records), "the last record")
-    # KafkaJS rejoins after a leader change, and repeats what it had not committed, also on Kafka.
-    yield "each is read, in order", list(dict.fromkeys(numbers(records + member.records))) == offsets
+    received = numbers(records + member.records)
+    if client.process.args[0] == "node":
+        # KafkaJS rejoins after a leader change, and repeats what it had not committed, also on Kafka.
+        received = list(dict.fromkeys(received))
+    yield "each is read once, in order", received == offsets
 
 
 def recreated_topic(side, client, topic):
