@@ -74,7 +74,7 @@ def leader_changes(side, client, topic):
     yield "each is stored once", side.end(topic) == len(offsets)
     wait_until(lambda: len(offsets) - 1 in numbers(member.poll().records), "the last record")
     received = numbers(records + member.records)
-    if client.process.args[0] == "node":
+    if "node" in client.process.args:
         # KafkaJS rejoins after a leader change, and repeats what it had not committed, also on Kafka.
         received = list(dict.fromkeys(received))
     yield "each is read once, in order", received == offsets
