@@ -55,8 +55,8 @@ impl NewEvent {
     /// (see [`crate::Receipt::is_duplicate`]).
     ///
     /// Each partition remembers ids for one day, up to the last 200,000. A job is partitioned by its key, or by its id
-    /// if it has no key, so always submit an id with the same key. Adding partitions changes that mapping, but a jobs
-    /// topic can only gain partitions before its first job.
+    /// if it has no key, so always submit an id with the same key. A queue that gains partitions keeps that mapping
+    /// until `arqon topic alter --spread-keys`.
     #[must_use]
     pub fn job_id(self, id: impl Into<String>) -> Self {
         self.set_job_option(JOB_ID_HEADER, id.into())
