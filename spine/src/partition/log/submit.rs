@@ -38,6 +38,7 @@ impl Chain {
 }
 
 /// Something to propose.
+#[expect(clippy::large_enum_variant, reason = "a box would add an allocation to every batch")]
 pub(crate) enum Submission {
     /// A checked data batch.
     Data {
