@@ -176,7 +176,8 @@ test("a topic shows every topic and queue setting", async () => {
   await cluster.arqon("topic create set.table --compact".split(" "));
   const both = { ...description, ...(await call<Schemas["TopicStatus"]>("GET", "/topics/set.table")).description };
   assert.deepEqual(missing("TopicConfig", both), ["tenant", "name"]);
-  assert.deepEqual(missing("AlterTopicRequest", both), []);
+  const requestOptions = ["without_companions", "spread_keys", "forget_job_ids", "release_retention", "keep_keys"];
+  assert.deepEqual(missing("AlterTopicRequest", both), requestOptions);
   assert.deepEqual(missing("QueueSettingsChange", description?.queue), []);
 });
 
