@@ -1,4 +1,4 @@
-"""The migration guide's tool finds differences. Two tenants stand in for the two clusters."""
+"""The migration guide's tool finds differences. Two tenants act as the two clusters."""
 
 import math
 import sys

@@ -43,7 +43,8 @@ impl MetadataSync {
             let current = *settings.borrow_and_update();
             edges.borrow_and_update();
             let mut record = self.unrecorded();
-            let (replica, wanted) = (&self.replica, current.key_partition_count);
+            let replica = &self.replica;
+            let wanted = current.key_partition_count;
             let logged = replica.machine.lock().state.partition_count();
             let has_grown = current.format >= Feature::PartitionLayouts.format() && logged < wanted;
             if record.is_none() && has_grown {

@@ -348,7 +348,8 @@ fn allowed_times_ms(topic: &Topic, now_ms: i64) -> RangeInclusive<i64> {
 
 /// Job ids and key order hold within a partition, so such a job must be where every other producer would put it.
 fn check_placement(topic: &Topic, partition: u32, batch: &Batch) -> Result<(), Error> {
-    let (partitioner, count) = (topic.config.partitioner(), topic.key_partition_count());
+    let partitioner = topic.config.partitioner();
+    let count = topic.key_partition_count();
     let mut jobs = RecordCursor::new(batch).map_err(|cause| bad_batch(&cause))?;
     while count > 1
         && let Some((job, _)) = jobs.read().map_err(|cause| bad_batch(&cause))?
@@ -360,7 +361,8 @@ fn check_placement(topic: &Topic, partition: u32, batch: &Batch) -> Result<(), E
         };
         let expected = partitioner.partition_of(key, count);
         if expected != partition {
-            let (name, hash) = (&topic.config.name, partitioner.name());
+            let name = &topic.config.name;
+            let hash = partitioner.name();
             let message = format_args!(
                 "a job with an id or key order belongs in partition {expected} of {name}, not {partition}; give it a \
                  key, and use the queue's partitioner, {hash}"

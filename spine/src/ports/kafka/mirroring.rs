@@ -26,7 +26,7 @@ fn exceeds_default(retention_ms: Option<&str>) -> bool {
     limit(retention_ms, RETENTION_MS_DEFAULT) > RETENTION_MS_DEFAULT
 }
 
-/// Whether a topic that is created on first use could not stand in for this one until its settings are synced.
+/// Whether a topic that is created on first use would be no safe substitute until its settings are synced.
 pub(super) fn needs_reservation(new: &NewTopic) -> bool {
     new.settings.iter().any(|it| match it.name.as_str() {
         CLEANUP_POLICY => CleanupPolicy::parse(it.value.as_deref()) != CleanupPolicy::parse(None),
