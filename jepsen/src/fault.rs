@@ -287,6 +287,9 @@ impl Fault {
         let timed = [Kind::Expiry, Kind::Jobs, Kind::Composed, Kind::Replay, Kind::Rig, Kind::Compaction, Kind::Kafka];
         match (self, workloads.iter().find(|kind| timed.contains(kind))) {
             (Self::KillShield, _) if !workloads.contains(&Kind::Shield) => Err("needs the shield workload".to_owned()),
+            (Self::ClockMajority, _) if workloads.contains(&Kind::Pipelines) => {
+                Err("would delay the schedule of the pipelines workload by an hour".to_owned())
+            }
             (Self::ClockMajority, Some(kind)) if !is_only_fault => {
                 Err(format!("works with the {} workload only if it is the only fault", kind.name()))
             }

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The workload combinations, used in rotation. Their number is odd, so that two rounds give each both cluster sizes.
-const WORKLOADS: [&[Kind]; 15] = [
+const WORKLOADS: [&[Kind]; 17] = [
     &[Kind::Append, Kind::Queue],
     &[Kind::Archive, Kind::Shield],
     &[Kind::Kafka, Kind::Archive],
@@ -35,13 +35,15 @@ const WORKLOADS: [&[Kind]; 15] = [
     &[Kind::Append, Kind::Jobs],
     &[Kind::Append, Kind::Reshape],
     &[Kind::Reshape, Kind::Archive],
+    &[Kind::Append, Kind::Pipelines],
+    &[Kind::Pipelines, Kind::Archive],
     &[Kind::Replay, Kind::Archive],
     &[Kind::Append, Kind::Rig],
     &[Kind::Composed, Kind::Shield],
 ];
 /// Workloads that an earlier release may not support, and that therefore run without upgrades.
-const NOT_UPGRADED: [Kind; 6] =
-    [Kind::Reshape, Kind::Settings, Kind::Kafka, Kind::Compaction, Kind::Composed, Kind::Rig];
+const NOT_UPGRADED: [Kind; 7] =
+    [Kind::Reshape, Kind::Pipelines, Kind::Settings, Kind::Kafka, Kind::Compaction, Kind::Composed, Kind::Rig];
 /// The mix of all faults.
 const MIX: &str = "mix-all";
 /// Each run of a fault list counts for at least this share of its target, so that one that is never proven, or has no

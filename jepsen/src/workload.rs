@@ -15,6 +15,7 @@
 //!   rig        an exclusive queue: dying gateways, budget, stops  │
 //!   compaction keyed writes, tombstones and frequent passes       │
 //!   reshape    queue growth, replication changes, rebalances      │
+//!   pipelines  jobs that hand over, joins and a schedule          │
 //!   metadata   topics created, altered, moved, deleted, listed    │
 //!                                                                 └─ drain: reads every replica to its end
 //! ```
@@ -115,11 +116,13 @@ pub enum Kind {
     Settings,
     /// Jobs on a queue that grows, changes its replication factor and is rebalanced.
     Reshape,
+    /// Jobs that hand over between two queues, with joins and a schedule.
+    Pipelines,
 }
 
 impl Kind {
     /// All workloads.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Append,
         Self::Producers,
         Self::Queue,
@@ -138,6 +141,7 @@ impl Kind {
         Self::Shield,
         Self::Settings,
         Self::Reshape,
+        Self::Pipelines,
     ];
 
     /// The name used on the command line.
@@ -162,6 +166,7 @@ impl Kind {
             Self::Archive => "archive",
             Self::Settings => "settings",
             Self::Reshape => "reshape",
+            Self::Pipelines => "pipelines",
         }
     }
 
@@ -187,6 +192,7 @@ impl Kind {
             Self::Compaction => "a compacted topic with tombstones, frequent passes and a lagging reader",
             Self::Settings => "changes of retention, tokens, policies and approvals, each of which must take effect",
             Self::Reshape => "jobs on a queue that grows, changes its replication factor and is rebalanced",
+            Self::Pipelines => "jobs that hand over between two queues, with joins and a schedule",
             Self::Shield => "appends and leader reads through a Shield (the WebSocket gateway)",
             Self::Archive => "appends that are reread from the archive, which is on for all topics of the run",
         }
@@ -202,6 +208,7 @@ impl Kind {
             Self::Compaction => Some(arqon_queue_checks::Kind::Compaction),
             Self::Settings => Some(arqon_queue_checks::Kind::Settings),
             Self::Reshape => Some(arqon_queue_checks::Kind::Reshape),
+            Self::Pipelines => Some(arqon_queue_checks::Kind::Pipelines),
             _ => None,
         }
     }
@@ -292,6 +299,7 @@ impl Setup {
             Kind::Archive => &[ARCHIVE_TOPIC],
             Kind::Settings => &["jepsen.settings.jobs"],
             Kind::Reshape => &[RESHAPED_TOPIC],
+            Kind::Pipelines => &["jepsen.pipelines.jobs", "jepsen.pipelines.steps.jobs"],
         };
         topics.iter().map(|topic| (*topic).to_owned()).collect()
     }
@@ -535,7 +543,8 @@ impl Workload {
             | Kind::Rig
             | Kind::Compaction
             | Kind::Settings
-            | Kind::Reshape => {}
+            | Kind::Reshape
+            | Kind::Pipelines => {}
         }
         Ok(Self { kind, shared, tasks, consumers })
     }
@@ -545,8 +554,15 @@ impl Workload {
     pub async fn resume(&self, limit: Duration) {
         self.shared.healed.store(true, Ordering::Release);
         let deadline = Instant::now() + limit;
-        let missing = || self.shared.acked_after_heal.iter().any(|count| count.load(Ordering::Relaxed) == 0);
-        while self.kind != Kind::Settings && missing() && Instant::now() < deadline {
+        let recorded_count = match self.kind {
+            Kind::Settings => 0,
+            // It records all writes for partition 0.
+            Kind::Pipelines => 1,
+            _ => self.shared.acked_after_heal.len(),
+        };
+        let missing =
+            || self.shared.acked_after_heal[..recorded_count].iter().any(|count| count.load(Ordering::Relaxed) == 0);
+        while missing() && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
         }
     }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use arqon_queue_checks::Fact;
+
 use super::{Anomaly, circuit, queue, queue_rules};
 use crate::history::{History, KeyHistory, Outcome};
 
@@ -45,8 +47,9 @@ pub(super) fn check(history: &History) -> Vec<Anomaly> {
         found.extend(converged(name, key, history));
     }
     for ((topic, events), healed) in history.queues.iter().filter_map(|queue| Some((queue, heal_time(history)?))) {
-        // The settings workload does not write to its queue. It must finish its rounds instead.
-        if events.iter().any(|event| matches!(event.fact, arqon_queue_checks::Fact::Changed { .. })) {
+        // The settings workload does not write to its queue, and pipelines write only as their steps run. Both must
+        // finish their work instead.
+        if events.iter().any(|event| matches!(event.fact, Fact::Changed { .. } | Fact::StepStarts { .. })) {
             continue;
         }
         let partitions: BTreeSet<u32> = events.iter().map(|event| event.partition).collect();

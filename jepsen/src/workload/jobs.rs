@@ -1,5 +1,4 @@
-//! The `jobs`, `replay`, `rig`, `compaction`, `settings` and `reshape` workloads. Their clients and checker are shared
-//! with the simulation, and their facts are recorded in the history.
+//! The workloads whose clients and checker are shared with the simulation. Their facts are recorded in the history.
 
 use std::{
     sync::{

@@ -4,7 +4,7 @@
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use arqon_proto::{
@@ -26,7 +26,7 @@ use super::{
     compose::{change_schedule, until_answered},
     finish,
 };
-use crate::{Fact, StepEnd};
+use crate::{Fact, JobOptions, StepEnd};
 
 /// More than faults can use up, so that only workers end jobs.
 pub(super) const ATTEMPT_COUNT_MAX: u32 = 1_000;
@@ -89,8 +89,14 @@ impl Actor {
         self.shared.note(self.client, 0, fact);
     }
 
-    async fn submit(&self, topic: &str, job: NewEvent) -> Result<JobHandle, Error> {
-        self.connection.producer(topic, ProducerOptions::default()).await?.submit(job).await
+    /// Records the write, because a fault test counts only if writes were acknowledged.
+    async fn submit(&self, topic: &str, event: NewEvent) -> Result<JobHandle, Error> {
+        let job = self.shared.next_job.fetch_add(1, Relaxed);
+        self.note(Fact::Publishes { job, options: JobOptions::default() });
+        let handle = self.connection.producer(topic, ProducerOptions::default()).await?.submit(event).await?;
+        let (_, _, offset) = handle.location();
+        self.note(Fact::Published { job, offset, known: None });
+        Ok(handle)
     }
 
     /// Starts a pipeline whenever the broker says that the previous one has ended.
@@ -225,7 +231,8 @@ impl Actor {
             let follow_up = FollowUp { topic, job: next, ..Default::default() };
             self.connection.submit_join(&other, vec![empty.clone(); MEMBER_COUNT], follow_up).await?.follow_up
         } else if plan.random_bool(0.3) {
-            self.submit(&topic, next.delay(Duration::from_secs(1))).await?
+            // A delay would count from the leader's clock, which may be an hour ahead.
+            self.submit(&topic, next.due(SystemTime::now() + Duration::from_secs(1))).await?
         } else {
             self.submit(&topic, next).await?
         };
