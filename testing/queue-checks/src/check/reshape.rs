@@ -62,6 +62,7 @@ pub(super) fn check(events: &[Event]) -> Vec<Violation> {
     }
     found.extend(repeated_ids(events, &jobs));
     found.extend(overtaken(events, &jobs));
+    found.extend(split_keys(events, &jobs));
     if events.iter().any(|event| event.fact == Fact::Closed) {
         found.extend(jobs.keys().filter_map(|value| wrong_result(*value, &jobs)));
     }
@@ -113,6 +114,7 @@ fn repeated_ids(events: &[Event], jobs: &BTreeMap<u64, Job>) -> Vec<Finding> {
 }
 
 /// A job starts after those of its key that were acknowledged before it was sent, or that its producer sent earlier.
+/// Delayed jobs have no such order.
 fn overtaken(events: &[Event], jobs: &BTreeMap<u64, Job>) -> Vec<Finding> {
     // The end and value of the acknowledged job that ended last: by key, for one client or for all.
     let mut latest = BTreeMap::<(&str, Option<u64>), (u64, u64)>::new();
@@ -124,7 +126,7 @@ fn overtaken(events: &[Event], jobs: &BTreeMap<u64, Job>) -> Vec<Finding> {
             _ => continue,
         };
         let job = &jobs[&value];
-        let Some(key) = job.options.key.as_deref() else { continue };
+        let Some(key) = job.options.key.as_deref().filter(|_| job.options.delay_ms == 0) else { continue };
         if let Some((ended_ns, earlier)) = latest.get(&(key, client))
             && job.started_ns.is_some_and(|started_ns| started_ns < *ended_ns)
         {
@@ -138,6 +140,29 @@ fn overtaken(events: &[Event], jobs: &BTreeMap<u64, Job>) -> Vec<Finding> {
         }
     }
     found.into_values().collect()
+}
+
+/// Two jobs of one key never run at once in different partitions, even if they were delayed.
+///
+/// A job counts as running from its first attempt until a worker first begins to write its result. Attempts may go on
+/// after that with an expired lease.
+fn split_keys(events: &[Event], jobs: &BTreeMap<u64, Job>) -> Vec<Finding> {
+    // By key, the partition of each running job.
+    let mut running = BTreeMap::<&str, BTreeMap<u64, u32>>::new();
+    let mut found = Vec::new();
+    for event in events {
+        let Fact::JobStarts { job: value, in_partition } = event.fact else { continue };
+        let job = jobs.get(&value).filter(|job| job.started_ns == Some(event.at_ns));
+        let Some(key) = job.and_then(|job| job.options.key.as_deref()) else { continue };
+        let of_key = running.entry(key).or_default();
+        of_key.retain(|other, _| jobs[other].ended_ns.is_none_or(|ended_ns| ended_ns > event.at_ns));
+        if let Some((other, partition)) = of_key.iter().find(|(_, partition)| **partition != in_partition) {
+            let started = format!("job {value} of {key} started in partition {in_partition}");
+            found.push(("key-order", format!("{started} while job {other} ran in partition {partition}")));
+        }
+        of_key.insert(value, in_partition);
+    }
+    found
 }
 
 #[cfg(test)]
@@ -195,5 +220,16 @@ mod tests {
         assert_eq!(next(2, [5, 11]), ["key-order"]);
         assert_eq!(next(1, [1, 5]), ["key-order"], "one producer has both in flight");
         assert!(next(2, [1, 5]).is_empty(), "concurrent producers have no order");
+    }
+
+    #[test]
+    fn a_delayed_job_has_no_order_but_its_key_runs_in_one_partition_at_a_time() {
+        let ordered = JobOptions { key: Some("a".into()), ..JobOptions::default() };
+        let delayed = JobOptions { delay_ms: 500, ..ordered.clone() };
+        let next_at = |second| [ran(0, 1, [1, 10], &delayed), ran(1, 1, [3, second], &ordered)].concat();
+        assert!(violations(next_at(5)).is_empty() && violations(next_at(13)).is_empty());
+        assert_eq!([9, 11].map(|second| violations(next_at(second))), [["key-order"]; 2]);
+        let expired = [at(14, 8, Fact::JobStarts { job: 100, in_partition: 0 }), at(16, 8, Fact::JobEnds { job: 100 })];
+        assert!(violations(next_at(13).into_iter().chain(expired)).is_empty());
     }
 }

@@ -1,12 +1,13 @@
-//! Plain, ordered and repeated jobs on a queue that grows, changes its replication factor and is rebalanced.
+//! Plain, ordered, delayed and repeated jobs on a queue that grows, changes its replication factor and is rebalanced.
 //!
 //! Unlike in the other workloads, the SDK chooses the partitions. All facts are therefore recorded for partition 0.
 
 mod administrator;
 
 use std::{
+    ops::Range,
     sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use arqon_sdk::{Client, Job, JobHandle, NewEvent, ProducerOptions, WorkerOptions};
@@ -22,6 +23,10 @@ use crate::{Fact, JobOptions, payload};
 
 const WORKER_COUNT: u32 = 2;
 const KEY_COUNT: u32 = 5;
+/// The share of ordered jobs that are delayed. It is small and the delays are short, because a queue with a scheduled job
+/// refuses to spread its keys.
+const DELAYED_SHARE: f64 = 0.15;
+const DELAY_MS: Range<u64> = 100..1_000;
 /// Jobs that a submitter has in flight.
 const BURST_COUNT_MAX: usize = 4;
 /// A submitter that awaits more jobs slows down, because a queue with a backlog refuses to spread its keys.
@@ -69,7 +74,14 @@ fn draw_job(job: u64, random: &mut StdRng) -> (NewEvent, JobOptions) {
     match random.random_range(0..3) {
         0 => {
             let key = format!("key-{}", random.random_range(0..KEY_COUNT));
-            (event.key(key.clone()).in_order(), JobOptions { key: Some(key), ..JobOptions::default() })
+            let mut event = event.key(key.clone()).in_order();
+            let mut options = JobOptions { key: Some(key), ..JobOptions::default() };
+            if random.random_bool(DELAYED_SHARE) {
+                options.delay_ms = random.random_range(DELAY_MS);
+                // A delay would count from the leader's clock, which may be an hour ahead.
+                event = event.due(SystemTime::now() + Duration::from_millis(options.delay_ms));
+            }
+            (event, options)
         }
         1 => {
             // The range grows slowly, so ids from before each operation are repeated after it.

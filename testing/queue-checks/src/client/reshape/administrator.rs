@@ -18,7 +18,7 @@ pub(super) const PARTITION_COUNT: u32 = 4;
 /// The lowest factor. The faults that destroy data assume it.
 const REPLICATION: u32 = 3;
 /// Longer than a node waits for the open jobs before it spreads the keys.
-const STEP_TIMEOUT: Duration = Duration::from_secs(8);
+const STEP_TIMEOUT: Duration = Duration::from_secs(16);
 /// A raise is then reverted even if it is incomplete, because it may keep a node from leaving.
 const RAISE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Copy rates in bytes per second. The low one leaves moves to cancel.
