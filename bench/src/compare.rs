@@ -93,7 +93,7 @@ pub struct RunArgs {
     #[arg(long, value_name = "TIME", default_value = "8s")]
     #[arg(default_value_if("quick", "true", "1s"), value_parser = parse_time)]
     warm_up: Duration,
-    /// Rounds per case, each on new servers; the order alternates and medians are reported
+    /// Rounds per case, each on new servers; the order alternates, and each ratio has their median and range
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=99))]
     rounds: u32,
     /// Start on an empty topic, and measure 5 s after 1 s by default; this is not a steady state

@@ -45,8 +45,9 @@ pub fn markdown(report: &Report) -> String {
     notes.extend(report.sides.iter().map(|(side, description)| format!("`{side}` is {description}")));
     notes.extend(report.warnings.iter().map(|warning| format!("**Warning:** {warning}")));
     notes.extend(report.failures.iter().map(|failure| format!("**Failed:** {failure}")));
-    let ratios = report.ratios.iter().map(|Ratio { case, what, of, to, ratio, range: [low, high], .. }| {
-        format!("{case}|{what}|{of} / {to}|{ratio:.2}|{low:.2} to {high:.2}")
+    let ratios = report.ratios.iter().map(|Ratio { case, what, of, to, ratio, range: [low, high], rounds }| {
+        let over = if rounds.len() > 1 { format!("{} rounds", rounds.len()) } else { "intervals".to_owned() };
+        format!("{case}|{what}|{of} / {to}|{ratio:.2}|{low:.2} to {high:.2}|{over}")
     });
     let by_side = |title: &str, header: &str, cells: fn(&Figures) -> String| {
         let rows = report.cases.iter().flat_map(|row| {
@@ -67,7 +68,7 @@ pub fn markdown(report: &Report) -> String {
     });
     [
         format!("- {}.\n", notes.join(".\n- ")),
-        table("Ratios", "Case|Figure|Compared|Ratio|Range", ratios.collect()),
+        table("Ratios", "Case|Figure|Compared|Ratio|Range|Range over", ratios.collect()),
         by_side("Rate and latency", "msg/s|MB/s|p50 µs|p99 µs|p99.9 µs|Client", speed),
         by_side("Resources", "Disk share|Written / payload|CPU µs/msg|Client CPU µs/msg|Memory MB", resources),
         table("Counts per message or job", "Case|Side|Requests|Raft entries|Flushes", counts.collect()),
@@ -118,11 +119,17 @@ mod tests {
     use crate::compare::report::tests::report;
 
     #[test]
+    fn several_rounds_show_their_median_and_range() {
+        let page = markdown(&report("nats", &[[100, 300], [800, 1_000], [200, 400]].map(|own| [own, [100; 2]])));
+        assert!(page.contains("| 3.00  | 2.00 to 9.00 | 3 rounds "), "{page}");
+    }
+
+    #[test]
     fn the_page_has_ranges_and_seconds_and_states_a_missing_memory_limit() {
         let dir = tempfile::tempdir().unwrap();
         write(dir.path(), &report("nats", &[[[100, 300], [100, 100]]])).unwrap();
         let page = std::fs::read_to_string(dir.path().join("results.md")).unwrap();
-        for part in ["| arqon / nats | 2.00  | 1.00 to 3.00 |", "▃█", "with page cache: none"] {
+        for part in ["| arqon / nats | 2.00  | 1.00 to 3.00 | intervals ", "▃█", "with page cache: none"] {
             assert!(page.contains(part), "{part}: {page}");
         }
     }

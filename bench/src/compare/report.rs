@@ -11,7 +11,7 @@ use crate::report::{date_now, median};
 pub const CONTROL: &str = "control";
 /// The side that runs Kafka's client on ArqonBus. It is also compared with Kafka's sides.
 pub const ARQON_KAFKA: &str = "arqon_kafka";
-/// For ranges, each round is cut into this many intervals.
+/// For spreads, and the range of a single round, each round is cut into this many intervals.
 const INTERVAL_COUNT: usize = 6;
 
 /// One side of one case. Figures are medians of the rounds.
@@ -97,9 +97,9 @@ pub struct Ratio {
     pub to: &'static str,
     /// The median of `rounds`.
     pub ratio: f64,
-    /// The lowest and highest ratio between any two intervals.
+    /// The lowest and highest of `rounds`. With a single round, the extreme ratios between any two of its intervals.
     pub range: [f64; 2],
-    rounds: Vec<f64>,
+    pub rounds: Vec<f64>,
 }
 
 impl Ratio {
@@ -117,7 +117,7 @@ impl Ratio {
             of,
             to,
             ratio: median(&rounds),
-            range: [own[0] / other[1], own[1] / other[0]],
+            range: if rounds.len() > 1 { spread(&rounds) } else { [own[0] / other[1], own[1] / other[0]] },
             rounds,
         }
     }
@@ -243,9 +243,9 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_ratio_is_the_true_median_and_has_a_range() {
+    fn a_ratio_is_the_true_median_and_has_the_range_of_its_rounds() {
         let report = report("nats", &[[[100, 300], [100, 100]], [[300, 500], [100, 100]]]);
-        assert_eq!((report.ratios[0].ratio, report.ratios[0].range), (3.0, [1.0, 5.0]));
+        assert_eq!((report.ratios[0].ratio, report.ratios[0].range), (3.0, [2.0, 4.0]));
         assert_eq!(report.cases[0].sides["arqon"].slowest_second, 1.0 / 3.0);
         assert_eq!(serde_json::to_value(&report).unwrap()["cases"][0]["arqon"]["msgs_per_s"], 300.0);
     }
