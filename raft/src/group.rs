@@ -5,7 +5,7 @@ use std::{
     collections::BTreeSet,
     future::Future,
     io,
-    pin::Pin,
+    pin::{Pin, pin},
     sync::{Arc, atomic::Ordering::Relaxed},
     task::{Context, Poll},
     time::Duration,
@@ -17,17 +17,21 @@ use arqon_storage::{CheckpointKind, Log, LogPosition, ReadError};
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use openraft::{
-    ReadPolicy, ServerState,
+    LinearizerOption, ReadPolicy, ServerState,
     async_runtime::watch::WatchReceiver as _,
     errors::{ClientWriteError, ForwardReason, ForwardToLeader},
     metrics::RaftServerMetrics,
     raft::ClientWriteResult,
 };
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::{
+    sync::{Semaphore, oneshot, watch},
+    time::timeout,
+};
 
 use crate::{
     apply_delay::ApplyDelay,
     blocking::run_blocking,
+    config::{ELECTION_MS_MAX, HEARTBEAT_MS, LEADER_LEASE_MS},
     copy_limit::CopyLimit,
     damage::{REPAIR_TIMEOUT, Repairs},
     liveness::Liveness,
@@ -448,8 +452,17 @@ impl Group {
         }
         self.inner.liveness.record_activity();
         let raft = &self.inner.raft;
-        if raft.ensure_linearizable(ReadPolicy::ReadIndex).await.is_ok() {
-            return Ok(());
+        // Until the followers' election timeout has passed, the caller would find no other leader.
+        let wait_ms = LEADER_LEASE_MS + ELECTION_MS_MAX.saturating_sub(self.inner.liveness.silence_ms());
+        let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(Duration::from_millis(wait_ms));
+        let mut read = pin!(raft.ensure_linearizable(option));
+        loop {
+            match timeout(Duration::from_millis(HEARTBEAT_MS), &mut read).await {
+                Ok(Ok(_)) => return Ok(()),
+                Ok(Err(_)) => break,
+                // openraft sends a single heartbeat, which is lost if a timeout of any group resets the connection.
+                Err(_) => drop(raft.trigger().heartbeat().now_or_never()),
+            }
         }
         match stopped(raft) {
             Some(reason) => Err(ProposeError::Stopped(reason)),

@@ -236,6 +236,9 @@ impl Group {
 
     async fn change(&self, change: ChangeMembers<u64, ReplicaAt>) -> Result<MembersStep, ProposeError> {
         let unknown = |reason: String| ProposeError::UnknownOutcome(reason);
+        // openraft rejects the change unless a quorum has responded recently, which none has in an idle group.
+        let confirmed = timeout(STEP_TIMEOUT, self.confirm_leader()).await;
+        confirmed.map_err(|_| unknown("the leader has not applied its log yet".to_owned()))??;
         // Removed voters are not kept as learners, so they receive no more entries.
         match timeout(STEP_TIMEOUT, self.raft().change_membership(change, false)).await {
             Err(_) => Err(unknown("the membership change is not committed yet".to_owned())),

@@ -1,6 +1,6 @@
 //! A leader whose followers' replies are delayed.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, path::Path, time::Duration};
 
 use arqon_proto::NodeId;
 use arqon_raft::{Host, HostOptions, ProposeError};
@@ -11,10 +11,10 @@ use tokio::{
     net::{TcpListener, TcpStream},
     sync::watch,
     task::yield_now,
-    time::timeout,
+    time::{sleep, timeout},
 };
 
-use crate::support::{TIMEOUT, batch, first_replica, open_node};
+use crate::support::{Node, TIMEOUT, batch, first_replica, open_node};
 
 /// A proxy in front of a node. Each direction holds its bytes back while its value is `false`.
 #[derive(Clone)]
@@ -52,16 +52,15 @@ async fn forward(
     Ok(())
 }
 
-/// Both followers acknowledge an entry, and then hear no more from the leader, so they may elect another one. Their
-/// replies arrive during a read. The first commits the entry, and openraft takes the second for an answer to the commit
-/// notification.
-#[tokio::test]
-async fn replies_from_before_a_read_do_not_confirm_it() {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut listeners, mut addresses, mut proxies, mut nodes) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+async fn start_behind_proxies(dir: &Path) -> (Vec<Node>, Vec<Proxy>) {
+    let mut listeners = Vec::new();
+    let mut addresses = Vec::new();
+    let mut proxies = Vec::new();
+    let mut nodes = Vec::new();
     let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
     for id in 1..=3 {
-        let (front, back) = (bind().await, bind().await);
+        let front = bind().await;
+        let back = bind().await;
         let proxy = Proxy { requests: watch::Sender::new(true), replies: watch::Sender::new(true) };
         addresses.push((NodeId(id), front.local_addr().unwrap().to_string()));
         tokio::spawn(proxy.clone().run(front, back.local_addr().unwrap()));
@@ -70,9 +69,50 @@ async fn replies_from_before_a_read_do_not_confirm_it() {
     }
     for (id, listener) in (1..).zip(listeners) {
         let identity = Identity { cluster: "test".into(), node: NodeId(id) };
-        let store = Store::open(&dir.path().join(id.to_string()), identity, Options::default()).unwrap();
+        let store = Store::open(&dir.join(id.to_string()), identity, Options::default()).unwrap();
         nodes.push(open_node(id, first_replica(id), &addresses, store, listener, None).await.unwrap());
     }
+    (nodes, proxies)
+}
+
+/// The followers stall for longer than a heartbeat's timeout, but too briefly for an election.
+#[tokio::test]
+async fn a_read_outlasts_a_short_stall_of_the_followers() {
+    let dir = tempfile::tempdir().unwrap();
+    let (nodes, proxies) = start_behind_proxies(dir.path()).await;
+    let set_open = |is_open: bool| proxies.iter().for_each(|proxy| proxy.replies.send_modify(|it| *it = is_open));
+    let story = async {
+        let ready =
+            nodes.iter().map(|node| Box::pin(async { node.group.watch().wait_for(|it| it.ready).await.is_ok() }));
+        let leader = &nodes[select_all(ready).await.1].group;
+        nodes.iter().for_each(|node| node.group.set_elections_enabled(false));
+        // A busy machine can prolong a stall, so one success is enough.
+        loop {
+            while leader.leader_silence() > Duration::from_millis(300) {
+                sleep(Duration::from_millis(10)).await;
+            }
+            set_open(false);
+            let mut read = Box::pin(leader.confirm_leader());
+            let is_waiting = timeout(Duration::from_millis(1_100), &mut read).await.is_err();
+            set_open(true);
+            if is_waiting && read.await.is_ok() {
+                return;
+            }
+        }
+    };
+    timeout(TIMEOUT, story).await.unwrap();
+    for node in nodes {
+        node.host.shutdown().await;
+    }
+}
+
+/// Both followers acknowledge an entry, and then hear no more from the leader, so they may elect another one. Their
+/// replies arrive during a read. The first commits the entry, and openraft takes the second for an answer to the commit
+/// notification.
+#[tokio::test]
+async fn replies_from_before_a_read_do_not_confirm_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let (nodes, mut proxies) = start_behind_proxies(dir.path()).await;
     let story = async {
         let ready = nodes.iter().map(|node| {
             Box::pin(async { node.group.watch().wait_for(|status| status.ready).await.map(|status| status.term) })

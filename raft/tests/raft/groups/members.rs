@@ -85,3 +85,15 @@ async fn voters_are_removed_only_if_the_remaining_ones_have_a_quorum() {
     finish(&cluster, &only(&[leader, follower])).await;
     cluster.publish(2).await;
 }
+
+/// Only a probe, every two seconds, renews openraft's lease of one second in an idle group.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_leader_changes_members_at_the_first_attempt() {
+    let (cluster, [leader, ..]) = with_fixed_leader().await;
+    let mut wanted = cluster.wanted(&[1, 2, 3], &[1, 2, 3]);
+    for learner in 200..203 {
+        tokio::time::sleep(std::time::Duration::from_millis(1_100)).await;
+        wanted.replicas.insert(ReplicaId(learner), NodeId(learner));
+        assert_eq!(cluster.node(leader).group.step_members(&wanted).await, Ok(MembersStep::Changed));
+    }
+}
