@@ -209,11 +209,12 @@ def reshape(cluster: Cluster, spans: list[Span]) -> None:
     time.sleep(5)
     measure("quiet", settle_seconds=15)
     measure("rebalance, 3 to 5 nodes", "cluster rebalance --rate 4MiB --yes")
-    print_nodes(cluster, "after it")
+    print_nodes(cluster, "after the rebalance")
     measure("quiet, 5 nodes", settle_seconds=10)
     for old, new in (3, 5), (5, 3):
         lines = [f"topic alter {topic} --replication {new} --yes" for topic in (EVENTS, QUEUES[0])]
         measure(f"replication {old} to {new}", *lines)
+    print_nodes(cluster, "after lowering replication")
     measure("queue, 1 to 4 partitions", f"topic alter {QUEUES[0]} --partitions 4", settle_seconds=DISCOVERY_SECONDS)
     print("jobs by partition:", [it["committed"] for it in cluster.run(f"topic describe {QUEUES[0]}")["leaders"]])
     measure("spread keys", f"topic alter {QUEUES[0]} --spread-keys --yes", settle_seconds=5)

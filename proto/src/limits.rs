@@ -10,6 +10,8 @@ pub const ZONE_SIZE_MAX: usize = 63;
 pub const PARTITION_TOTAL_MAX: usize = 20_000;
 /// Replica moves of one rebalance.
 pub const REBALANCE_MOVE_COUNT_MAX: usize = 10_000;
+/// The lowest rate of a rebalance, in bytes per second and node.
+pub const REBALANCE_RATE_MIN: u64 = 64 << 10;
 /// Restores of single topics that run at a time, or whose outcome is kept.
 pub const TOPIC_RESTORE_COUNT_MAX: usize = 16;
 
@@ -327,6 +329,8 @@ pub const REVOCATION_SECONDS_MAX: u64 = 366 * 24 * 3_600;
 pub const EDGE_COUNT_MAX: usize = 100;
 /// Edges of all circuits of a cluster.
 pub const EDGE_TOTAL_MAX: usize = 10_000;
+/// Removed edges that the cluster, and each target partition, remembers for `topic undelete`.
+pub const REMOVED_EDGE_COUNT_MAX: usize = 1_000;
 /// Revisions of a circuit that are kept for rollback.
 pub const REVISION_COUNT_MAX: usize = 20;
 /// An edge stops after an expression fails on this many consecutive events.

@@ -8,7 +8,7 @@ use prost::Message;
 use wire::{metadata_command::Command, schedule_command::Change};
 
 use crate::{
-    api::{check_schedule, job_options, schemas},
+    api::{check_schedule, job_options, restore_warnings, schemas},
     error::Error,
     metadata::MetadataState,
 };
@@ -58,6 +58,8 @@ impl DryRun {
                 delete.circuit_id = self.0.circuit(&delete.tenant, &delete.name)?.circuit_id;
             }
             Command::ApplyCircuit(circuit) => {
+                let known = self.0.circuit(&circuit.tenant, &circuit.name).ok();
+                warnings.extend(restore_warnings(&self.0, known, circuit));
                 for edge in &circuit.edges {
                     self.0.check_edge_format(edge)?;
                     self.0.check_edge_deletions(&circuit.tenant, edge)?;

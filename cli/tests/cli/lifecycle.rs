@@ -159,6 +159,7 @@ fn only_workers_whose_token_names_an_approved_version_get_live_jobs() {
     text(&bus.cluster, "operator withdraw t@1", "");
     text(&bus.cluster, "publish t.jobs", &job(4));
     text(&bus.cluster, "replay start --source t.jobs --operator t@1 --name real --allow-effects", "");
+    assert!(bus.refusal("topic alter t.jobs --partitions 8 --dry-run").contains("arqon replay cancel real"));
     let test = bus.json("operator load-test t@1")["load_test"].take();
     assert_eq!((&test["jobs"], &test["replayed"]), (&json!(2), &json!(true)));
     assert_eq!(bus.read("effects"), "0\n0\n0\n1\n0\n0\n");

@@ -102,7 +102,9 @@ fn a_rebalance_is_suggested_planned_confirmed_and_awaited() {
     let planned = documents(&mut rebalance("--dry-run"), b"").remove(0);
     assert_eq!(planned["plan"]["nodes"][3]["after"]["replica_count"], 4, "{planned}");
     assert!(fail(&mut rebalance("--no-wait"), b"", 2).contains("--yes"));
-    assert!(fail(rebalance("--yes").arg("--rate=1KiB"), b"", 1).contains("at least 64KiB"));
+    let refused = rebalance("--dry-run").arg("--rate=1KiB").output().unwrap();
+    assert_eq!(refused.status.code(), Some(2));
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("at least 64KiB"));
     let done = documents(&mut rebalance("--yes"), b"").remove(0);
     assert_eq!(done["rebalance"]["done_count"], 3, "{done}");
     assert!(!is_suggested());

@@ -57,6 +57,8 @@ async fn grow_under_a_client(address: &str) {
     let first = submit_ids(&producer).await;
     producer.submit(NewEvent::new("job")).await.unwrap().result().await.unwrap();
 
+    succeed(&mut arqon("quota set --partitions 50"), b"");
+    assert!(fail(&mut arqon("topic alter a.jobs --partitions 20 --dry-run"), b"", 1).contains("QUOTA_EXCEEDED"));
     let plan = succeed(&mut arqon("topic alter a.jobs --partitions 2 --dry-run"), b"");
     assert!(plan.contains("~ topic a.results") && plan.contains("keep to 1 of the 2 partitions"), "{plan}");
     let grown = documents(&mut arqon("topic alter a.jobs --partitions 2 --json"), b"").remove(0);

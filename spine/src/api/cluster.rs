@@ -98,7 +98,8 @@ impl ClusterApi {
             format_newest: FORMAT_NEWEST,
             restore_hold: published.state.restore_hold(),
             rebalance: rebalance_status(&published.state, &reports),
-            unbalanced: published.state.is_unbalanced(),
+            unbalanced: published.state.nodes().iter().all(|info| responded.contains(&NodeId(info.node)))
+                && published.state.is_unbalanced(),
             caller: Some(wire::Caller {
                 tenant: session.tenant.clone(),
                 admin: session.admin,

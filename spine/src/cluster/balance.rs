@@ -14,7 +14,8 @@
 //! that may lead. The administrator's choices (`pinned`) are left alone.
 //!
 //! A partition of a queue moves together with its results and dead letters (unit.rs). Queues are balanced among
-//! themselves, and so are the other topics: in one total, idle partitions would make up for busy queues.
+//! themselves, and so are the other topics: in one total, idle partitions would make up for busy queues. Once the
+//! cluster has had a rebalance, the other topics also even out the totals, at the price of transfers after a new queue.
 //!
 //! Rounds are stateless and each one improves the balance, so the process converges even if the metadata leader
 //! changes.
@@ -32,7 +33,7 @@ use std::{
     time::Duration,
 };
 
-use arqon_proto::{GroupId, NodeId, wire};
+use arqon_proto::{GroupId, NodeId, Offset, wire};
 use wire::metadata_command::Command;
 
 pub(crate) use self::rebalance::rebalance_status;
@@ -151,6 +152,7 @@ impl Balancer {
                 continue;
             }
             replica_status.healthy.push(at.group);
+            replica_status.sizes.push(group.log().size_from(Offset(0)));
             let mut others = at.replicas.iter().map(|at| NodeId(at.node)).filter(|node| *node != self.router.node);
             if group.is_ready() && others.all(|node| group.is_caught_up(node)) {
                 replica_status.in_sync.push(at.group);
@@ -202,8 +204,12 @@ fn plan_changes(state: &MetadataState, count_max: usize, may_change: impl Fn(u64
         return Vec::new();
     }
     let mut changes = Vec::new();
+    let mut queues = Vec::new();
     for units in Unit::all(state) {
         let mut preferences = Preferences::of(units, &may_change);
+        if state.rebalance_number() > 0 {
+            preferences.compensate_for(&queues);
+        }
         while changes.len() < count_max
             && let Some(path) = preferences.path()
         {
@@ -220,6 +226,7 @@ fn plan_changes(state: &MetadataState, count_max: usize, may_change: impl Fn(u64
                 changes.extend(preference.unit.changes());
             }
         }
+        queues = preferences.list;
     }
     changes
 }
@@ -261,6 +268,13 @@ impl<'a> Preferences<'a> {
             all.list.push(Preference { unit, may_change });
         }
         all
+    }
+
+    /// Counts each group of `queues` as a unit that cannot move.
+    fn compensate_for(&mut self, queues: &[Preference<'_>]) {
+        for Preference { unit, .. } in queues {
+            self.counts.entry(unit.node).and_modify(|count| *count += unit.members.len());
+        }
     }
 
     fn count(&self, node: u64) -> usize {
@@ -507,6 +521,7 @@ mod tests {
             may_lead: true,
             healthy: healthy.to_vec(),
             in_sync: in_sync.to_vec(),
+            sizes: Vec::new(),
         };
         let good = BTreeMap::from([
             (1, replica_status(&[1, 2, 3], &[1])),

@@ -14,14 +14,17 @@ mod tests;
 
 use std::sync::Arc;
 
-use arqon_proto::{Feature, limits::REBALANCE_MOVE_COUNT_MAX, wire};
+use arqon_proto::{
+    Feature,
+    limits::{REBALANCE_MOVE_COUNT_MAX, REBALANCE_RATE_MIN},
+    wire,
+};
 use wire::rebalance_command::Change;
 
+pub(super) use self::search::BYTES_SCALE_MIN;
 use super::MetadataState;
 use crate::error::{Error, ErrorKind, error, invalid};
 
-/// Bytes per second and node.
-const RATE_MIN: u64 = 64 << 10;
 /// A queue's jobs, results and dead letters.
 const GROUP_COUNT_MAX: usize = 3;
 
@@ -89,7 +92,8 @@ impl MetadataState {
             .then_some(at)
     }
 
-    fn rebalance_number(&self) -> u64 {
+    /// The number of the latest rebalance; 0 before the first.
+    pub(crate) fn rebalance_number(&self) -> u64 {
         self.rebalance.as_ref().map_or(0, |rebalance| rebalance.number)
     }
 
@@ -127,9 +131,11 @@ impl MetadataState {
                 format!("the plan is for rebalance {number}, but the next is {next}; plan again"),
             ));
         }
-        if bytes_per_second < RATE_MIN {
-            let problem =
-                format!("the rate is {bytes_per_second} bytes per second; use at least {}KiB", RATE_MIN >> 10);
+        if bytes_per_second < REBALANCE_RATE_MIN {
+            let problem = format!(
+                "the rate is {bytes_per_second} bytes per second; use at least {}KiB",
+                REBALANCE_RATE_MIN >> 10
+            );
             return Err(invalid("bytes_per_second", problem));
         }
         if !(1..=REBALANCE_MOVE_COUNT_MAX).contains(&moves.len()) {

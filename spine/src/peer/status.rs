@@ -154,4 +154,7 @@ pub(crate) struct ReplicaStatus {
     /// Of these, the ones that it leads and whose other replicas have caught up.
     #[prost(uint64, repeated, tag = "3")]
     pub in_sync: Vec<u64>,
+    /// The bytes on disk of each group in `healthy`; empty up to 0.4.0.
+    #[prost(uint64, repeated, tag = "4")]
+    pub sizes: Vec<u64>,
 }

@@ -36,6 +36,7 @@ async fn a_rebalance_can_be_cancelled_and_resumes_after_a_failover() {
     cluster.stop(fourth).await;
     let is_refused = |status: tonic::Status| status.message().contains("node 4 is unreachable");
     until("planning is refused", async || plan(&cluster).await.is_err_and(is_refused)).await;
+    assert!(!cluster.status(0).await.unbalanced, "the status suggests what would be refused");
     start(&cluster, planned.clone()).await;
     until("the rebalance is cancelled", async || {
         let request = authorized(wire::CancelRebalanceRequest {}, &cluster.operator());

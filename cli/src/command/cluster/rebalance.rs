@@ -1,6 +1,6 @@
 //! `arqon cluster rebalance`.
 
-use arqon_proto::{quantity::parse_size, wire};
+use arqon_proto::{limits::REBALANCE_RATE_MIN, quantity::parse_size, wire};
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
@@ -16,7 +16,7 @@ const SHOWN_COUNT_MAX: usize = 20;
 #[derive(Clone, Debug, clap::Args)]
 pub struct RebalanceArgs {
     /// Bytes per second that each node may copy to new replicas, at least 64KiB [default: 32MiB]
-    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_rate)]
     rate: Option<u64>,
     /// Show the plan, and change nothing
     #[arg(long)]
@@ -32,6 +32,14 @@ pub struct RebalanceArgs {
     cancel: bool,
     #[command(flatten)]
     common: CommonArgs,
+}
+
+fn parse_rate(text: &str) -> Result<u64, String> {
+    let rate = parse_size(text)?;
+    if rate < REBALANCE_RATE_MIN {
+        return Err(format!("the rate is too low; use at least {}KiB", REBALANCE_RATE_MIN >> 10));
+    }
+    Ok(rate)
 }
 
 /// Plans and starts a rebalance, or follows or cancels the running one.

@@ -192,6 +192,7 @@ pub(super) fn metadata(tenant: &Tenant) -> wire::MetadataState {
     let topics = topics.into_values().zip(1..).map(|(topic, topic_id)| wire::TopicState {
         topic_id,
         schemas: topic.schema_list(),
+        restore_hold: tenant.restored.contains(&topic.config.name),
         queue: tenant.queues.get(&topic.config.name).copied(),
         schedules: tenant.schedules.iter().filter(|schedule| schedule.topic == topic.config.name).cloned().collect(),
         partitions: vec![wire::PartitionPlacement::default(); topic.config.partitions as usize],
@@ -217,6 +218,7 @@ pub(super) fn metadata(tenant: &Tenant) -> wire::MetadataState {
         circuits: circuits.collect(),
         policies: policies.into_values().map(|policy| wire::PolicyState { tenant: name(), ..policy }).collect(),
         policy_bindings: bindings.into_values().map(|bound| wire::PolicyBinding { tenant: name(), ..bound }).collect(),
+        replays: tenant.replays.clone(),
         quotas: quota.into_iter().collect(),
         operator_versions: operators.into_values().collect(),
         ..Default::default()

@@ -30,7 +30,12 @@ pub async fn preview_alter(
 ) -> Result<Vec<TopicChange>, Error> {
     let mut tenant = Tenant::without_objects(control).await?;
     tenant.read_topics(control).await?;
-    let mut dry_run = start(&metadata(&tenant))?;
+    if request.partitions.is_some() {
+        tenant.read_replays_and_quota(control).await?;
+    }
+    let state = metadata(&tenant);
+    // The quota is checked apart, because its refusal has another error code.
+    let mut dry_run = start(&wire::MetadataState { quotas: Vec::new(), ..state.clone() })?;
     let action = Action::AlterTopic(request.clone());
     if let Some(session) = &tenant.session
         && let Some(need) = action.needs().into_iter().find(|need| !need.is_met_by(session))
@@ -38,7 +43,9 @@ pub async fn preview_alter(
         return Err(Error::failed(format!("AUTHORIZATION_DENIED: {}", need.refusal(need.topic()))));
     }
     if let Some(command) = action.command(&tenant.name, is_empty) {
-        dry_run.apply(command).map_err(|(_, problem)| Error::failed(format!("VALIDATION_ERROR: {problem}")))?;
+        let refusal = |code: &str, problem: String| Error::failed(format!("{code}: {problem}")).with_code(code);
+        dry_run.apply(command.clone()).map_err(|(_, problem)| refusal("VALIDATION_ERROR", problem))?;
+        start(&state)?.apply(command).map_err(|(_, problem)| refusal("QUOTA_EXCEEDED", problem))?;
     }
     let mut changes = Vec::new();
     for (name, before) in tenant.objects.topics {

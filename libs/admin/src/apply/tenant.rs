@@ -31,6 +31,10 @@ pub struct Tenant {
     pub queues: BTreeMap<String, wire::QueueSettings>,
     /// The queues whose keys use only some of their partitions, with that number.
     pub key_partitions: BTreeMap<String, u32>,
+    /// The restored topics whose new edges start paused.
+    pub restored: Vec<String>,
+    /// Without the later steps of pipeline replays, which the cluster does not list.
+    pub replays: Vec<wire::ReplayState>,
     /// The exclusive queues with a pulse that is open or in progress.
     pub active_rigs: Vec<String>,
     /// Empty before [`Self::read_schedules`].
@@ -65,6 +69,7 @@ impl Tenant {
             self.queues.extend(topic.queue.as_deref().map(|queue| (topic.topic.clone(), *queue)));
             self.key_partitions
                 .extend(topic.growth.as_ref().map(|growth| (topic.topic.clone(), growth.key_partitions)));
+            self.restored.extend(topic.restore_hold.then(|| topic.topic.clone()));
             self.objects.topics.insert(topic.topic.clone(), Topic::from(topic));
         }
         Ok(())
@@ -99,17 +104,21 @@ impl Tenant {
                 tenant.active_rigs.extend(is_active.then(|| name.clone()));
             }
         }
-        if tenant.objects.topics.keys().any(|name| name.contains(".replays.")) {
-            let request = control.request(wire::ListReplaysRequest {});
-            let replays = tenant.listing(&[], control.client().list_replays(request).await)?.replays;
-            let specs = replays.into_iter().filter_map(|replay| replay.state?.spec);
-            tenant.journals = specs.filter(|spec| spec.is_pipeline()).map(|spec| (spec.results, spec.source)).collect();
-        }
-        let request = control.request(wire::ListTenantsRequest::default());
-        let listed = tenant.listing(&[Kind::Quota], control.client().list_tenants(request).await)?;
-        let quota = listed.tenants.into_iter().find_map(|status| status.quota);
-        tenant.objects.quota = quota.filter(|quota| !super::write::quota(quota).is_empty());
+        tenant.read_replays_and_quota(control).await?;
         Ok(tenant)
+    }
+
+    pub(super) async fn read_replays_and_quota(&mut self, control: &mut Control) -> Result<(), Error> {
+        let request = control.request(wire::ListReplaysRequest {});
+        let replays = self.listing(&[], control.client().list_replays(request).await)?.replays;
+        self.replays = replays.into_iter().filter_map(|replay| replay.state).collect();
+        let pipelines = self.replays.iter().filter_map(|replay| replay.spec.as_ref()).filter(|spec| spec.is_pipeline());
+        self.journals = pipelines.map(|spec| (spec.results.clone(), spec.source.clone())).collect();
+        let request = control.request(wire::ListTenantsRequest::default());
+        let listed = self.listing(&[Kind::Quota], control.client().list_tenants(request).await)?;
+        let quota = listed.tenants.into_iter().find_map(|status| status.quota);
+        self.objects.quota = quota.filter(|quota| !super::write::quota(quota).is_empty());
+        Ok(())
     }
 
     /// Only a node's client port serves schedules and changes queue settings. Without one, the kind is `denied`.

@@ -1,7 +1,7 @@
 //! Placement and balancing of queues, which must agree with each other.
 
 use arqon_proto::{Feature, wire};
-use wire::metadata_command::Command;
+use wire::{metadata_command::Command, rebalance_command::Change};
 
 use super::{CHANGE_COUNT_MAX, plan_changes};
 use crate::metadata::{MetadataState, QueuePartition};
@@ -263,4 +263,21 @@ fn queues_stay_together_when_lost_replicas_are_added_again() {
         cluster.finish_moves();
     }
     cluster.assert_together();
+}
+
+#[test]
+fn after_a_rebalance_other_topics_make_up_for_queues_that_do_not_divide_evenly() {
+    for count_max in [1, usize::MAX] {
+        let mut cluster = Cluster::new("-----", Feature::Rebalance.format()).with_queues(4);
+        cluster.create("events", |config| config.partitions = 12);
+        let moves = vec![wire::RebalanceMove { groups: vec![1], ..Default::default() }];
+        let plan = wire::Rebalance { moves, bytes_per_second: u64::MAX, ..Default::default() };
+        for change in [Change::Start(plan), Change::Skip(0)] {
+            cluster.run(Command::Rebalance(wire::RebalanceCommand { number: 1, change: Some(change) }));
+        }
+        cluster.balance(count_max);
+        cluster.assert_together();
+        assert_eq!(cluster.led(".jobs"), [0, 1, 1, 1, 1]);
+        assert_eq!(cluster.led(""), [6; 5]);
+    }
 }

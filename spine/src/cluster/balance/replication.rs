@@ -1,6 +1,6 @@
 //! Brings each partition to its topic's replication factor, one replica at a time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use arqon_proto::wire::{self, metadata_command::Command};
 
@@ -46,13 +46,18 @@ impl Balancer {
             return;
         }
         let mut healthy = BTreeSet::new();
+        let mut sizes = BTreeMap::<u64, u64>::new();
         for (node, status) in self.statuses().await {
+            for (group, size) in status.healthy.iter().zip(status.sizes) {
+                let largest = sizes.entry(*group).or_default();
+                *largest = size.max(*largest);
+            }
             healthy.extend(status.healthy.into_iter().map(|group| (group, node)));
         }
         let mut removed_count = 0;
         for at in partitions {
             let group = at.group;
-            let surplus = metadata.published().state.surplus_node(at, |node| healthy.contains(&(group, node)));
+            let surplus = metadata.published().state.surplus_node(at, &sizes, |node| healthy.contains(&(group, node)));
             let Some(node) = surplus else { continue };
             match metadata.submit_once(Command::ShrinkPartition(wire::ShrinkPartitionCommand { group, node })).await {
                 Ok(()) => tracing::info!(group, node, "removing a replica above the replication factor"),

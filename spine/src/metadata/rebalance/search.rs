@@ -17,7 +17,7 @@ pub(super) const UNEVEN: f64 = 0.15;
 /// The cost of moving load, as a share of it. It keeps large partitions from moving for a small gain.
 const MOVE_COST: f64 = 0.03;
 /// Deviations in bytes are relative to at least this, so that nearly empty logs do not matter.
-const BYTES_SCALE_MIN: f64 = (16 << 20) as f64;
+pub(in crate::metadata) const BYTES_SCALE_MIN: f64 = (16 << 20) as f64;
 /// Moves within this share of the best gain count as equally good.
 const TIE: f64 = 0.1;
 /// How many units of each node are tried for a swap.

@@ -99,7 +99,7 @@ fn rebalance(state: &mut MetadataState, sizes: &BTreeMap<u64, u64>) -> wire::Reb
 /// A plan that moves each list of groups from node 1 to node 4.
 fn plan_of(moves: &[&[u64]]) -> wire::Rebalance {
     let moves = moves.iter().map(|groups| wire::RebalanceMove { groups: groups.to_vec(), from: 1, to: 4, size: 10 });
-    wire::Rebalance { number: 1, moves: moves.collect(), bytes_per_second: RATE_MIN, ..Default::default() }
+    wire::Rebalance { number: 1, moves: moves.collect(), bytes_per_second: REBALANCE_RATE_MIN, ..Default::default() }
 }
 
 /// Three moves of event partitions: one is done, one is in flight and one is planned. Returns the second's group.
@@ -215,7 +215,7 @@ fn cancelling_reverts_the_moves_in_flight_and_starts_no_more() {
 #[test]
 fn repairs_and_decommissions_are_neither_throttled_nor_cancelled() {
     let (before, group) = half_done();
-    assert_eq!((before.copy_rate(group), before.copy_rate(group + 1)), (Some(RATE_MIN), None));
+    assert_eq!((before.copy_rate(group), before.copy_rate(group + 1)), (Some(REBALANCE_RATE_MIN), None));
     let [first, second] =
         [1, 2].map(|node| crate::metadata::replica_on(before.group_placement(group).unwrap(), node).unwrap());
     for (command, removed) in [

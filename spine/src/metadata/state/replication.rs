@@ -6,14 +6,14 @@
 #[cfg(test)]
 mod tests;
 
-use std::{cmp::Reverse, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use arqon_proto::{Feature, OPERATOR_TOPIC, SYSTEM_TENANT, TopicClass, wire};
 
 use super::{MetadataState, Topic};
 use crate::{
     error::{Error, ErrorKind, error, invalid},
-    metadata::members::revert_move,
+    metadata::{members::revert_move, rebalance::BYTES_SCALE_MIN, wanted_replicas},
 };
 
 impl MetadataState {
@@ -125,8 +125,14 @@ impl MetadataState {
         partitions.collect()
     }
 
-    /// The node whose replica the partition needs least; `None` unless a majority of them `is_healthy`.
-    pub(crate) fn surplus_node(&self, at: &wire::PartitionPlacement, is_healthy: impl Fn(u64) -> bool) -> Option<u64> {
+    /// The node whose replica the partition needs least; `None` unless a majority of them `is_healthy`. `sizes` has
+    /// the bytes of each Raft group.
+    pub(crate) fn surplus_node(
+        &self,
+        at: &wire::PartitionPlacement,
+        sizes: &BTreeMap<u64, u64>,
+        is_healthy: impl Fn(u64) -> bool,
+    ) -> Option<u64> {
         let nodes = || at.replicas.iter().map(|replica| replica.node);
         if 2 * nodes().filter(|node| is_healthy(*node)).count() <= at.replicas.len() {
             return None;
@@ -134,7 +140,7 @@ impl MetadataState {
         let leader = nodes().next()?;
         let zones = self.zones();
         let affinity = self.affinity();
-        let load = self.load();
+        let by_load = self.nodes_by_load(at.group, sizes);
         nodes().max_by_key(|&node| {
             let is_follower = node != leader;
             (
@@ -144,9 +150,37 @@ impl MetadataState {
                 // The groups of a queue partition leave the node that the first of them left.
                 Reverse(affinity.count(at.group, node)),
                 is_follower,
-                load.iter().find(|(_, other)| *other == node).copied(),
+                by_load.iter().position(|other| *other == node),
             )
         })
+    }
+
+    /// The nodes, ending with the one where dropping `group` evens out replicas and bytes the most. Like a rebalance,
+    /// this lowers their squared deviations.
+    fn nodes_by_load(&self, group: u64, sizes: &BTreeMap<u64, u64>) -> Vec<u64> {
+        let size = |group: u64| sizes.get(&group).copied().unwrap_or(0) as f64;
+        let mut counts = BTreeMap::<u64, f64>::new();
+        let mut bytes = BTreeMap::<u64, f64>::new();
+        for topic in self.topics() {
+            let factor = topic.config.replication.max(1) as usize;
+            for at in &topic.partitions {
+                let replicas = wanted_replicas(at);
+                let shrinks = topic.config.tenant != SYSTEM_TENANT && replicas.len() > factor;
+                for (index, replica) in replicas.iter().enumerate() {
+                    // Leaders stay, so early choices must leave room on the nodes that lead the later partitions.
+                    let chance_to_stay =
+                        if shrinks && index > 0 { (factor - 1) as f64 / (replicas.len() - 1) as f64 } else { 1.0 };
+                    *counts.entry(replica.node).or_default() += chance_to_stay;
+                    *bytes.entry(replica.node).or_default() += chance_to_stay * size(at.group);
+                }
+            }
+        }
+        let mean = |loads: &BTreeMap<u64, f64>| loads.values().sum::<f64>() / loads.len() as f64;
+        let byte_weight = size(group) * (mean(&counts) / mean(&bytes).max(BYTES_SCALE_MIN)).powi(2);
+        let load = |node: &u64| counts[node] + byte_weight * bytes[node];
+        let mut nodes: Vec<u64> = counts.keys().copied().collect();
+        nodes.sort_by(|left, right| load(left).total_cmp(&load(right)));
+        nodes
     }
 
     pub(super) fn shrink_partition(&mut self, command: &wire::ShrinkPartitionCommand) -> Result<(), Error> {

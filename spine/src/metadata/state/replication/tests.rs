@@ -1,4 +1,4 @@
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use arqon_proto::{Feature, wire};
 use wire::metadata_command::Command;
@@ -61,8 +61,10 @@ impl Cluster {
         self.run(Command::ShrinkPartition(wire::ShrinkPartitionCommand { group, node }))
     }
 
-    /// Does what the leaders would, until every partition has its factor.
+    /// Does what the leaders would, until every partition has its factor. Only the topic "large" has data.
     fn settle(&mut self) {
+        let large = self.0.topic("acme", "large").into_iter().flat_map(|topic| &topic.partitions);
+        let sizes: BTreeMap<u64, u64> = large.map(|at| (at.group, 1 << 30)).collect();
         loop {
             let before = self.0.clone();
             for at in before.topics().flat_map(|topic| &topic.partitions).filter(|at| !at.target.is_empty()) {
@@ -73,7 +75,7 @@ impl Cluster {
                 self.run(Command::ExtendPartition(wire::ExtendPartitionCommand { group })).unwrap();
             }
             for at in before.to_shrink().into_iter().take(8) {
-                let node = self.0.surplus_node(at, |_| true).unwrap();
+                let node = self.0.surplus_node(at, &sizes, |_| true).unwrap();
                 self.shrink(at.group, node).unwrap();
             }
             if self.0 == before {
@@ -153,12 +155,27 @@ fn an_unhealthy_replica_goes_first_and_a_pinned_leader_last() {
     cluster.run(Command::PreferLeader(wire::PreferLeaderCommand { group, node: 2, pinned: true })).unwrap();
     cluster.alter("a", 1).unwrap();
     let at = cluster.placement("a");
-    assert_eq!(cluster.0.surplus_node(&at, |_| true), Some(1));
-    assert_eq!(cluster.0.surplus_node(&at, |node| node != 3), Some(3));
-    assert_eq!(cluster.0.surplus_node(&at, |node| node == 3), None);
+    assert_eq!(cluster.0.surplus_node(&at, &BTreeMap::new(), |_| true), Some(1));
+    assert_eq!(cluster.0.surplus_node(&at, &BTreeMap::new(), |node| node != 3), Some(3));
+    assert_eq!(cluster.0.surplus_node(&at, &BTreeMap::new(), |node| node == 3), None);
     cluster.settle();
     let at = cluster.placement("a");
     assert_eq!((nodes(&at), at.pinned), (BTreeSet::from([2]), true));
+}
+
+#[test]
+fn lowering_the_factor_evens_out_bytes_although_empty_partitions_skew_the_counts() {
+    let mut cluster = Cluster::new("abcde", FORMAT);
+    cluster.create("q.jobs", |_| {});
+    cluster.create("large", |config| {
+        config.partitions = 12;
+        config.replication = 5;
+    });
+    cluster.alter("large", 3).unwrap();
+    cluster.settle();
+    let partitions = &cluster.0.topic("acme", "large").unwrap().partitions;
+    let counts = [1, 2, 3, 4, 5].map(|node| partitions.iter().filter(|at| nodes(at).contains(&node)).count());
+    assert!(counts.iter().all(|count| (7..=8).contains(count)), "{counts:?}");
 }
 
 #[test]
