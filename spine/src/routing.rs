@@ -11,6 +11,7 @@ pub(crate) mod forward;
 pub(crate) mod growth;
 pub(crate) mod halted;
 pub(crate) mod leader_requests;
+pub(crate) mod older_clients;
 mod propagation;
 pub(crate) mod statuses;
 mod steps;
@@ -32,7 +33,7 @@ use tokio::{
 };
 
 pub(crate) use self::consumer_groups::{coordinator, restore_consumer_groups};
-use self::{halted::HaltedReplicas, leader_requests::LeaderRequest};
+use self::{halted::HaltedReplicas, leader_requests::LeaderRequest, older_clients::OlderClients};
 use crate::{
     error::{Error, ErrorKind, error, malformed, not_found, not_leader, starting},
     metadata::{ExpectedTopic, MetadataGroup, Topic},
@@ -59,6 +60,7 @@ pub(crate) struct Router {
     pub metadata: MetadataGroup,
     pub replicas: Arc<Replicas>,
     pub halted: HaltedReplicas,
+    pub older_clients: OlderClients,
     /// Leaders as the nodes report them, for groups with no working local replica.
     remote_leaders: Mutex<HashMap<GroupId, NodeId>>,
     /// Set while this node's disk is slow or has failed. Its replicas then learn of new leaders late, or never.
@@ -77,6 +79,7 @@ impl Router {
             metadata,
             replicas,
             halted: HaltedReplicas::default(),
+            older_clients: OlderClients::default(),
             remote_leaders: Mutex::default(),
             prefers_remote_leaders: AtomicBool::new(false),
             remote_leaders_stale: Notify::new(),

@@ -1158,6 +1158,8 @@ pub struct Hello {
     pub brief: bool,
     #[prost(bool, tag = "60")]
     pub sees_added_partitions: bool,
+    #[prost(bool, tag = "61")]
+    pub refreshes_topics: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Welcome {

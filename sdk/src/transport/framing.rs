@@ -171,6 +171,7 @@ pub(crate) async fn dial(
             client_id: if let Purpose::Client { id, .. } = purpose { id } else { 0 },
             brief: matches!(purpose, Purpose::Brief),
             sees_added_partitions: matches!(purpose, Purpose::Client { sees_added_partitions: true, .. }),
+            refreshes_topics: true,
             ..Default::default()
         };
         let frame = wire::Frame { request_id: 0, body: Some(Body::Hello(hello)) };

@@ -15,7 +15,7 @@ use arqon_proto::{GroupId, Session, wire};
 use super::{Credentials, access::WorkerAccess, approvals::Approvals, authorize, pipelines::PipelineReader};
 use crate::{
     error::{Error, not_leader},
-    metadata::{ExpectedTopic, Topic},
+    metadata::ExpectedTopic,
     operators::Operators,
     partition::{Operator, Partition, PollKind, WorkReply},
     routing::Router,
@@ -142,25 +142,6 @@ impl JobApi {
             return Err(not_leader(leader.and_then(|leader| self.router.client_address(leader))));
         }
         Box::pin(self.approvals.lease(session, partition, request, operator, kind)).await
-    }
-
-    /// Resolves once the queue has spread its keys to partitions that are newer than an older worker's connection, at
-    /// whose start `next_group` was the next Raft group. That worker never refreshes the results topic, so it would
-    /// run their jobs until they are dead-lettered.
-    pub(crate) async fn worker_outdated(&self, session: &Session, queue: &str, next_group: u64) -> Error {
-        let is_newer = |topic: &Arc<Topic>| {
-            let has_spread = topic.growth.is_some() && topic.added_partitions().is_empty();
-            has_spread && topic.partitions.last().is_some_and(|last| last.group >= next_group)
-        };
-        let mut metadata = self.router.metadata.watch();
-        if metadata.wait_for(|now| now.state.topic(&session.tenant, queue).is_some_and(is_newer)).await.is_err() {
-            return not_leader(None);
-        }
-        let problem = format!(
-            "{queue:?} has got partitions since this worker connected, and its version cannot store their results; \
-             restart or upgrade it"
-        );
-        invalid("topic", problem)
     }
 
     /// Waits until `request` would get a job. Returns false if the worker should ask again for another reason.

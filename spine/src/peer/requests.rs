@@ -1,7 +1,7 @@
 //! The requests that a node sends to a particular other node. `routing/leader_requests.rs` has those that go to
 //! whichever node leads a partition.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use arqon_proto::{Batch, NodeId, wire};
 use arqon_raft::Host;
@@ -66,6 +66,8 @@ requests! {
     GetReplicaStatus = "standing": () => ReplicaStatus;
     /// Returns the status of those requested partitions that the node leads.
     GetStatus = "status": wire::StatusRequest => wire::StatusAnswer;
+    /// Asks what a node's older clients have cached of a results topic, or bars some of them from its queue's jobs.
+    GetClientCaches = "client-caches": CachesRequest => CachedTopics;
     /// Tells the metadata leader that a client presented an unknown key for this issuer.
     RefetchKeys = "ask-provider": Opaque => ();
     /// Asks the metadata leader for the issuers' keys and the revocations. Other nodes refuse.
@@ -80,6 +82,44 @@ requests! {
     RoutedProduce = "produce": Opaque => Opaque;
     /// Sends the outputs of a circuit edge to the leader of the target partition.
     Derive = "derive": Outputs => wire::DeriveAnswer;
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct CachesRequest {
+    #[prost(uint64, tag = "1")]
+    pub topic_id: u64,
+    /// `None` asks about all clients.
+    #[prost(fixed64, optional, tag = "2")]
+    pub client_id: Option<u64>,
+    /// If not empty, nothing is reported. By client: the first partition from which it gets no jobs.
+    #[prost(btree_map = "fixed64, uint32", tag = "3")]
+    pub barred: BTreeMap<u64, u32>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct CachedTopics {
+    #[prost(message, repeated, tag = "1")]
+    pub caches: Vec<CachedTopic>,
+}
+
+/// What is known about a client's copy of a results topic's description.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct CachedTopic {
+    #[prost(fixed64, tag = "1")]
+    pub client_id: u64,
+    #[prost(string, tag = "2")]
+    pub program: String,
+    /// Empty if the client has not polled.
+    #[prost(string, tag = "3")]
+    pub worker: String,
+    /// The partitions in the last description that it got; 0 if none is known.
+    #[prost(uint32, tag = "4")]
+    pub described_count: u32,
+    /// The topic's partitions when its worker started; 0 if unknown.
+    #[prost(uint32, tag = "5")]
+    pub started_count: u32,
+    #[prost(bool, tag = "6")]
+    pub is_connected: bool,
 }
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -134,20 +134,19 @@ async fn run(port: Arc<ClientPort>, accepted: Accepted) -> &'static str {
     let (responses, queue) = mpsc::channel(RESPONSE_COUNT_MAX);
     let writer = tokio::spawn(writer::run(write_half, queue, port.metrics.clone(), budget.clone()));
     let welcome = wire::Welcome { batch_limit: quota.batch_limit(), ..welcome(port, &session, version) };
-    let requests = Requests::new(
-        port.clone(),
-        budget.clone(),
-        (session, quota),
-        hello.credit_bytes,
-        responses.clone(),
-        0,
-        hello.sees_added_partitions,
-    );
+    let requests = Requests::new(port.clone(), budget.clone(), (session, quota), &hello, responses.clone(), 0);
     requests.set_origin(Origin { client: Some(client), shield: None });
     let attached = is_shield.then(|| {
         reader.share();
         let (port, budget, responses) = (port.clone(), budget.clone(), responses.clone());
-        Attached::new(Connection { port, budget, responses, version, shield: client })
+        Attached::new(Connection {
+            port,
+            budget,
+            responses,
+            version,
+            shield: client,
+            refreshes_topics: hello.refreshes_topics,
+        })
     });
     let mut frames = Frames::Connection(reader, attached);
     let mut end = "the client disconnected";

@@ -19,10 +19,10 @@ use crate::{
     peer::{
         Body, Rpc,
         requests::{
-            AnnounceShutdown, AnnounceStop, AnnounceTransfers, Derive, GetCommitted, GetHealth, GetIdentity,
-            GetReplicaStatus, GetReport, GetStatus, GetUsage, HasSeenToken, LookUpNode, LookUpNodeOnLeader,
-            RefetchKeys, RefreshMetadata, Rejoin, RelayReport, ReviewCanary, RoutedProduce, SubmitCommand,
-            TransferLeader,
+            AnnounceShutdown, AnnounceStop, AnnounceTransfers, Derive, GetClientCaches, GetCommitted, GetHealth,
+            GetIdentity, GetReplicaStatus, GetReport, GetStatus, GetUsage, HasSeenToken, LookUpNode,
+            LookUpNodeOnLeader, RefetchKeys, RefreshMetadata, Rejoin, RelayReport, ReviewCanary, RoutedProduce,
+            SubmitCommand, TransferLeader,
         },
     },
     quotas::Quotas,
@@ -118,6 +118,9 @@ impl PeerPort {
             GetStatus::KIND => {
                 GetStatus::reply(Ok::<_, String>(self.statuses.led_statuses(&GetStatus::read(request)?)))
             }
+            GetClientCaches::KIND => GetClientCaches::reply(Ok::<_, String>(
+                self.router.older_clients.report(&GetClientCaches::read(request)?),
+            )),
             RoutedProduce::KIND => {
                 RoutedProduce::reply(produce_here(&self.router, RoutedProduce::read(request)?).await)
             }

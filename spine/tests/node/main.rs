@@ -17,6 +17,7 @@ mod leaders;
 mod lost_data;
 mod members;
 mod metadata_log;
+mod older_clients_growth;
 mod one_node;
 mod outdated;
 mod panics;

@@ -99,6 +99,8 @@ pub(super) struct Connection {
     pub(super) responses: mpsc::Sender<Outgoing>,
     pub(super) version: u32,
     pub(super) shield: IpAddr,
+    /// As in the Shield's Hello. It is the Shield that routes the requests of its clients.
+    pub(super) refreshes_topics: bool,
 }
 
 impl Attached {
@@ -163,7 +165,7 @@ fn run_session(
     frames: mpsc::Receiver<Box<Received>>,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let Connection { port, budget, responses, version, shield } = connection;
+        let Connection { port, budget, responses, version, shield, refreshes_topics } = connection;
         let client = attach.client;
         let session = match port.identity.authenticate(&attach.token).await {
             Ok(session) => session,
@@ -185,15 +187,15 @@ fn run_session(
         if !send(&responses, 0, request_id, Body::Welcome(welcome.clone())).await {
             return;
         }
-        let requests = Requests::new(
-            port.clone(),
-            budget,
-            (session, quota),
-            attach.credit_bytes,
-            responses,
-            client,
-            attach.sees_added_partitions,
-        );
+        let hello = wire::Hello {
+            client: attach.program,
+            credit_bytes: attach.credit_bytes,
+            client_id: attach.client_id,
+            sees_added_partitions: attach.sees_added_partitions,
+            refreshes_topics,
+            ..Default::default()
+        };
+        let requests = Requests::new(port.clone(), budget, (session, quota), &hello, responses, client);
         requests.set_origin(Origin { client: attach.address.parse().ok(), shield: Some(shield) });
         port.metrics.attached_clients.inc();
         let (last_error, end) = receive(&port, &requests, &mut Frames::Queue(frames), &welcome, false).await;

@@ -1,5 +1,6 @@
 //! The requests of one session: limits, flow control and responses.
 
+mod older;
 mod workers;
 
 use std::sync::{Arc, OnceLock};
@@ -22,12 +23,13 @@ use super::{
     writer::{Held, Outgoing},
 };
 use crate::{
-    api::{Credentials, WorkerConnection},
+    api::{Credentials, OlderReader, WorkerConnection},
     audit::Origin,
     error::{Error, ErrorKind, error, invalid},
     panics::{catch_panic, catch_panic_sync},
     partition::{Partition, PollKind, Receipt},
     quotas::ClientQuota,
+    routing::older_clients::ClientCache,
 };
 
 /// Maximum flow-control credit that a client may accumulate, in bytes.
@@ -84,10 +86,10 @@ struct Shared {
     origin: OnceLock<Origin>,
     /// Client id on a Shield's connection; 0 for a direct connection.
     client: u64,
-    /// As in `Hello`.
-    sees_added_partitions: bool,
-    /// Partitions with this Raft group or a higher one were created during the session.
-    next_group: u64,
+    /// Set if the client does not see the added partitions of queues.
+    older_reader: Option<OlderReader>,
+    /// Set if the client does not refresh its cached topics.
+    older_cache: Option<ClientCache>,
 }
 
 impl Drop for Requests {
@@ -95,6 +97,7 @@ impl Drop for Requests {
         self.shared.ended.send_replace(true);
         self.shared.watches.interrupt();
         self.shared.tenant_quota.disconnect();
+        self.shared.older_cache.iter().for_each(ClientCache::close);
         if !*self.shared.port.stopping.borrow() {
             self.shared.connection.close();
         }
@@ -122,21 +125,19 @@ pub(super) struct Outstanding {
 }
 
 impl Requests {
-    /// Creates the request handler. `credit_bytes` is the client's initial credit; 0 disables flow control. `client` is
-    /// its id on a multiplexed connection.
+    /// Creates the request handler. `client` is the client's id on a multiplexed connection.
     pub(super) fn new(
         port: Arc<ClientPort>,
         budget: Arc<Budget>,
         (session, tenant_quota): (Session, ClientQuota),
-        credit_bytes: u64,
+        hello: &wire::Hello,
         responses: mpsc::Sender<Outgoing>,
         client: u64,
-        sees_added_partitions: bool,
     ) -> Self {
-        let window = usize::try_from(credit_bytes).unwrap_or(CREDIT_SIZE_MAX).min(CREDIT_SIZE_MAX);
+        let window = usize::try_from(hello.credit_bytes).unwrap_or(CREDIT_SIZE_MAX).min(CREDIT_SIZE_MAX);
         let credit = (window > 0).then(|| Credit { available: Arc::new(Semaphore::new(window)), window });
-        let metadata = &port.router.metadata;
-        let next_group = if metadata.is_starting() { u64::MAX } else { metadata.published().state.next_group() };
+        let older_reader = (!hello.sees_added_partitions).then(|| OlderReader::new(&hello.client));
+        let older_cache = (!hello.refreshes_topics).then(|| ClientCache::open(port.router.clone(), hello));
         let shared = Shared {
             port,
             credentials: Credentials::new(session),
@@ -150,8 +151,8 @@ impl Requests {
             watches: Watches::default(),
             origin: OnceLock::new(),
             client,
-            sees_added_partitions,
-            next_group,
+            older_reader,
+            older_cache,
         };
         Self { shared: Arc::new(shared) }
     }
@@ -204,7 +205,8 @@ impl Requests {
             }
             _ => {}
         }
-        if let Err(error) = check_metadata(&shared.port.router, &shared.credentials, &request) {
+        let checked = check_metadata(&shared.port.router, &shared.credentials, &request);
+        if let Err(error) = checked.and_then(|()| shared.check_older_cache(&request)) {
             return self.send(request_id, Body::Error(error.into())).await;
         }
         let outstanding = match shared.acquire_permits(matches!(
@@ -345,11 +347,10 @@ impl Shared {
     // Thousands of fetches may long-poll at the end of a log, so keep that future small by boxing
     // all other handlers.
     async fn handle(self: &Arc<Self>, mut request: Body) -> Response {
-        if !self.sees_added_partitions {
-            let session = self.credentials.session();
-            if let Some(queue) = self.port.api.topics.scanned_queue(&session, &request) {
-                Box::pin(self.port.api.topics.check_older_scan(&session, &queue, &mut request)).await?;
-            }
+        if self.older_reader.is_some()
+            && let Some(body) = Box::pin(self.check_older_request(&mut request)).await?
+        {
+            return Ok(Reply::plain(body));
         }
         let metadata = &self.port.router.metadata;
         // The metadata can become outdated during a long poll. Jobs in a dropped reply return to their queue.
@@ -474,6 +475,7 @@ impl Shared {
             self.port.metrics.count_error(error.code());
             Reply::plain(Body::Error(error))
         });
+        self.record_older_response(&body);
         let size = size_of(&batches);
         let frame = wire::Frame { request_id: ticket.request_id, body: Some(body) };
         let head = match frame.to_wire(self.client, size) {
