@@ -85,7 +85,7 @@ features! {
     18  Rosters            "One heartbeat record for all operators of a process."
     18  CanaryOutcomes     "Final outcomes and scores of canaries."
     18  QueuePlacement     "A queue's jobs, results and dead letters are placed and balanced together."
-    18  Timestamps         "Kafka timestamps in batch headers, their index, and their default limit."
+    18  Timestamps         "Kafka timestamps in batch headers, and their index."
     18  WideRecords        "Kafka records whose key or headers exceed the native limits."
     18  KafkaGroupTopics   "The topics of an idle Kafka group."
     18  MessageSize        "A topic's maximum message size, and records above the default limit."

@@ -28,8 +28,7 @@ pub const RETENTION_BYTES: &str = "retention.bytes";
 pub const MIN_LAG: &str = "min.compaction.lag.ms";
 /// The name of the maximum age at which a record is compacted.
 pub const MAX_LAG: &str = "max.compaction.lag.ms";
-/// The name of the limit on timestamps in the future.
-pub const TIMESTAMP_AFTER: &str = "message.timestamp.after.max.ms";
+const TIMESTAMP_AFTER: &str = "message.timestamp.after.max.ms";
 const TIMESTAMP_BEFORE: &str = "message.timestamp.before.max.ms";
 const TIMESTAMP_DIFFERENCE: &str = "message.timestamp.difference.max.ms";
 const TIMESTAMP_TYPE: &str = "message.timestamp.type";
@@ -57,8 +56,8 @@ pub struct Timestamps {
     pub is_append_time: bool,
     /// How far a timestamp may be in the past.
     pub before_ms_max: i64,
-    /// How far it may be in the future, if that is set.
-    pub after_ms_max: Option<i64>,
+    /// How far it may be in the future.
+    pub after_ms_max: i64,
 }
 
 impl TopicConfig {
@@ -74,7 +73,7 @@ impl TopicConfig {
         Timestamps {
             is_append_time: self.stored_kafka_setting(TIMESTAMP_TYPE) == Some("LogAppendTime"),
             before_ms_max: limit(TIMESTAMP_BEFORE).or(difference).unwrap_or(i64::MAX),
-            after_ms_max: limit(TIMESTAMP_AFTER).or(difference),
+            after_ms_max: limit(TIMESTAMP_AFTER).or(difference).unwrap_or(i64::MAX),
         }
     }
 }
@@ -206,8 +205,11 @@ impl Settings {
                 "{DECOMPRESSED_SIZE}: {size} would not be enforced; use at least {size_max}, or max.message.bytes"
             ));
         }
-        match number(MIN_LAG).zip(number(MAX_LAG)) {
-            Some((min, max)) if min > max => Err(format!("{MAX_LAG}: {max} is below {MIN_LAG}, {min}; raise it")),
+        // Only the lags that take effect can conflict.
+        match number(MIN_LAG).zip(number(MAX_LAG)).filter(|_| self.policy().compacts) {
+            Some((min, max)) if min.min(FOREVER_MS) > max.max(limits::COMPACTION_DELAY_MS_MIN) => {
+                Err(format!("{MAX_LAG}: {max} is below {MIN_LAG}, {min}; raise it"))
+            }
             _ => Ok(()),
         }
     }
@@ -256,6 +258,7 @@ impl Definition {
             Effect::Native(field @ (Field::Attempts | Field::Delay)) => Some(field.format(field.parse(None, config))),
             _ if self.name == MIN_IN_SYNC => Some(quorum(config).to_string()),
             _ if self.name == TIMESTAMP_BEFORE => Some(config.kafka_timestamps().before_ms_max.to_string()),
+            _ if self.name == TIMESTAMP_AFTER => Some(config.kafka_timestamps().after_ms_max.to_string()),
             _ => self.default.map(str::to_owned),
         }
     }

@@ -1,4 +1,4 @@
-//! The timestamps that Kafka clients see: the producer's if a record has one, and otherwise the time of its batch.
+//! The timestamps of Kafka's look-ups: the producer's if a record has a plausible one, and otherwise the time of its batch.
 
 use prost::{Message, encoding::decode_varint};
 
@@ -6,6 +6,8 @@ use crate::{Batch, DecodeError, Header, RecordRef, records, wire::RecordExtensio
 
 /// Kafka's value for a missing timestamp. No look-up finds a negative one.
 pub const NO_TIMESTAMP: i64 = -1;
+/// A later timestamp is in the wrong unit, such as microseconds. It would match every look-up, so it is not used.
+const YEAR_3000_MS: i64 = 32_503_680_000_000;
 /// The protobuf key of `RecordExtension::create_time_ms`.
 const CREATE_TIME_KEY: &[u8] = &[0x80, 0x01];
 
@@ -16,9 +18,9 @@ pub enum BatchTimestamps {
     Unknown,
     /// Kafka's `CreateTime`. A slice keeps the values of its whole batch.
     Created {
-        /// No producer's timestamp is higher.
+        /// No plausible timestamp of a producer is higher.
         highest_ms: i64,
-        /// Whether any record lacks a producer's timestamp.
+        /// Whether any record lacks such a timestamp.
         has_batch_time: bool,
     },
     /// Kafka's `LogAppendTime`: the batch time overrides the producers' timestamps.
@@ -44,7 +46,7 @@ impl BatchTimestamps {
     #[inline]
     pub fn add(&mut self, record: &RecordRef<'_>) {
         let Self::Created { highest_ms, has_batch_time } = self else { return };
-        match create_time_ms(record.extension) {
+        match plausible_time_ms(record) {
             Some(time_ms) => *highest_ms = time_ms.max(*highest_ms),
             None => *has_batch_time = true,
         }
@@ -95,11 +97,16 @@ impl Header {
         (self.timestamps == BatchTimestamps::Appended).then_some(self.time_ms as i64)
     }
 
-    /// The timestamp of a record of this batch.
+    /// The timestamp by which a look-up finds a record of this batch.
     #[must_use]
     pub fn timestamp_ms_of(&self, record: &RecordRef<'_>) -> i64 {
-        self.log_append_time_ms().or_else(|| create_time_ms(record.extension)).unwrap_or(self.time_ms as i64)
+        self.log_append_time_ms().or_else(|| plausible_time_ms(record)).unwrap_or(self.time_ms as i64)
     }
+}
+
+#[inline]
+fn plausible_time_ms(record: &RecordRef<'_>) -> Option<i64> {
+    create_time_ms(record.extension).filter(|time_ms| *time_ms < YEAR_3000_MS)
 }
 
 #[inline]
@@ -136,7 +143,8 @@ mod tests {
         let cases = [
             ([Some(7), Some(3)], 1, 7_i64, 7),
             ([Some(7), None], 2, 7, 50),
-            ([None, Some(i64::MAX)], 2, i64::MAX, i64::MAX),
+            ([None, Some(90)], 2, 90, 90),
+            ([Some(7), Some(YEAR_3000_MS)], 2, 7, 50),
             ([Some(i64::MIN), Some(-9)], 1, -1, -1),
         ];
         for ([first, second], kind, stored_ms, highest_ms) in cases {

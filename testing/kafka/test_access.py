@@ -82,30 +82,26 @@ def test_a_member_needs_permission_for_every_topic_of_its_group(kafka, brokers, 
         receive(connect(brokers, brokers.issue(f"subscribe:{topic}")).member(topic, group))
 
 
-def test_a_token_for_another_topic_cannot_occupy_an_idle_group(kafka, brokers, connect, topic, group):
-    def join(clients, topic):
-        with clients.member(topic, group) as member:
-            receive(member)
-        wait_until(lambda: not kafka.describe(group).members, "the member to leave")
-
+def test_a_token_for_another_topic_uses_an_idle_group_until_its_owner_returns(kafka, brokers, connect, topic, group):
     other = f"{topic}-other"
-    kafka.write(topic, b"a")
-    kafka.write(other, b"a")
+    kafka.write(topic, b"old", b"new")
     owner = connect(brokers, brokers.issue(f"subscribe:{topic}/{group}"))
-    intruder = connect(brokers, brokers.issue(f"subscribe:{other}"))
-    # As after a migration, it has offsets and has never had members.
-    kafka.commit(topic, group, 0)
-    with refused("GROUP_AUTHORIZATION_FAILED"):
-        join(intruder, other)
-    join(owner, topic)
-    # Offsets of its own neither admit the intruder nor exclude the owner.
-    intruder.commit(other, group, 0)
-    with refused("GROUP_AUTHORIZATION_FAILED"):
-        join(intruder, other)
-    join(owner, topic)
-
-    result(kafka.admin.delete_consumer_groups([group]))
-    join(intruder, other)
+    guest = connect(brokers, brokers.issue(f"subscribe:{other}"))
+    # As after a migration, it has offsets and has never had members. In the second round, the guest has offsets too.
+    kafka.commit(topic, group, 1)
+    for _ in range(2):
+        kafka.write(other, b"a")
+        with guest.member(other, group) as evicted:
+            evicted.commit(receive(evicted)[0], asynchronous=False)
+            with refused("TOPIC_AUTHORIZATION_FAILED"):
+                guest.committed(topic, group)
+            with pytest.raises(KafkaException, match="AUTHORIZATION_FAILED"):
+                evicted.commit(offsets=[TopicPartition(topic, 0, 0)], asynchronous=False)
+            with owner.member(topic, group) as member:
+                assert values(receive(member)) == [b"new"]
+                with refused("GROUP_AUTHORIZATION_FAILED"):
+                    receive(evicted)
+        wait_until(lambda: not kafka.describe(group).members, "the members to leave")
 
 
 def test_a_worker_needs_permission_and_a_result_needs_its_lease(brokers, bus, connect, jobs, results):

@@ -43,6 +43,14 @@ def test_look_ups_use_the_timestamps_that_consumers_see(kafka, bus, topic):
     check_look_ups(kafka, topic, records[4:])
 
 
+def test_microseconds_are_accepted_and_spoil_no_look_up(kafka, bus, topic):
+    times = [100, time.time_ns() // 1_000, 4_000_000_000_000]
+    records = write(kafka, topic, *times)
+    assert [it.timestamp()[1] for it in kafka.read(topic, 3)] == times
+    records[1] = (1, stored(bus, topic)[1].time_ms)
+    check_look_ups(kafka, topic, records)
+
+
 def test_log_append_time_applies_to_the_records_that_are_written_under_it(kafka, bus, topic):
     records = write(kafka, topic, 100)
     alter(kafka, topic, {TYPE: "LogAppendTime"})
@@ -79,9 +87,6 @@ def test_a_share_consumer_gets_the_log_append_time(kafka, jobs):
 def test_a_producer_continues_after_a_timestamp_beyond_the_limits(kafka, topic):
     now_ms = time.time_ns() // 1_000_000
     producer = kafka.producer(enable_idempotence=True)
-    assert int(settings_of(kafka, topic)[AFTER]) == 1_000 * 365 * 24 * HOUR_MS
-    with refused("INVALID_TIMESTAMP"):
-        send(producer, topic, {"timestamp": now_ms * 1_000})
     alter(kafka, topic, {AFTER: str(HOUR_MS), BEFORE: str(HOUR_MS)})
     for sign in 1, -1:
         with refused("INVALID_TIMESTAMP"):

@@ -52,5 +52,5 @@ fn adding_delete_activates_only_a_retention_that_reads_back() {
 #[test]
 fn the_old_timestamp_limit_applies_where_no_newer_one_is_set() {
     let timestamps = created(&[(TIMESTAMP_DIFFERENCE, "5"), (TIMESTAMP_AFTER, "7")]).kafka_timestamps();
-    assert_eq!(timestamps, Timestamps { is_append_time: false, before_ms_max: 5, after_ms_max: Some(7) });
+    assert_eq!(timestamps, Timestamps { is_append_time: false, before_ms_max: 5, after_ms_max: 7 });
 }

@@ -211,8 +211,9 @@ def look_ups_by_time(side, client, topic):
     for delay in -DAY_MS, 5, 10, 11, 25, 31, 40, 60, 61, 70, 71, 3 * DAY_MS:
         yield f"at {delay}", client.call("offset_at", topic, time=PAST + delay)
     yield "timestamps", [it.timestamp - PAST for it in read(side, client, topic)]
-    yield "microseconds", client.write(producer, topic, [{"value": "v", "timestamp": PAST * 1000}])
-    yield "the next record", client.write(producer, topic, [{"value": "v"}])
+    for label, fields in ("microseconds", {"timestamp": PAST * 1000}), ("the next record", {}):
+        [outcome] = client.write(producer, topic, [{"value": "v"} | fields])
+        yield label, outcome if isinstance(outcome, str) else "stored"
 
 
 def append_time(side, client, topic):

@@ -31,7 +31,7 @@ VALUES = {
     "max.message.bytes": ["0", "1048576", "2147483647", "-1"],
     "message.timestamp.after.max.ms": ["0", "9223372036854775807", "-1"],
     "message.timestamp.before.max.ms": ["86400000"],
-    "message.timestamp.type": ["LogAppendTime", "Now"],
+    "message.timestamp.type": ["LogAppendTime", "Now", "createtime"],
     "min.cleanable.dirty.ratio": ["0.01", "1", "2"],
     "min.compaction.lag.ms": ["60000", "-1"],
     "min.insync.replicas": ["2", "0"],
@@ -71,6 +71,8 @@ def each_setting(side, topic):
                 error = side.alter(changed := topic, name, value)
             yield f"{name}={value}", error or side.settings(changed).get(name)
         yield f"delete {name}", side.alter(topic, name, None, DELETE) or side.settings(topic)
+    lags = {"min.compaction.lag.ms": "9000", "max.compaction.lag.ms": "2000"}
+    yield "conflicting lags without compaction", side.create(f"{topic}-lags", settings=lags)
     yield "removed in Kafka 4", side.alter(topic, "message.format.version", "3.0-IV1")
     yield "delete an unknown one", side.alter(topic, "no.such.setting", None, DELETE)
     yield "append to a number", side.alter(topic, "retention.ms", "1", APPEND)

@@ -63,7 +63,7 @@ async fn answers_are_exact_through_compaction_trims_and_restarts() {
             model.extend(put(&table, &records).await);
         }
         // Compaction removes the highest timestamps.
-        model.extend(put(&table, &[(99, None), (99, Some(1 << 50)), (99, Some(1 << 50)), (99, Some(1))]).await);
+        model.extend(put(&table, &[(99, None), (99, Some(1 << 44)), (99, Some(1 << 44)), (99, Some(1))]).await);
         check(&table, &model).await;
         let kept = compact(&table).await;
         model.retain(|(offset, _)| kept.contains(offset));

@@ -341,9 +341,8 @@ fn allowed_times_ms(topic: &Topic, now_ms: i64) -> RangeInclusive<i64> {
     if settings.is_append_time {
         return i64::MIN..=i64::MAX;
     }
-    let after_ms_max = settings.after_ms_max.unwrap_or(topic.timestamp_after_ms_default());
     let earliest_ms = if settings.before_ms_max == i64::MAX { i64::MIN } else { now_ms - settings.before_ms_max };
-    earliest_ms..=now_ms.saturating_add(after_ms_max)
+    earliest_ms..=now_ms.saturating_add(settings.after_ms_max)
 }
 
 /// Job ids and key order hold within a partition, so such a job must be where every other producer would put it.

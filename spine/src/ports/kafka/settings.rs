@@ -3,7 +3,7 @@
 use arqon_kafka::{Code, Refusal, messages::DescribedSetting};
 use arqon_proto::{
     Feature,
-    kafka::{Change, DEFINITIONS, Definition, Settings, TIMESTAMP_AFTER, Values},
+    kafka::{Change, DEFINITIONS, Definition, MAX_LAG, MIN_LAG, Settings, Values},
     limits::{self, RETENTION_MS_DEFAULT},
     wire::TopicConfig,
 };
@@ -26,6 +26,20 @@ const OF_GROUPS: [(&str, &str); 2] =
     [("share.auto.offset.reset", "earliest"), ("share.record.lock.duration.ms", "30000")];
 const _: () = assert!(limits::LEASE_MS_DEFAULT == 30_000);
 
+/// Settings without effect, for which 0.4.0 accepted any value.
+const FILE_TUNING: [&str; 10] = [
+    "segment.bytes",
+    "segment.ms",
+    "segment.jitter.ms",
+    "segment.index.bytes",
+    "flush.ms",
+    "flush.messages",
+    "index.interval.bytes",
+    "file.delete.delay.ms",
+    "preallocate",
+    "min.cleanable.dirty.ratio",
+];
+
 /// The name of a setting, and what a request does to it.
 pub(super) type NamedChange<'a> = (&'a str, Change<'a>);
 
@@ -41,7 +55,7 @@ pub(super) fn check_group_setting(name: &str, change: Change<'_>) -> Result<(), 
 /// Applies the changes of one request, in a cluster of this `format`.
 pub(super) fn apply(config: &mut TopicConfig, changes: &[NamedChange<'_>], format: u32) -> Result<(), Refusal> {
     let mut settings = Settings::of(config);
-    let changed = changes.iter().try_for_each(|(name, change)| settings.change(name, *change));
+    let changed = changes.iter().try_for_each(|(name, change)| change_leniently(&mut settings, name, *change));
     changed.and_then(|()| settings.write(config)).map_err(|problem| Code::InvalidConfig.because(problem))?;
     if format >= Feature::KafkaSettings.format() {
         return Ok(());
@@ -65,16 +79,31 @@ pub(super) fn apply(config: &mut TopicConfig, changes: &[NamedChange<'_>], forma
     Ok(())
 }
 
+/// Also accepts the invalid values that 0.4.0 did. They are not stored as given, because Kafka would refuse a mirrored topic.
+fn change_leniently(settings: &mut Settings, name: &str, change: Change<'_>) -> Result<(), String> {
+    let Err(problem) = settings.change(name, change) else { return Ok(()) };
+    let Change::Set(Some(value)) = change else { return Err(problem) };
+    let is_above_long = value.trim().parse::<u64>().is_ok_and(|number| number > i64::MAX as u64);
+    let valid = match name {
+        "message.timestamp.type" if value.trim().eq_ignore_ascii_case("CreateTime") => "CreateTime",
+        MIN_LAG | MAX_LAG | "delete.retention.ms" if is_above_long => "9223372036854775807",
+        _ if FILE_TUNING.contains(&name) => {
+            tracing::warn!(?problem, "ignoring an invalid value of a Kafka topic setting that has no effect");
+            return Ok(());
+        }
+        _ => return Err(problem),
+    };
+    settings.change(name, Change::Set(Some(valid)))
+}
+
 /// Whether 0.4.0 accepted the setting although it might not read back, or it only lifts a limit that does not exist yet.
 fn may_be_dropped(name: &str, value: &str) -> bool {
     match name {
         "cleanup.policy" => !value.is_empty(),
         "max.compaction.lag.ms" | "delete.retention.ms" => true,
-        "index.interval.bytes" | "file.delete.delay.ms" | "preallocate" => true,
+        _ if FILE_TUNING.contains(&name) => true,
         _ if name.starts_with("message.timestamp.") => value.parse() == Ok(i64::MAX),
-        _ => ["retention.", "local.retention.", "min.", "segment.", "flush.", "arqonbus."]
-            .iter()
-            .any(|prefix| name.starts_with(prefix)),
+        _ => ["retention.", "local.retention.", "min.", "arqonbus."].iter().any(|prefix| name.starts_with(prefix)),
     }
 }
 
@@ -91,11 +120,9 @@ fn value_type(values: Values) -> i8 {
 
 pub(super) fn of_topic(topic: &Topic) -> Vec<DescribedSetting> {
     let settings = Settings::of(&topic.config);
-    let after_ms_max = topic.config.kafka_timestamps().after_ms_max.unwrap_or(topic.timestamp_after_ms_default());
     let describe = |definition: &Definition| {
         let (value, source) = match settings.get(definition.name) {
             Some(value) => (value.to_owned(), SET_ON_TOPIC),
-            None if definition.name == TIMESTAMP_AFTER => (after_ms_max.to_string(), DEFAULT),
             None => (definition.default_for(&topic.config)?, DEFAULT),
         };
         Some(DescribedSetting {
@@ -156,6 +183,25 @@ mod tests {
         for (name, value) in [("cleanup.policy", ""), ("compression.type", "gzip"), ("remote.storage.enable", "true")] {
             assert!(set(name, value).is_err(), "{name}");
         }
-        assert!(set("message.timestamp.type", "LogAppendTime").is_err() && set(TIMESTAMP_AFTER, "1").is_err());
+        assert!(set("message.timestamp.type", "LogAppendTime").is_err());
+        assert!(set("message.timestamp.after.max.ms", "1").is_err());
+    }
+
+    #[test]
+    fn values_that_0_4_0_accepted_are_accepted_during_and_after_an_upgrade() {
+        let cases: [&[(&str, &str)]; 5] = [
+            &FILE_TUNING.map(|name| (name, "-1")),
+            &[("message.timestamp.type", "createtime")],
+            &[(MIN_LAG, "9000"), (MAX_LAG, "2000")],
+            &[("cleanup.policy", "compact"), (MIN_LAG, "500"), (MAX_LAG, "100")],
+            &[("cleanup.policy", "compact"), (MAX_LAG, "18446744073709551615")],
+        ];
+        for case in cases {
+            let changes: Vec<_> = case.iter().map(|&(name, value)| (name, Change::Set(Some(value)))).collect();
+            for format in [17, 18] {
+                let mut config = TopicConfig { retention_ms: 1, ..Default::default() };
+                assert!(apply(&mut config, &changes, format).is_ok(), "{case:?} in format {format}");
+            }
+        }
     }
 }

@@ -7,7 +7,7 @@ use std::{
 
 use arqon_kafka::Code;
 use arqon_proto::{
-    Feature, Need, Verb, limits,
+    Feature, limits,
     wire::{self, kafka_group_change::Change},
 };
 use arqon_raft::ProposeError;
@@ -21,7 +21,7 @@ use tokio::{
 use super::{
     GroupCaller, GroupView,
     outbox::{Name, Outbox, Reply},
-    rebalance::{EMPTY, Group},
+    rebalance::{EMPTY, Group, TOPIC_COUNT_MAX},
 };
 use crate::{
     partition::{
@@ -56,18 +56,16 @@ impl GroupCaller {
         GroupKey::of(&self.session.tenant, topic_id, &self.group)
     }
 
-    /// Whether it may be the first member. Later members need permission for its topics, so a token for unrelated ones
-    /// would lock the group's owner out.
-    fn may_resume(&self, all: &Consumers) -> bool {
+    /// The topics whose readers own the group.
+    fn owner_topics(&self, all: &Consumers) -> Vec<String> {
         let tenant = &self.session.tenant;
-        let mut topics: Vec<_> = all.kafka_group(tenant, &self.group).into_iter().flat_map(|it| &it.topics).collect();
-        if topics.is_empty() {
-            // It may have offsets without ever having had members, as after a migration.
-            let named = all.iter().filter(|(key, _)| key.name == self.group && key.tenant == *tenant);
-            topics.extend(named.filter(|(_, group)| !group.has_native_members()).map(|(_, group)| &group.topic));
+        if let Some(stored) = all.kafka_group(tenant, &self.group).filter(|it| !it.topics.is_empty()) {
+            return stored.topics.clone();
         }
-        topics.is_empty()
-            || topics.iter().any(|topic| Need::Group(Verb::Subscribe, topic, &self.group).is_met_by(&self.session))
+        // It may have offsets without ever having had members, as after a migration.
+        let named = all.iter().filter(|(key, _)| key.name == self.group && key.tenant == *tenant);
+        let idle = named.filter(|(_, group)| !group.has_native_members());
+        idle.map(|(_, group)| group.topic.clone()).take(TOPIC_COUNT_MAX).collect()
     }
 
     /// Whether the group may get offsets for these topics, given by id and partition count.
@@ -147,7 +145,7 @@ impl Coordinator {
             let ((tenant, name), shared) = (caller.name(), self.replica.machine.lock());
             let stored = shared.state.consumers().kafka_group(&tenant, &name);
             let generation = stored.map_or(0, |group| group.generation);
-            let topics = stored.map(|group| group.topics.clone()).unwrap_or_default();
+            let topics = caller.owner_topics(shared.state.consumers());
             Group::new(
                 wire::KafkaGroup { tenant, name, generation, topics, stable: true, ..Default::default() },
                 Instant::now(),
@@ -164,9 +162,6 @@ impl Coordinator {
     pub(super) fn check_join(&self, caller: &GroupCaller, member: &wire::KafkaMember) -> Result<(), Code> {
         let shared = self.replica.machine.lock();
         let all = shared.state.consumers();
-        if !self.groups.get(&caller.name()).is_some_and(Group::has_members) && !caller.may_resume(all) {
-            return Err(Code::GroupAuthorizationFailed);
-        }
         let mut groups = member.topics.iter().filter_map(|topic| all.get(&caller.key(&topic.topic_id)));
         if groups.any(ConsumerGroup::has_native_members) {
             return Err(Code::InconsistentGroupProtocol);
@@ -222,7 +217,7 @@ impl Coordinator {
         views
     }
 
-    /// A group stays while it has offsets for its topics. Those expire as the offsets of native groups do.
+    /// A group stays its owners' while it has offsets for their topics. Those expire as the offsets of native groups do.
     fn delete_unused(&mut self) {
         let before_ms = self.replica.services.now_ms().saturating_sub(EMPTY_MS_MAX);
         let shared = self.replica.machine.lock();
@@ -231,8 +226,11 @@ impl Coordinator {
         for group in all.kafka_groups() {
             let has_offsets = group.topics.iter().any(|topic| used.contains(&(&group.tenant, &group.name, topic)));
             let name = (group.tenant.clone(), group.name.clone());
-            if group.time_ms < before_ms && !has_offsets && !self.groups.contains_key(&name) {
-                self.outbox.change(name, Change::Delete(false), None);
+            if group.time_ms < before_ms && !has_offsets {
+                match self.groups.get_mut(&name) {
+                    Some(live) => live.pass_to_guests(&mut self.outbox),
+                    None => self.outbox.change(name, Change::Delete(false), None),
+                }
             }
         }
     }

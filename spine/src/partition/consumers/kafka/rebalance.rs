@@ -6,6 +6,8 @@
 //!      ^                                         ^------ a member comes, changes or goes ----|
 //!      '------------------------------ the leader has sent the assignments ------------------'
 //! ```
+//!
+//! A group's *owners* may read one of its stored topics. Others may use it as *guests* while it is idle.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +19,7 @@ use arqon_kafka::{
     messages::{JoinGroupResponse, JoinedMember, MemberAssignment, SyncGroupResponse},
 };
 use arqon_proto::{
-    Need, limits,
+    Need, Verb, limits,
     wire::{self, kafka_group_change::Change},
 };
 use bytes::Bytes;
@@ -36,7 +38,7 @@ const CONFIRMS_ID_VERSION: i16 = 4;
 /// From this version, a restarted static leader learns that it leads, and so watches for added partitions (KIP-814).
 const SKIPS_ASSIGNMENT_VERSION: i16 = 9;
 /// Topics that an idle group remembers.
-const TOPIC_COUNT_MAX: usize = 64;
+pub(super) const TOPIC_COUNT_MAX: usize = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
@@ -124,10 +126,6 @@ impl Group {
         self.members.is_empty() && self.issued.is_empty()
     }
 
-    pub(super) fn has_members(&self) -> bool {
-        !self.members.is_empty()
-    }
-
     /// The stored size of its members, in bytes.
     pub(super) fn size(&self) -> usize {
         self.members.iter().map(|member| member.stored.encoded_len()).sum()
@@ -147,7 +145,12 @@ impl Group {
         wire::KafkaGroup { members, stable: self.phase == Phase::Stable, ..self.stored.clone() }
     }
 
-    fn store(&mut self, out: &mut Outbox) {
+    fn store(&self, out: &mut Outbox) {
+        out.change(self.name(), Change::Store(self.to_wire()), None);
+    }
+
+    /// Makes the members its owners.
+    fn adopt_topics(&mut self) {
         let subscribed = self.members.iter().flat_map(|member| &member.stored.topics);
         let topics: BTreeSet<_> = subscribed.filter(|it| !it.topic_id.is_empty()).map(|it| &it.topic).collect();
         if self.stored.protocol_type != consumer::PROTOCOL_TYPE {
@@ -155,7 +158,50 @@ impl Group {
         } else if !topics.is_empty() {
             self.stored.topics = topics.into_iter().take(TOPIC_COUNT_MAX).cloned().collect();
         }
-        out.change(self.name(), Change::Store(self.to_wire()), None);
+    }
+
+    fn reads_owner_topic(&self, protocol_type: &str, member: &wire::KafkaMember) -> bool {
+        let is_stored = |name: &str| self.stored.topics.iter().any(|topic| topic == name);
+        if protocol_type == consumer::PROTOCOL_TYPE {
+            topic_names(member).any(is_stored)
+        } else {
+            is_stored(Need::GROUPS)
+        }
+    }
+
+    fn has_owner(&self) -> bool {
+        self.members.iter().any(|member| self.reads_owner_topic(&self.stored.protocol_type, &member.stored))
+    }
+
+    /// Ends the claim of owners that are absent.
+    pub(super) fn pass_to_guests(&mut self, out: &mut Outbox) {
+        if self.phase == Phase::Stable && !self.members.is_empty() && !self.has_owner() {
+            self.adopt_topics();
+            self.store(out);
+        }
+    }
+
+    /// Guests would lock a returning owner out: it needs permission for their topics, and one of them assigns partitions.
+    fn evict_guests(&mut self, owner: &GroupCaller, now: Instant, out: &mut Outbox) {
+        if self.issued.len() >= limits::CONSUMER_COUNT_MAX {
+            self.issued.retain(|id, _| *id == owner.member);
+        }
+        let count = self.members.len();
+        for mut guest in self.members.extract_if(.., |member| member.stored.id != owner.member) {
+            guest.fail_requests(Code::UnknownMemberId, out);
+        }
+        if self.members.len() < count {
+            self.rebalance(now, out);
+        }
+    }
+
+    /// Rebalances for a new or changed member. Only an owner changes the group's topics.
+    fn admit(&mut self, caller: &GroupCaller, now: Instant, out: &mut Outbox) {
+        let may_read = |topic: &String| Need::Group(Verb::Subscribe, topic, &caller.group).is_met_by(&caller.session);
+        if self.stored.topics.is_empty() || self.stored.topics.iter().any(may_read) {
+            self.adopt_topics();
+        }
+        self.rebalance(now, out);
     }
 
     /// The index of the caller's member. A static member may be named by its instance alone.
@@ -234,6 +280,12 @@ impl Group {
         now: Instant,
         out: &mut Outbox,
     ) {
+        if !self.has_owner()
+            && self.reads_owner_topic(&protocol_type, &new)
+            && authorize(caller, &protocol_type, &new).is_ok()
+        {
+            self.evict_guests(caller, now, out);
+        }
         let index = match self.check_join(caller, &protocol_type, &new) {
             Ok(index) => index,
             Err(code) => return out.respond(reply, Err(code)),
@@ -249,7 +301,7 @@ impl Group {
         self.stored.protocol_type = protocol_type;
         let Some(index) = index else {
             self.members.push(Member { join: Some(reply), ..Member::new(new, now) });
-            return self.rebalance(now, out);
+            return self.admit(caller, now, out);
         };
         let (leader, member) = (self.members[0].stored.id.clone(), &mut self.members[index]);
         let has_restarted = member.stored.id != new.id;
@@ -269,7 +321,7 @@ impl Group {
         };
         if !keeps_generation {
             (member.stored, member.join) = (wire::KafkaMember { uuid: member.stored.uuid.clone(), ..new }, Some(reply));
-            return self.rebalance(now, out);
+            return self.admit(caller, now, out);
         }
         if has_restarted {
             let (protocols, topics) = (member.stored.protocols.clone(), member.stored.topics.clone());

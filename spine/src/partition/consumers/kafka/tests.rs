@@ -30,7 +30,23 @@ fn of_instance(caller: GroupCaller) -> GroupCaller {
     GroupCaller { instance: Some("i".into()), ..caller }
 }
 
+/// A new member whose token has only this topic.
+fn reader_of(topic: &str) -> GroupCaller {
+    let permissions = vec![Permission::parse(&format!("subscribe:{topic}")).unwrap()];
+    GroupCaller { session: Arc::new(Session { permissions, ..Default::default() }), ..caller("", -1) }
+}
+
 impl Fixture {
+    /// The member "a" has left, and "b" reads the topic "u" in generation 3.
+    fn reused_by(second: &GroupCaller) -> Self {
+        let mut it = Self::new(reader_of("t"));
+        it.wait(11);
+        let _joined = it.join(second, "b", "u");
+        let synced = it.sync(&caller("b", 3));
+        assert_eq!(it.take(synced).unwrap().assignment, "b");
+        it
+    }
+
     /// A stable group in generation 1, with the member "a".
     fn new(first: GroupCaller) -> Self {
         let now = Instant::now();
@@ -47,7 +63,7 @@ impl Fixture {
             session_ms: 10_000,
             rebalance_ms: 15_000,
             protocols: vec![wire::KafkaProtocol { name: "range".into(), ..Default::default() }],
-            topics: vec![wire::KafkaSubscription { topic: topic.into(), ..Default::default() }],
+            topics: vec![wire::KafkaSubscription { topic: topic.into(), topic_id: "id".into(), ..Default::default() }],
             ..Default::default()
         };
         let (reply, response) = oneshot::channel();
@@ -139,5 +155,33 @@ fn a_restarted_static_leader_learns_that_it_leads_if_it_can_skip_the_assignment(
         let joined = it.join(&of_instance(caller("b", -1)), "", "t");
         let joined = it.take(joined).unwrap();
         assert_eq!((joined.generation, joined.skip_assignment), (2, false));
+    }
+}
+
+#[test]
+fn an_owner_evicts_guests_even_after_a_failover() {
+    for owner in [reader_of("t"), caller("", -1)] {
+        let mut it = Fixture::reused_by(&reader_of("u"));
+        it.group = Group::new(it.group.to_wire(), it.now);
+        let joined = it.join(&reader_of("v"), "c", "t");
+        assert_eq!(it.take(joined).err(), Some(Code::GroupAuthorizationFailed));
+        assert_eq!(it.group.heartbeat(&caller("b", 3), it.now), Ok(()));
+        let joined = it.join(&owner, "a", "t");
+        assert_eq!(it.take(joined).unwrap().leader, "a");
+        assert_eq!(it.group.check_commit(&caller("b", 3), it.now), Err(Code::UnknownMemberId));
+        let joined = it.join(&reader_of("u"), "b", "u");
+        assert_eq!(it.take(joined).err(), Some(Code::GroupAuthorizationFailed));
+    }
+}
+
+#[test]
+fn a_former_owner_evicts_no_member() {
+    let moved = Fixture::reused_by(&caller("", -1));
+    let mut expired = Fixture::reused_by(&reader_of("u"));
+    expired.group.pass_to_guests(&mut expired.out);
+    for mut it in [moved, expired] {
+        let joined = it.join(&reader_of("t"), "a", "t");
+        assert_eq!(it.take(joined).err(), Some(Code::GroupAuthorizationFailed));
+        assert_eq!(it.group.heartbeat(&caller("b", 3), it.now), Ok(()));
     }
 }
