@@ -1,4 +1,7 @@
-"""Ends the processes that a handler has started, when its job times out, is lost, is requeued or will be retried.
+"""Ends the processes that a handler has started, when its job times out, is lost or is requeued.
+
+If the handler merely raises, only the orphans of its failed commands end before the retry. Any other process may be a server
+that it keeps for later jobs.
 
 Handlers share a process, so only the call that starts a subprocess shows which job it belongs to. Python has no hook that
 reports the new process, so `install` wraps `subprocess.Popen` (which asyncio uses), `os.system` and `multiprocessing`.
@@ -37,7 +40,8 @@ POOL_PACKAGES = ("multiprocessing", "concurrent", "joblib", "loky")
 CTRL_C_SECONDS = {-2: 2.0, 130: 2.0, 255: 0.1}
 """By the exit code with which a command reports Ctrl-C, how long the worker may take to notice it too. ffmpeg and ssh use
 255, but also for other failures."""
-RECENT_COMMAND_COUNT = 8
+RECENT_COMMAND_COUNT = 64
+"""Bounded because a `Popen` may hold pipes."""
 
 _lock = threading.Lock()
 _reaper: Reaper | None = None
@@ -49,6 +53,8 @@ class Subprocesses:
     def __init__(self, executions: Sequence[Execution]) -> None:
         self.on_terminal: deque[subprocess.Popen[Any]] = deque(maxlen=RECENT_COMMAND_COUNT)
         """The latest commands that Ctrl-C reaches."""
+        self.commands: deque[tuple[subprocess.Popen[Any], str]] = deque(maxlen=RECENT_COMMAND_COUNT)
+        """The latest commands, with their marks."""
         self._interruption: BaseException | None = None
         self._executions = executions
         first = executions[0]
@@ -57,6 +63,7 @@ class Subprocesses:
         self._cleanup = ProcessTree()
         self._cleanup_deadline = math.inf
         self._is_retried = False
+        self._is_interrupted = False
         self._returned = threading.Event()
         self._ended: Future[None] = Future()
         self._ended.set_running_or_notify_cancel()
@@ -91,7 +98,7 @@ class Subprocesses:
             isinstance(end, Retry) or (isinstance(end, BaseException) and execution.retries_on(end))
             for execution, end in zip(self._executions, ends)
         )
-        self._is_retried |= self.interruption is not None
+        self._is_interrupted = self.interruption is not None or any(isinstance(end, Stopped) for end in ends)
         self._returned.set()
         if self._is_retried or self.interruption or self._reason():
             if self._executions[0].run.wait is blocking:
@@ -102,7 +109,7 @@ class Subprocesses:
             for execution in self._executions:
                 execution.subprocesses = None
             if _reaper is not None:
-                # What is left, such as `nohup server &`, has no retry to run beside.
+                # What is left, such as `nohup server &`, may be meant for later jobs.
                 _reaper.release(self)
         # A task hands over only while it is uninterrupted. Its next step is cancelled only if the bus refuses that result.
         return returned if self.interruption is None or any(map(_is_handover, ends)) else self.interruption
@@ -124,9 +131,10 @@ class Subprocesses:
                 while not self._returned.wait(POLL_SECONDS) and self._reason() is None:
                     self._work.prune()
                 with _lock:
-                    must_end = self._is_retried or self._reason()
-                if must_end:
-                    self._end(self._work, GRACE if len(self._executions) == 1 else BATCH_GRACE)
+                    must_end = self._is_interrupted or self._reason()
+                if must_end or self._is_retried:
+                    tree = self._work if must_end else self._failed_commands()
+                    self._end(tree, GRACE if len(self._executions) == 1 else BATCH_GRACE)
             finally:
                 self._worker.add_requeue_holds(-1)
             while not self._returned.wait(POLL_SECONDS):
@@ -135,6 +143,15 @@ class Subprocesses:
             self._end(self._cleanup, 0.0)
         finally:
             self._ended.set_result(None)
+
+    def _failed_commands(self) -> ProcessTree:
+        tree = ProcessTree()
+        for command, mark in self.commands.copy():
+            if command.returncode:
+                tree.add(command.pid, mark)
+        # The ids that have been pruned may belong to other processes by now.
+        tree.roots &= self._work.roots
+        return tree
 
     def _end(self, tree: ProcessTree, grace: float) -> None:
         if members := tree.members():
@@ -226,6 +243,8 @@ def install() -> None:
         with suppress(ProcessLookupError):
             if executions and not (has_own_setup and os.getsid(process.pid) == process.pid):
                 subprocesses = _adopt(process.pid, executions, mark)
+                if subprocesses:
+                    subprocesses.commands.append((process, mark))
                 if mark and subprocesses:
                     subprocesses.on_terminal.append(process)
 

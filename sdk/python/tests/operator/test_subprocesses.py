@@ -28,8 +28,14 @@ def handle(bus, job):
         case "fork":
             (child := multiprocessing.get_context("fork").Process(target=os.system, args=[COMMAND])).start()
             child.join()
-        case "orphan" | "session" as way:
-            subprocess.run(["bash", "-c", f"{CONNECT}; cat <&3 >&3 &"], start_new_session=way == "session")
+        case "orphan" | "session" | "background" as way:
+            script = f"{CONNECT}; cat <&3 >&3 & [ {way} = background ]"
+            subprocess.run(["bash", "-c", script], start_new_session=way == "session")
+            raise Retry(0)
+        case "cached":
+            handle.server = subprocess.Popen(["bash", "-c", f"{CONNECT}; echo; cat <&3 >&3"], stdout=subprocess.PIPE)
+            handle.server.stdout.readline()
+            subprocess.run("false")
             raise Retry(0)
     if job.is_lost:
         subprocess.run(["echo", "cleaned up"])
@@ -103,14 +109,15 @@ def test_a_process_ends_with_its_worker_and_gives_no_result(
     assert job.status().state != "done"
 
 
-def test_a_retry_ends_orphans_unless_they_have_their_own_session(
+def test_a_retry_ends_only_the_orphans_of_failed_commands(
     operator: Start, server: socket.socket, bus: BusClient, jobs: str
 ) -> None:
     operator()
     bus.submit(jobs, {"way": "orphan"}).result(60)
     with accept(server) as child:
         assert child.recv(1) == b""
-    bus.submit(jobs, {"way": "session"}).result(60)
-    with accept(server) as child:
-        child.send(b"a")
-        assert child.recv(1) == b"a"
+    for way in "session", "background", "cached":
+        bus.submit(jobs, {"way": way}).result(60)
+        with accept(server) as child:
+            child.send(b"a")
+            assert child.recv(1) == b"a"
