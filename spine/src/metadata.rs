@@ -40,6 +40,7 @@ mod state;
 #[cfg(test)]
 pub(crate) use canaries::CANARY_LIMITS_DEFAULT;
 pub(crate) use canaries::complete_limits;
+pub(crate) use circuits::removals::{continues, is_abandoned, pending_risk};
 pub(crate) use circuits::{current, failed_topic, is_broker_edge};
 pub(crate) use freshness::Follower;
 pub(crate) use group::{LocalReplica, MetadataGroup, MetadataReader, Published};

@@ -40,7 +40,7 @@ use prost::Message;
 use ring::digest;
 
 pub use self::source::{IfStale, RestoreSource};
-pub(crate) use self::topic::{RestoredTopics, TopicBackup, TopicSearch};
+pub(crate) use self::topic::{RemovedEdge, RestoredTopics, TopicBackup, TopicSearch};
 use self::{
     cut::{Scope, Tail},
     partition::Restoring,

@@ -15,13 +15,15 @@ use super::{ArchiveApi, authorize};
 use crate::{
     backup::Backups,
     error::{Error, ErrorKind, error, invalid, not_found},
-    metadata::{MetadataState, Published, Topic},
+    metadata::{MetadataState, Published, Topic, current},
     restore::{RestoreError, TopicBackup, TopicSearch},
 };
 
 const REQUEST_ID_SIZE: usize = 16;
 /// A deletion waits for the answer, so a store that is down must not delay it for long.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Limits each step of a plan's check of the edges. The restore repeats that check with more time.
+const EDGE_TIMEOUT: Duration = Duration::from_secs(4);
 
 impl ArchiveApi {
     /// Starts a restore, unless it is a dry run, and returns its plan.
@@ -112,7 +114,7 @@ impl ArchiveApi {
     }
 
     async fn change_restore(&self, request_id: Bytes, change: Change) -> Result<(), Error> {
-        let command = wire::TopicRestoreCommand { request_id, change: Some(change) };
+        let command = wire::TopicRestoreCommand { request_id, change: Some(change), edges: Vec::new() };
         self.router.metadata.submit(Command::TopicRestore(command)).await
     }
 
@@ -177,7 +179,7 @@ impl ArchiveApi {
         for topic in &backup.topics {
             authorize(session, &Need::Topic(Verb::Admin, &topic.config.name))?;
         }
-        let restore = TopicRestore {
+        let mut restore = TopicRestore {
             request_id: request.request_id.clone(),
             tenant: session.tenant.clone(),
             topic: request.topic.clone(),
@@ -188,6 +190,7 @@ impl ArchiveApi {
             topics: backup.topic_states(),
             ..Default::default()
         };
+        restore.denied_edges = denied_edges(session, live, &restore);
         let conflicts = backup.conflicts(live, &restore)?;
         backup.check_objects().await?;
         let has_threads = self.router.metadata.group().log().store_has_threads();
@@ -196,8 +199,11 @@ impl ArchiveApi {
         if !conflicts.is_empty() {
             return Err(conflict_error(&restore, &conflicts, backups.node.config.backup_retention_ms));
         }
+        let (positions, mut after) = backups.edge_positions(&restore, &backup, &restored, EDGE_TIMEOUT).await?;
+        warnings.extend(after.restore_edges(&restore, &positions));
+        self.router.metadata.check_capacity(live, &after).await?;
         warnings.extend(restored.warnings);
-        warnings.extend(backup.warnings());
+        warnings.extend(backup.warnings(live));
         let indexes = restored.partitions.iter().flat_map(|(partition, _)| &partition.index);
         let size = indexes.map(|index| extents::size(&index.extents)).sum();
         let mut groups: Vec<String> = restored.groups.into_iter().filter_map(|group| Some(group.key?.name)).collect();
@@ -206,6 +212,20 @@ impl ArchiveApi {
         let status = wire::TopicRestoreStatus { size, groups, warnings, ..status_of(&restore) };
         Ok((restore, status))
     }
+}
+
+/// The removed edges that `session` could not apply.
+fn denied_edges(session: &Session, live: &MetadataState, restore: &TopicRestore) -> Vec<u64> {
+    let mut denied = Vec::new();
+    for removal in live.removals_for(restore) {
+        for spec in &current(&removal).edges {
+            let needs = [(Verb::Admin, &removal.name), (Verb::Subscribe, &spec.from), (Verb::Publish, &spec.to)];
+            if !needs.into_iter().all(|(verb, name)| Need::Topic(verb, name).is_met_by(session)) {
+                denied.extend(removal.edges.iter().filter(|edge| edge.name == spec.name).map(|edge| edge.edge_id));
+            }
+        }
+    }
+    denied
 }
 
 fn first_group(topic: &Topic) -> Option<u64> {
@@ -246,6 +266,9 @@ async fn choose_backup(
             error(ErrorKind::NotFound, format!("no backup{which} has the topic {name:?}; {remedy}")).about(name)
         );
     };
+    if request.backup_number == 0 && request.before_ms.is_none() {
+        warnings.extend(search.earlier_incarnations(&manifest).await?);
+    }
     let number = manifest.number;
     let backup = search.consistent(manifest).await?;
     if backup.manifest.number != number {
@@ -290,6 +313,7 @@ fn status_of(restore: &TopicRestore) -> wire::TopicRestoreStatus {
         partition_count: restore.topics.iter().map(|topic| topic.partitions.len() as u32).sum(),
         copied_count: restore.partitions.len() as u32,
         failure: restore.failure.clone(),
+        warnings: restore.edge_reports.clone(),
         ..Default::default()
     }
 }

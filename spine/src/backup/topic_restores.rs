@@ -6,7 +6,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use arqon_archive::{Archive, Encoded, upkeep};
 use arqon_proto::wire::{
@@ -19,18 +19,22 @@ use futures_util::{
     stream::{self, StreamExt, TryStreamExt},
 };
 use prost::Message;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{Backups, RETRY_DELAY_MAX};
 use crate::{
     error::{Error, ErrorKind, invalid},
     metadata::MetadataState,
-    restore::{RestoreError, RestoredTopics, TopicBackup},
+    restore::{RemovedEdge, RestoreError, RestoredTopics, TopicBackup},
     routing::restore_consumer_groups,
+    state::PartitionState,
 };
 
 /// Partitions that are copied at a time.
 const CONCURRENT_COUNT: usize = 4;
+/// How long a restore searches the backups for its edges, and how long it waits for the leaders of their live topics.
+const EDGE_TIMEOUT: Duration = Duration::from_secs(60);
+const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The restores that have not ended, oldest first.
 pub(super) fn running(state: &MetadataState) -> impl Iterator<Item = &Arc<TopicRestore>> {
@@ -70,6 +74,43 @@ impl Backups {
         }
     }
 
+    /// Where the removed edges of `restore` can continue, and the metadata with its topics.
+    pub(crate) async fn edge_positions(
+        &self,
+        restore: &TopicRestore,
+        backup: &TopicBackup,
+        restored: &RestoredTopics,
+        timeout: Duration,
+    ) -> Result<(Vec<wire::EdgePosition>, MetadataState), Error> {
+        let ends: Vec<u64> = restored.partitions.iter().map(|(_, checkpoint)| checkpoint.next_offset).collect();
+        let state = self.router.metadata.published().state.with_restored(restore, &ends)?;
+        let mut edges = RemovedEdge::all(&state, restore);
+        if edges.is_empty() {
+            return Ok((Vec::new(), state));
+        }
+        backup.find_edges(self.node.key.as_ref(), &mut edges, Instant::now() + timeout).await?;
+        let mut statuses = restored_statuses(restore, restored)?;
+        let mut live: BTreeMap<_, _> =
+            edges.iter().flat_map(RemovedEdge::topics).map(|it| (it.id, it.clone())).collect();
+        live.retain(|id, _| !statuses.contains_key(id));
+        let deadline = Instant::now() + timeout;
+        for (id, topic) in live {
+            loop {
+                let request = wire::StatusRequest { derived: true, ..Default::default() };
+                let leaders = self.statuses.ask_leaders(&topic, request).await;
+                if leaders.len() == topic.partitions.len() {
+                    statuses.insert(id, leaders);
+                }
+                if statuses.contains_key(&id) || Instant::now() >= deadline {
+                    break;
+                }
+                sleep(STATUS_POLL_INTERVAL).await;
+            }
+        }
+        let positions = edges.iter().filter_map(|edge| edge.position(&state, &statuses)).collect();
+        Ok((positions, state))
+    }
+
     /// The archive at `url`, or the cluster's own if that is empty.
     pub(crate) fn restore_source(&self, url: &str) -> Result<Archive, RestoreError> {
         if !url.is_empty() {
@@ -96,23 +137,29 @@ impl Run<'_> {
                 let TopicRestore { tenant, topic, .. } = self.restore;
                 tracing::warn!(tenant, topic, error = cause.message, "the topic restore failed");
                 // If this fails too, the restore starts over.
-                self.submit(Change::Fail(cause.message)).await.ok();
+                self.submit(Change::Fail(cause.message), Vec::new()).await.ok();
             }
             sleep(RETRY_DELAY_MAX).await;
         })
     }
 
     async fn finish(&self) -> Result<(), Error> {
-        let (source, restored) = self.retry(|| self.derive()).await?;
+        let (backup, restored) = self.retry(|| self.derive()).await?;
         let mut copies = Vec::new();
         for (group, (partition, checkpoint)) in (self.restore.first_group..).zip(&restored.partitions) {
             if self.restore.partitions.iter().all(|copied| copied.group != group) {
-                copies.push(self.copy_partition(&source, group, partition, checkpoint));
+                copies.push(self.copy_partition(&backup.archive, group, partition, checkpoint));
             }
         }
         stream::iter(copies).buffer_unordered(CONCURRENT_COUNT).try_collect::<()>().await?;
         self.retry(|| self.restore_groups(&restored.groups)).await?;
-        self.retry(|| self.submit(Change::Finish(true))).await
+        self.retry(|| self.create_topics(&backup, &restored)).await
+    }
+
+    /// The edges are checked last, because their live topics may have changed during the copy.
+    async fn create_topics(&self, backup: &TopicBackup, restored: &RestoredTopics) -> Result<(), Error> {
+        let (edges, _) = self.backups.edge_positions(self.restore, backup, restored, EDGE_TIMEOUT).await?;
+        self.submit(Change::Finish(true), edges).await
     }
 
     /// Repeats a step for as long as the store or the cluster is unavailable.
@@ -140,12 +187,13 @@ impl Run<'_> {
         }
     }
 
-    async fn submit(&self, change: Change) -> Result<(), Error> {
-        let command = wire::TopicRestoreCommand { request_id: self.restore.request_id.clone(), change: Some(change) };
+    async fn submit(&self, change: Change, edges: Vec<wire::EdgePosition>) -> Result<(), Error> {
+        let command =
+            wire::TopicRestoreCommand { request_id: self.restore.request_id.clone(), change: Some(change), edges };
         self.backups.router.metadata.submit(Command::TopicRestore(command)).await
     }
 
-    async fn derive(&self) -> Result<(Archive, RestoredTopics), Error> {
+    async fn derive(&self) -> Result<(TopicBackup, RestoredTopics), Error> {
         let restore = self.restore;
         let archive = self.backups.restore_source(&restore.url)?;
         let manifest = archive.backup(restore.backup_number).await.map_err(RestoreError::from)?;
@@ -162,7 +210,7 @@ impl Run<'_> {
         }
         let has_threads = self.backups.router.metadata.group().log().store_has_threads();
         let restored = backup.derive(self.archive_id, restore.recoveries, restore.time_ms, has_threads).await?;
-        Ok((backup.archive, restored))
+        Ok((backup, restored))
     }
 
     async fn copy_partition(
@@ -182,7 +230,7 @@ impl Run<'_> {
         let index = partition.checkpoint_index;
         let object = self.retry(|| self.put_checkpoint(group, index, bytes.clone())).await?;
         let copied = wire::RestoredPartition { group, checkpoint: Some(object), end: checkpoint.next_offset };
-        self.retry(|| self.submit(Change::Copied(copied.clone()))).await
+        self.retry(|| self.submit(Change::Copied(copied.clone()), Vec::new())).await
     }
 
     async fn copy_object(
@@ -209,6 +257,25 @@ impl Run<'_> {
             restored => restored,
         }
     }
+}
+
+/// What the leaders of the restored partitions will report, by topic id, as far as edges depend on it.
+fn restored_statuses(
+    restore: &TopicRestore,
+    restored: &RestoredTopics,
+) -> Result<BTreeMap<u64, Vec<wire::PartitionStatus>>, Error> {
+    let mut statuses = BTreeMap::<u64, Vec<_>>::new();
+    let ids = restore.topics.iter().flat_map(|topic| std::iter::repeat_n(topic.topic_id, topic.partitions.len()));
+    for (id, (partition, checkpoint)) in ids.zip(&restored.partitions) {
+        let state = PartitionState::restore(&checkpoint.state).map_err(|cause| invalid("backup", cause))?;
+        statuses.entry(id).or_default().push(wire::PartitionStatus {
+            log_start: partition.log_start.map_or(0, |start| start.offset),
+            compaction: state.compacted().map(|view| wire::CompactionStatus { end: view.end(), ..Default::default() }),
+            derived: state.derived().encode().0,
+            ..Default::default()
+        });
+    }
+    Ok(statuses)
 }
 
 async fn retained_leaves(source: &Archive, partition: &PartitionBackup) -> Result<Vec<Extent>, Error> {

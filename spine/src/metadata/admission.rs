@@ -109,8 +109,14 @@ impl Admission {
         if !is_applied || !adds_replicas {
             return Ok(());
         }
-        let (before, limits) = (replica_counts(state), self.lock());
-        for (node, count) in replica_counts(&next) {
+        self.check_capacity(state, &next)
+    }
+
+    /// Refuses a change from `state` to `next` that would overfill a node.
+    pub(super) fn check_capacity(&self, state: &MetadataState, next: &MetadataState) -> Result<(), Error> {
+        let before = replica_counts(state);
+        let limits = self.lock();
+        for (node, count) in replica_counts(next) {
             let held = before.get(&node).copied().unwrap_or(0);
             if let Some(Some(ReplicaLimit { count: limit, cause })) = limits.get(&node)
                 && count > held.max(*limit)

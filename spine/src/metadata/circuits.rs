@@ -4,6 +4,8 @@
 //! An edge keeps its id while its name and topics are unchanged. If a new revision removes or reroutes an edge, the
 //! edge ends and its id is never reused.
 
+pub(super) mod removals;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use arqon_expressions::{Expression, ResultType};
@@ -277,6 +279,7 @@ impl MetadataState {
             derived.map(|edge| self.existing_or_new_edge(&tenant, known.as_ref(), edge, revision)).collect();
         let circuit_id = known.as_ref().map_or(self.circuits.next_circuit, |known| known.circuit_id);
         self.circuits.next_circuit = self.circuits.next_circuit.max(circuit_id + 1);
+        self.record_removal(known.as_ref(), &edges, &derived);
         let mut revisions = known.map_or_else(Vec::new, |known| known.revisions);
         revisions.push(CircuitRevision { revision, time_ms, edges, rollback_to, request_id });
         let surplus = revisions.len().saturating_sub(REVISION_COUNT_MAX);
@@ -441,6 +444,7 @@ impl MetadataState {
         }
         if let Some(removed) = removed {
             self.circuits.close(&removed);
+            self.record_removal(Some(&removed), &[], &[]);
         }
         Ok(())
     }
@@ -452,6 +456,9 @@ impl MetadataState {
 
     pub(super) fn resume_circuit(&mut self, command: &wire::ResumeCircuitCommand) -> Result<(), Error> {
         let wire::ResumeCircuitCommand { tenant, name, circuit_id, edge, from } = command;
+        if edge.is_empty() {
+            removals::check_no_risk(self.expected_circuit(tenant, name, *circuit_id)?)?;
+        }
         self.change_edges((tenant, name, *circuit_id), edge, |edge| {
             edge.paused = false;
             edge.resumes += 1;

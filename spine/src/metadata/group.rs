@@ -291,6 +291,12 @@ impl MetadataGroup {
         false
     }
 
+    /// Refuses a planned change from `state` to `next` that would overfill a node.
+    pub(crate) async fn check_capacity(&self, state: &MetadataState, next: &MetadataState) -> Result<(), Error> {
+        Box::pin(self.admission.refresh(&self.host, self.node, state)).await;
+        self.admission.check_capacity(state, next)
+    }
+
     /// The checks that this node makes while it leads.
     pub(crate) fn admission(&self) -> &Admission {
         &self.admission

@@ -283,6 +283,14 @@ impl MetadataServices for NodeServices {
         running(&self.router)?.metadata.published().state.check_claims(claims)
     }
 
+    fn restored_edge(
+        &self,
+        tenant: &str,
+        source: &wire::StampSource,
+    ) -> Result<Option<(wire::CircuitEdge, u32)>, Error> {
+        running(&self.router)?.metadata.published().state.restored_edge(tenant, source)
+    }
+
     fn is_edge_open(&self, edge: u64) -> Result<bool, Error> {
         running(&self.router)?.metadata.published().state.is_edge_open(edge)
     }

@@ -66,6 +66,10 @@ pub struct EdgeSettings {
     pub first_partition_count: u32,
     /// Events that were written with up to this many partitions never wait for the source's other partitions.
     pub ungated_partition_count: u32,
+    /// For a restored edge: the offset at which it starts in each partition.
+    pub starts: Vec<u64>,
+    /// Whether it stops at `starts`, so that its first resume can choose another offset.
+    pub starts_stopped: bool,
     /// Whether the edge is paused.
     pub is_paused: bool,
     /// How many times the edge has been resumed.

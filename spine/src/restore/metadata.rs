@@ -97,6 +97,7 @@ pub(super) fn recheck_added_partitions(topic: &mut wire::TopicState) {
 /// Drops the operations that name the nodes or the backups of the original cluster.
 fn stop_operations(state: &mut wire::MetadataState) {
     state.rebalance = None;
+    state.removals.clear();
     let counts = std::mem::take(&mut state.topic_restores).into_iter().map(|restore| restore.recoveries);
     state.deleted_recoveries = counts.fold(state.deleted_recoveries, u32::max);
 }

@@ -116,7 +116,8 @@ impl<'a> Restoring<'a> {
         let tails_of = |topic_id: u64| self.tails.values().filter(move |tail| tail.topic.id == topic_id);
         let edge =
             |id: u64| self.metadata.circuits().flat_map(|circuit| &circuit.edges).find(|edge| edge.edge_id == id);
-        for derived in &mut state.derived {
+        // In a live cluster these edges are closed, and their successors go by the old counts.
+        for derived in state.derived.iter_mut().filter(|_| self.live_recoveries.is_none()) {
             let source = edge(derived.edge_id)
                 .and_then(|edge| tails_of(edge.from_topic).find(|it| it.partition == derived.partition));
             let is_current = |source: &Tail| !source.backup.stale && source.backup.recoveries == derived.recoveries;
@@ -215,7 +216,6 @@ impl<'a> Restoring<'a> {
 /// Drops the edges and replays, which were deleted with the topic, and pauses a queue. Returns a warning, if there is one.
 fn prepare_for_live_cluster(tail: &Tail, state: &mut wire::PartitionState, recoveries: u32) -> Option<String> {
     state.edges.clear();
-    state.derived.clear();
     state.queues.retain(|queue| !queue.group.starts_with(REPLAY_GROUP));
     for queue in state.queues.iter_mut().filter(|queue| queue.queue_id != 0) {
         // A worker may hold a lease from an earlier restore of the same backup.

@@ -2,6 +2,7 @@
 //!
 //! The result depends only on the backup and the `TopicRestore`, so a new metadata leader can continue a restore.
 
+mod edges;
 mod plan;
 mod search;
 
@@ -15,7 +16,7 @@ use arqon_proto::{
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use prost::Message;
 
-pub(crate) use self::search::TopicSearch;
+pub(crate) use self::{edges::RemovedEdge, search::TopicSearch};
 use super::{
     CONCURRENT_COUNT, RestoreError,
     cut::{self, Scope, Tail},

@@ -44,8 +44,16 @@ impl PartitionStatuses {
         topic: &Topic,
         replay: Option<wire::ReplaySpec>,
     ) -> Vec<wire::PartitionStatus> {
-        let groups: Vec<u64> = topic.partitions.iter().map(|at| at.group).collect();
-        let request = wire::StatusRequest { groups, replay, ..Default::default() };
+        self.ask_leaders(topic, wire::StatusRequest { replay, ..Default::default() }).await
+    }
+
+    /// As [`Self::leader_statuses`], with the details that `request` asks for.
+    pub(crate) async fn ask_leaders(
+        &self,
+        topic: &Topic,
+        mut request: wire::StatusRequest,
+    ) -> Vec<wire::PartitionStatus> {
+        request.groups = topic.partitions.iter().map(|at| at.group).collect();
         let mut statuses = self.led_statuses(&request).partitions;
         let holds = |node: &NodeId| topic.partitions.iter().any(|at| at.replicas.iter().any(|at| at.node == node.0));
         let others = self.router.others().into_iter().filter(holds);
@@ -190,6 +198,7 @@ impl PartitionStatuses {
         let led = open.filter(|partition| partition.group().is_ready());
         let status = |partition: Partition| wire::PartitionStatus {
             replay: request.replay.as_ref().map(|spec| self.replay_outlook(&partition, spec)),
+            derived: if request.derived { partition.derived_offsets() } else { Vec::new() },
             ..if !request.joined_topics.is_empty() {
                 partition.joins_status(&request.joined_topics)
             } else if request.artifacts_topic.is_empty() {

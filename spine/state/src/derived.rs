@@ -1,10 +1,11 @@
 //! Deduplicates the outputs that circuit edges write to this partition, by tracking the source offset reached for each
 //! edge and source partition. Edges are deterministic, so this is enough to store every output exactly once.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use arqon_proto::{
-    DecodeError,
+    DecodeError, Feature,
+    limits::REMOVED_EDGE_COUNT_MAX,
     wire::{self, StampSource, Stamps},
 };
 use roaring::RoaringTreemap;
@@ -114,6 +115,24 @@ pub struct Derived {
     closed: RoaringTreemap,
 }
 
+/// What this partition has from the predecessors of a restored edge.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Inherited {
+    /// The outputs of all events before this source offset.
+    Before(u64),
+    /// A predecessor is not closed here yet, and may still write.
+    Pending,
+    /// A predecessor has written here, but its offsets were evicted.
+    Forgotten,
+}
+
+/// The offset before which a source partition of `edge` still has the events that it had with `recoveries`.
+pub fn surviving_end(edge: &wire::CircuitEdge, partition: u32, recoveries: u32) -> u64 {
+    let rewinds = edge.history.iter().flat_map(|history| &history.rewinds);
+    let later = rewinds.filter(|rewind| rewind.topic_id == edge.from_topic && rewind.recoveries > recoveries);
+    later.map(|rewind| rewind.ends.get(partition as usize).copied().unwrap_or(0)).min().unwrap_or(u64::MAX)
+}
+
 /// The result of checking a batch of outputs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SequenceCheck {
@@ -152,22 +171,53 @@ impl Derived {
         *next = stamps.stamps.last().map_or(*next, |stamp| (stamp.offset + 1).max(*next));
     }
 
-    /// Rejects all further outputs from these edges.
-    pub(crate) fn close(&mut self, edges: &[u64]) {
+    /// Rejects all further outputs from these edges. Their offsets are kept for the edges that may continue them.
+    pub(crate) fn close(&mut self, edges: &[u64], format: u32) {
         if edges.is_empty() {
             return;
         }
+        let mut kept = BTreeSet::new();
+        if format >= Feature::TopicRestores.format() {
+            kept.extend(self.next.keys().map(|origin| origin.edge).filter(|edge| self.closed.contains(*edge)));
+            let count = REMOVED_EDGE_COUNT_MAX.saturating_sub(edges.len());
+            kept = kept.into_iter().rev().take(count).chain(edges.iter().copied()).collect();
+        }
         self.closed.extend(edges.iter().copied());
-        self.next.retain(|origin, _| !self.closed.contains(origin.edge));
+        self.next.retain(|origin, _| !self.closed.contains(origin.edge) || kept.contains(&origin.edge));
     }
 
     /// The edges that have written here, and may still.
     pub fn edges(&self) -> impl Iterator<Item = u64> {
         let mut last = None;
-        self.next.keys().map(|origin| origin.edge).filter(move |edge| last.replace(*edge) != Some(*edge))
+        let all = self.next.keys().map(|origin| origin.edge).filter(move |edge| last.replace(*edge) != Some(*edge));
+        all.filter(|edge| !self.closed.contains(*edge))
     }
 
-    pub(crate) fn encode(&self) -> (Vec<wire::DerivedState>, Vec<u8>) {
+    /// Whether the edge of `source` has written here from that partition.
+    pub fn has_outputs(&self, source: &StampSource) -> bool {
+        self.next.contains_key(&Origin::from(source))
+    }
+
+    /// What the predecessors of `edge` have written from a source partition, since it had `recoveries_min`.
+    pub fn inherited(&self, edge: &wire::CircuitEdge, partition: u32, recoveries_min: u32) -> Inherited {
+        let mut end = 0;
+        for id in edge.history.iter().flat_map(|history| &history.predecessors) {
+            let first = Origin { edge: *id, partition: 0, recoveries: 0 };
+            let mut own = self.next.range(first..).take_while(|(origin, _)| origin.edge == *id).peekable();
+            match (own.peek().is_some(), self.closed.contains(*id)) {
+                (true, false) => return Inherited::Pending,
+                (false, true) => return Inherited::Forgotten,
+                _ => {}
+            }
+            for (origin, next) in own.filter(|(it, _)| it.partition == partition && it.recoveries >= recoveries_min) {
+                end = surviving_end(edge, partition, origin.recoveries).min(*next).max(end);
+            }
+        }
+        Inherited::Before(end)
+    }
+
+    /// The offsets of all edges, and the serialized ids of the closed ones.
+    pub fn encode(&self) -> (Vec<wire::DerivedState>, Vec<u8>) {
         let state = |(origin, next): (&Origin, &u64)| wire::DerivedState {
             edge_id: origin.edge,
             partition: origin.partition,
@@ -268,10 +318,32 @@ mod tests {
         let mut again = Derived::decode(states, &closed).unwrap();
         assert_eq!(again.check(&second, after(6), &flight), SequenceCheck::Next);
         assert!(again.edges().eq([3]));
-        again.close(&[3]);
+        again.close(&[3], Feature::Circuits.format());
         let (states, closed) = again.encode();
         assert!(states.is_empty());
         let again = Derived::decode(states, &closed).unwrap();
         assert_eq!(again.check(&second, after(6), &flight), SequenceCheck::Rejected(OutOfSequence::Closed));
+    }
+
+    #[test]
+    fn a_restored_edge_inherits_only_the_offsets_that_its_source_still_has() {
+        let format = Feature::TopicRestores.format();
+        let state = |edge_id, recoveries, next| wire::DerivedState { edge_id, partition: 0, recoveries, next };
+        let rewinds = vec![wire::TopicRewind { recoveries: 1, ends: vec![5], ..Default::default() }];
+        let inherited = |derived: &Derived, predecessors: &[u64], partition, recoveries_min| {
+            let predecessors = predecessors.to_vec();
+            let history = Some(wire::EdgeHistory { predecessors, rewinds: rewinds.clone(), ..Default::default() });
+            derived.inherited(&wire::CircuitEdge { history, ..Default::default() }, partition, recoveries_min)
+        };
+        let mut derived = Derived::decode(vec![state(1, 0, 9), state(2, 1, 7)], &[]).unwrap();
+        assert_eq!(inherited(&derived, &[1], 0, 0), Inherited::Pending);
+        derived.close(&[1, 2], format);
+        assert_eq!(derived.edges().count(), 0);
+        assert_eq!(inherited(&derived, &[1], 0, 0), Inherited::Before(5));
+        assert_eq!(inherited(&derived, &[1, 2], 0, 0), Inherited::Before(7));
+        assert_eq!(inherited(&derived, &[1, 2], 1, 0), Inherited::Before(0));
+        assert_eq!(inherited(&derived, &[1, 2], 0, 2), Inherited::Before(0), "the source has lost its quorum since");
+        derived.close(&Vec::from_iter((3..).take(REMOVED_EDGE_COUNT_MAX - 1)), format);
+        assert_eq!([1, 2].map(|id| inherited(&derived, &[id], 0, 0)), [Inherited::Forgotten, Inherited::Before(7)]);
     }
 }

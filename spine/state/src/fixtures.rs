@@ -221,7 +221,7 @@ fn state_of_format_3() -> PartitionState {
             results: "good".into(),
             job: None,
         };
-        OfEdge::Apply(EdgeApply { definition: Some(definition), earliest: true, losses: 1, resumes: 0 })
+        OfEdge::Apply(EdgeApply { definition: Some(definition), earliest: true, losses: 1, ..Default::default() })
     };
     let stop = |resumes| OfEdge::Stop(EdgeStop { resumes, offset: 5, reason: "it failed".into() });
     let resume = OfEdge::Resume(EdgeResume { resumes: 1, from: EdgeStart::Cursor.into(), losses: 2 });

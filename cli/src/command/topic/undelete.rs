@@ -68,7 +68,7 @@ pub async fn undelete(args: UndeleteArgs) -> Result<(), Failure> {
         return report(&args, &status, "cancelled", &format!("cancelled the restore of {name}"));
     }
     let running = running(&mut control, &args).await?;
-    let plan = match &running {
+    let mut plan = match &running {
         Some(status) => status.clone(),
         None => {
             let request = control.request(wire::RestoreTopicRequest { dry_run: true, ..request_of(&args)? });
@@ -89,11 +89,24 @@ pub async fn undelete(args: UndeleteArgs) -> Result<(), Failure> {
     if args.no_wait && plan.phase() != Phase::Done {
         return report(&args, &plan, "running", &format!("restoring; `arqon topic undelete {name}` waits for it"));
     }
-    wait_until_done(&mut control, name, &plan).await?;
+    let edge_reports = wait_until_done(&mut control, name, &plan).await?;
+    update_warnings(&mut plan, edge_reports);
     for topic in &plan.topics {
         wait_for_leaders(&mut control, topic).await?;
     }
     report(&args, &plan, "restored", &format!("restored {name} as of {}", format_time(plan.backup_time_ms)))
+}
+
+/// Prints the edges whose outcome differs from the plan, and replaces their lines in it.
+fn update_warnings(plan: &mut TopicRestoreStatus, edge_reports: Vec<String>) {
+    for report in &edge_reports {
+        if !plan.warnings.contains(report) {
+            eprintln!("arqon: warning: {report}");
+            let edge = report.split_inclusive(')').next().unwrap_or_default();
+            plan.warnings.retain(|planned| !planned.starts_with(edge) || edge_reports.contains(planned));
+            plan.warnings.push(report.clone());
+        }
+    }
 }
 
 fn request_of(args: &UndeleteArgs) -> Result<wire::RestoreTopicRequest, Failure> {
@@ -179,7 +192,8 @@ async fn start(control: &mut Control, request: wire::RestoreTopicRequest) -> Res
     }
 }
 
-async fn wait_until_done(control: &mut Control, name: &str, plan: &TopicRestoreStatus) -> Result<(), Failure> {
+/// Returns one line for each edge.
+async fn wait_until_done(control: &mut Control, name: &str, plan: &TopicRestoreStatus) -> Result<Vec<String>, Failure> {
     let bar = progress::bar(plan.partition_count.into(), "partitions copied");
     let mut answered = Instant::now();
     let mut noticed = Instant::now();
@@ -203,7 +217,7 @@ async fn wait_until_done(control: &mut Control, name: &str, plan: &TopicRestoreS
     let unknown = format!("; the restore may still finish, and `arqon topic undelete {name}` waits for it");
     let status = outcome.map_err(|status| failure(status).followed_by(unknown))?;
     match status.phase() {
-        Phase::Done if status.backup_time_ms == plan.backup_time_ms => Ok(()),
+        Phase::Done if status.backup_time_ms == plan.backup_time_ms => Ok(status.warnings),
         Phase::Done => Err(Failure::failed(format!("another command has restored backup {}", status.backup_number))),
         _ => Err(Failure::failed(format!("{name} was not restored: {}", status.failure))),
     }
@@ -259,6 +273,6 @@ fn report(args: &UndeleteArgs, plan: &TopicRestoreStatus, state: &str, text: &st
         "partitions": (plan.partition_count > 0).then_some(plan.partition_count),
         "bytes": planned.map(|plan| plan.size),
         "groups": planned.map(|plan| &plan.groups),
-        "warnings": planned.map(|plan| &plan.warnings),
+        "warnings": (planned.is_some() || !plan.warnings.is_empty()).then_some(&plan.warnings),
     }))
 }

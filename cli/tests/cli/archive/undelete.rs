@@ -1,5 +1,7 @@
 //! Deleted topics that come back into the running cluster.
 
+mod edges;
+
 use std::fs;
 use std::path::Path;
 
@@ -76,6 +78,11 @@ fn queues_return_paused_with_their_results_and_ids_and_no_rig_fires_again() {
     assert_eq!(one(&bus, "topic undelete a.jobs --yes")["state"], "restored");
     assert_eq!(["a.jobs", "a.results"].map(|topic| bus.events(topic)), events);
     assert_eq!(one(&bus, "schedule list")["schedules"][0]["paused"], true);
+    text(&bus, "topic create copies", "");
+    let circuit = "apiVersion: arqonbus/v1\nkind: Circuit\nmetadata: {name: c}\n\
+                   spec: {edges: [{name: e, from: a.results, to: copies}]}\n";
+    let plan = text(&bus, "apply -f - --dry-run --json", circuit);
+    assert!(plan.contains("starts paused, because a.results was restored"), "{plan}");
     assert_eq!(one(&bus, "topic describe a.jobs")["leaders"][0]["paused"], json!([""]));
     assert_eq!(text(&bus, "publish a.jobs --job-id first --wait", "again\n"), "done\n");
     text(&bus, "queue resume a.jobs", "");

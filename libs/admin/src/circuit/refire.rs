@@ -10,6 +10,8 @@ use crate::{Control, Error, Progress, ProgressFn};
 
 /// Part of the problem of an edge that a restore or an unsafe recovery has stopped.
 const RECOVERED: &str = "was recovered from a lost quorum";
+/// Part of the problem of an edge that `topic undelete` has stopped.
+const UNDELETED: &str = "needs review after a restore";
 
 /// Whether edges may repeat jobs that may have fired.
 #[derive(Clone, Copy)]
@@ -73,8 +75,11 @@ impl Refire<'_> {
         (edge, status): &(EdgeSpec, wire::EdgeStatus),
         from: EdgeStart,
     ) -> Result<(), Error> {
-        let is_recovered = status.problems.iter().any(|problem| problem.contains(RECOVERED));
+        let is_undeleted = status.problems.iter().any(|problem| problem.contains(UNDELETED));
+        let is_recovered = is_undeleted || status.problems.iter().any(|problem| problem.contains(RECOVERED));
         let count = match from {
+            // The repeated events may not have reached its source yet.
+            EdgeStart::Cursor | EdgeStart::Earliest if is_undeleted => None,
             EdgeStart::Earliest if status.stopped || !status.silent.is_empty() => {
                 retained_count(control, &edge.from).await?
             }

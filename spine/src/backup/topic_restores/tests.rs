@@ -119,6 +119,9 @@ async fn the_search_skips_a_recreated_topic_stale_partitions_and_other_tenants()
 
     fixture.create("a.jobs", Default::default());
     fixture.back_up().await;
+    let newest = fixture.archive.backup(5).await.unwrap();
+    let earlier = fixture.search("a.jobs").earlier_incarnations(&newest).await.unwrap();
+    assert!(earlier.len() == 1 && earlier[0].ends_with("--backup 3"), "{earlier:?}");
     let live_group = Some(fixture.group("a.jobs"));
     for (tenant, before_ms, live_group, expected) in [
         ("acme", u64::MAX, None, Some(5)),
@@ -210,6 +213,7 @@ async fn a_sweep_keeps_the_copies_of_a_restore_unless_it_has_failed() {
         Command::TopicRestore(wire::TopicRestoreCommand {
             request_id: restore.request_id.clone(),
             change: Some(change),
+            edges: Vec::new(),
         })
     };
     fixture.run(command(Change::Start(restore.clone())));

@@ -107,9 +107,23 @@ impl MetadataState {
         trial.within_quotas(|trial| trial.create_restored(&restore))
     }
 
+    /// A copy of the state with the topics of `restore`, whose partitions have the `ends`, but without their edges.
+    pub(crate) fn with_restored(&self, restore: &TopicRestore, ends: &[u64]) -> Result<Self, Error> {
+        let mut trial = self.clone();
+        let mut restore = restore.clone();
+        if restore.phase() != Phase::Running {
+            restore = trial.reserve_for(restore);
+        }
+        let copies = (restore.first_group..).zip(ends);
+        restore.partitions =
+            copies.map(|(group, &end)| wire::RestoredPartition { group, checkpoint: None, end }).collect();
+        trial.create_restored(&restore)?;
+        Ok(trial)
+    }
+
     pub(super) fn change_topic_restore(&mut self, command: wire::TopicRestoreCommand) -> Result<(), Error> {
         self.require_feature(Feature::TopicRestores)?;
-        let wire::TopicRestoreCommand { request_id, change } = command;
+        let wire::TopicRestoreCommand { request_id, change, edges } = command;
         let change = change.ok_or_else(|| invalid("change", "the change is missing"))?;
         let Some(index) = self.topic_restores.iter().position(|known| known.request_id == request_id) else {
             return match change {
@@ -131,6 +145,8 @@ impl MetadataState {
                 }
                 let mut next = self.clone();
                 next.create_restored(&restore)?;
+                let reports = next.restore_edges(&restore, &edges);
+                Arc::make_mut(&mut next.topic_restores[index]).edge_reports = reports;
                 next.end_restore(index, Phase::Done, String::new());
                 *self = next;
                 Ok(())
@@ -207,6 +223,7 @@ impl MetadataState {
             self.place_queue(topic.clone(), restore.first_group);
         }
         self.set_seeds(restore);
+        restore.topics.iter().for_each(|old| self.record_rewind(restore, old));
         for topic in created.iter().filter(|topic| topic.schemas.is_some()) {
             self.check_schemas(topic, topic.schema_list())?;
             self.check_uncompacted(&restore.tenant, QUARANTINE_TOPIC, "schemas", "the events that a schema refuses")?;

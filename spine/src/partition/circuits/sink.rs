@@ -16,7 +16,7 @@ use crate::{
         log::{NotProposed, PolicyGate, Submission, SubmitQueue, job_stamps},
         spans,
     },
-    state::{OutOfSequence, Predecessor, Rejection},
+    state::{Inherited, OutOfSequence, Predecessor, Rejection},
 };
 
 /// How long an out-of-order batch waits for its predecessor.
@@ -47,7 +47,7 @@ impl EdgeSink {
     ///
     /// # Errors
     /// As for any other write. An error does not say whether the outputs were in sequence.
-    pub(crate) async fn write(&self, before: Predecessor, mut batch: Batch) -> Result<Derived, Error> {
+    pub(crate) async fn write(&self, mut before: Predecessor, mut batch: Batch) -> Result<Derived, Error> {
         let replica = &self.replica;
         let started = Instant::now();
         replica.require_leader()?;
@@ -56,6 +56,12 @@ impl EdgeSink {
         let stamps = Arc::new(stamps);
         if !replica.services.is_edge_open(stamps.sources[0].edge_id)? {
             return Ok(Derived::Rejected(OutOfSequence::Closed));
+        }
+        if let Some(end) = self.inherited_end(&stamps.sources[0])? {
+            if stamps.stamps.first().is_some_and(|first| first.offset < end) {
+                return Ok(Derived::Rejected(OutOfSequence::Known(end)));
+            }
+            before.is_first |= before.previous <= end;
         }
         let batch = self.policies.evaluate_outputs(spans::continue_traces(replica, batch)).await?;
         let (mut readable, mut edge_batches) = (replica.group.readable(), self.submissions.watch_edge_batches());
@@ -99,6 +105,25 @@ impl EdgeSink {
                 Err(NotProposed::Rejected(cause)) => return Err(replica.rejection_error(cause)),
                 Err(NotProposed::Failed(cause)) => return Err(cause),
             }
+        }
+    }
+
+    /// For a restored edge that has not written here yet: the source offset that its predecessors have reached.
+    fn inherited_end(&self, source: &wire::StampSource) -> Result<Option<u64>, Error> {
+        let replica = &self.replica;
+        if replica.machine.lock().state.derived().has_outputs(source) {
+            return Ok(None);
+        }
+        let Some((edge, recoveries_min)) = replica.services.restored_edge(&replica.topic.tenant, source)? else {
+            return Ok(None);
+        };
+        match replica.machine.lock().state.derived().inherited(&edge, source.partition, recoveries_min) {
+            Inherited::Before(end) => Ok(Some(end)),
+            Inherited::Pending => Err(overloaded("the edge that this one continues is not closed yet; retry shortly")),
+            Inherited::Forgotten => Err(invalid(
+                "edge",
+                "the target no longer knows which outputs it had before the restore; rename the edge to start over",
+            )),
         }
     }
 

@@ -27,6 +27,18 @@ pub trait MetadataServices {
     /// OVERLOADED while the node cannot determine the answer.
     fn is_edge_open(&self, edge: u64) -> Result<bool, Error>;
 
+    /// The edge of `source` if it was restored, and the source partition's recoveries after its last lost quorum.
+    ///
+    /// # Errors
+    /// The edge is not open, or the node is shutting down.
+    fn restored_edge(
+        &self,
+        _tenant: &str,
+        _source: &wire::StampSource,
+    ) -> Result<Option<(wire::CircuitEdge, u32)>, Error> {
+        Ok(None)
+    }
+
     /// Whether a quota limits the tenant's stored bytes.
     fn has_storage_quota(&self, tenant: &str) -> bool;
 

@@ -32,6 +32,8 @@ pub fn edge() -> EdgeSettings {
         is_earliest: true,
         first_partition_count: 1,
         ungated_partition_count: u32::MAX,
+        starts: Vec::new(),
+        starts_stopped: false,
         is_paused: false,
         resumes: 0,
         resume_from: wire::EdgeStart::Cursor,

@@ -7,7 +7,7 @@ use arqon_proto::wire::{self, metadata_command::Command};
 use super::{TopicBackup, is_queue, writes_to};
 use crate::{
     error::{Error, invalid},
-    metadata::{MetadataState, Topic},
+    metadata::{MetadataState, Topic, continues},
     restore::metadata::recheck_added_partitions,
 };
 
@@ -76,7 +76,7 @@ impl TopicBackup {
     }
 
     /// What the administrator has to do after the restore.
-    pub(crate) fn warnings(&self) -> Vec<String> {
+    pub(crate) fn warnings(&self, live: &MetadataState) -> Vec<String> {
         let mut warnings = Vec::new();
         for queue in self.topics.iter().filter(|topic| is_queue(topic)) {
             let name = &queue.config.name;
@@ -98,13 +98,15 @@ impl TopicBackup {
         }
         let is_used =
             |edge: &wire::CircuitEdge| self.topics.iter().any(|it| [edge.from_topic, edge.to_topic].contains(&it.id));
-        for circuit in self.metadata.circuits_of(self.tenant()).filter(|circuit| circuit.edges.iter().any(is_used)) {
-            let name = &circuit.name;
-            warnings.push(format!(
-                "the edges of the circuit {name} are not restored; apply it again, then run `arqon circuit resume {name}`. \
-                 They begin at their `start`: `latest` skips the events that they had not processed, and `earliest` \
-                 repeats the others"
-            ));
+        let is_known = |id| live.removals_of(self.tenant()).flat_map(|it| &it.edges).any(|edge| continues(edge, id));
+        for circuit in self.metadata.circuits_of(self.tenant()) {
+            for edge in circuit.edges.iter().filter(|edge| is_used(edge) && !is_known(edge.edge_id)) {
+                warnings.push(format!(
+                    "edge {}/{} of the backup does not return: a later edge has replaced it, or the cluster no longer \
+                     remembers it; choose a later backup, or apply it again, which may skip or repeat events",
+                    circuit.name, edge.name
+                ));
+            }
         }
         warnings.push(format!(
             "no event expires by age until you run `arqon topic alter {} --release-retention`",

@@ -1,6 +1,9 @@
 //! Finds the backup from which a topic is restored.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use arqon_archive::{Archive, BackupKey, ErrorKind};
 use arqon_proto::wire::ClusterBackup;
@@ -12,6 +15,8 @@ use crate::restore::{RestoreError, failed};
 
 /// No index says which backups have a topic, so the manifests are read from the newest on, for at most this long.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(10);
+/// The search for earlier topics of the same name only adds a hint, so it ends sooner.
+const HINT_TIME_MAX: Duration = Duration::from_secs(3);
 /// Manifests that are read at a time.
 const READ_COUNT: usize = 4;
 
@@ -68,6 +73,35 @@ impl TopicSearch<'_> {
             }
         }
         Ok(None)
+    }
+
+    /// One warning for each time that a topic of this name was deleted before the one in `chosen` was created or restored.
+    pub(crate) async fn earlier_incarnations(&self, chosen: &ClusterBackup) -> Result<Vec<String>, RestoreError> {
+        let deadline = Instant::now() + HINT_TIME_MAX;
+        let name = self.name;
+        let mut last_backups = BTreeMap::new();
+        let mut warnings = Vec::new();
+        for listed in self.archive.backups().await? {
+            if Instant::now() >= deadline {
+                let number = listed.number;
+                warnings.push(format!("the search for earlier topics named {name} timed out at backup {number}"));
+                break;
+            }
+            let group = match self.archive.backup(listed.number).await {
+                Err(cause) if cause.kind != ErrorKind::Unavailable => continue,
+                manifest => self.first_group(&manifest?),
+            };
+            if listed.number >= chosen.number || group == self.first_group(chosen) {
+                break;
+            }
+            last_backups.extend(group.map(|group| (group, listed.number)));
+        }
+        warnings.extend(last_backups.values().rev().map(|number| {
+            format!(
+                "an earlier topic named {name} was deleted too; to restore that one instead, pass --backup {number}"
+            )
+        }));
+        Ok(warnings)
     }
 
     /// The topic in `manifest`, or else in the last backup before it in which none of its partitions is stale.

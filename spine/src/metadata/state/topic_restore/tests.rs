@@ -77,7 +77,8 @@ fn backup(state: &MetadataState, names: &[&str]) -> TopicRestore {
 }
 
 fn change(state: &mut MetadataState, id: u8, change: Change) -> Result<(), Error> {
-    let command = wire::TopicRestoreCommand { request_id: Bytes::from(vec![id; 16]), change: Some(change) };
+    let command =
+        wire::TopicRestoreCommand { request_id: Bytes::from(vec![id; 16]), change: Some(change), edges: Vec::new() };
     run(state, Command::TopicRestore(command))
 }
 
@@ -206,6 +207,57 @@ fn new_edges_of_a_restored_topic_are_paused() {
     };
     run(&mut state, Command::ApplyCircuit(command)).unwrap();
     assert!(state.circuit("acme", "x").unwrap().edges.iter().map(|edge| edge.paused).eq([true, true, false]));
+}
+
+/// Each edge is a name, a source and a target.
+fn apply(state: &mut MetadataState, name: &str, edges: &[[&str; 3]]) {
+    let edges = edges.iter().map(|edge| edge.map(str::to_owned));
+    let edges = edges.map(|[name, from, to]| wire::EdgeSpec { name, from, to, ..Default::default() }).collect();
+    let command = wire::ApplyCircuitCommand { tenant: "acme".into(), name: name.into(), edges, ..Default::default() };
+    run(state, Command::ApplyCircuit(command)).unwrap();
+}
+
+#[test]
+fn edges_that_cannot_return_are_named_and_the_others_join_the_live_circuit() {
+    let mut deleted = cluster();
+    ["c", "d"].iter().for_each(|name| create(&mut deleted, name).unwrap());
+    apply(&mut deleted, "x", &[["in", "c", "b"], ["renamed", "b", "d"]]);
+    apply(&mut deleted, "x", &[["in", "c", "b"], ["out", "b", "d"]]);
+    let backup = backup(&deleted, &["b"]);
+    let command = wire::DeleteCircuitCommand { tenant: "acme".into(), name: "x".into(), circuit_id: 1 };
+    run(&mut deleted, Command::DeleteCircuit(command)).unwrap();
+    delete(&mut deleted, &["b"]);
+    let check = |prepare: fn(&mut MetadataState), report: &str, paused: &[bool]| {
+        let mut state = deleted.clone();
+        prepare(&mut state);
+        let mut state = state.with_restored(&backup, &[5, 5]).unwrap();
+        let positions = [1, 2, 3].map(|edge_id| wire::EdgePosition { edge_id, ..Default::default() });
+        let reports = state.restore_edges(&backup, &positions);
+        assert!(reports.len() == 2 && reports[1].contains(report), "{reports:?}");
+        let edges = state.circuit("acme", "x").into_iter().flat_map(|circuit| &circuit.edges);
+        assert_eq!(edges.map(|edge| edge.paused).collect::<Vec<_>>(), paused, "{reports:?}");
+        assert_eq!(MetadataState::decode(&state.encode()).unwrap(), state);
+    };
+    check(|state| apply(state, "x", &[["other", "c", "d"]]), "returns paused", &[false, true, true]);
+    check(|state| apply(state, "x", &[["out", "c", "d"]]), "same name", &[false, true]);
+    check(|state| apply(state, "y", &[["back", "d", "c"]]), "cycle", &[true]);
+    check(|state| delete(state, &["d"]), "arqon topic undelete d", &[true]);
+    let recreate = |state: &mut MetadataState| {
+        delete(state, &["d"]);
+        create(state, "d").unwrap();
+    };
+    check(recreate, "re-created", &[true]);
+    let limit = |state: &mut MetadataState| {
+        let quota = Some(wire::Quota { tenant: "acme".into(), circuits: Some(0), ..Default::default() });
+        run(state, Command::SetQuota(wire::SetQuotaRequest { quota, ..Default::default() })).unwrap();
+    };
+    check(limit, "quota", &[]);
+
+    let mut state = deleted.with_restored(&backup, &[5, 6]).unwrap();
+    let position = wire::EdgePosition { edge_id: 1, starts: vec![2, 3], risk: "a risk".into() };
+    assert!(state.restore_edges(&backup, &[position])[1].contains("not found in the backups"));
+    let bytes = state_fixture("metadata-state-v18-restored-edges.bin", &state.encode());
+    assert_eq!(MetadataState::decode(&bytes).unwrap(), state);
 }
 
 /// One restore is done, one has failed, and one is running.
