@@ -2,6 +2,12 @@
 
 use crate::wire::TopicDescription;
 
+/// Whether a fence of [`crate::wire::QueueGrowth`] is closed.
+#[must_use]
+pub fn is_fence_closed(fence: u64) -> bool {
+    fence % 2 == 1
+}
+
 impl TopicDescription {
     /// The number of partitions that keys and job ids are hashed to.
     #[must_use]

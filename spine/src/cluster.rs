@@ -36,6 +36,7 @@ mod report;
 mod safe_stop;
 mod shortfall;
 mod slow_disk;
+mod spread;
 mod token_keys;
 
 pub(crate) use balance::{Balancer, rebalance_status};
@@ -53,4 +54,5 @@ pub(crate) use remote_leaders::track_remote_leaders;
 pub(crate) use report::Reports;
 pub(crate) use safe_stop::stop_blocker;
 pub(crate) use slow_disk::watch_disk;
+pub(crate) use spread::run_key_spreads;
 pub(crate) use token_keys::TokenKeys;

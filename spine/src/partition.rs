@@ -297,8 +297,9 @@ impl Partition {
     /// Like [`Self::status`], plus retention holds, queue backlogs and whether new records are rejected.
     #[must_use]
     pub fn full_status(&self) -> wire::PartitionStatus {
-        // Read first, so that the log end covers all writes with a lower count.
+        // Read first, so that the log end covers all writes from before these fences.
         let partition_count_min = self.replica().machine.lock().state.partition_count_min();
+        let write_fence = self.replica().machine.lock().state.write_fence();
         let status = self.status();
         let refuses = self.parts.size_limits.current_rejection().map(|error| error.message).unwrap_or_default();
         let dropped_unworked = self.parts.retention.dropped_unworked();
@@ -311,6 +312,7 @@ impl Partition {
             layouts,
             growth: growth::status(self.replica(), self.parts.worker_polls.has_older_workers(self.led_for())),
             partition_count_min,
+            write_fence,
             archive,
             compaction: self.parts.compactor.status(),
             holders,
@@ -321,6 +323,11 @@ impl Partition {
             backlogs,
             ..status
         }
+    }
+
+    /// The source offsets that the outputs of open and closed edges have reached here.
+    pub(crate) fn derived_offsets(&self) -> Vec<wire::DerivedState> {
+        self.replica().machine.lock().state.derived().encode().0
     }
 
     /// The answer to a request that names an artifacts topic.

@@ -806,6 +806,8 @@ pub struct ControlRecord {
     pub archive: ::core::option::Option<ArchiveCommand>,
     #[prost(uint32, tag = "30")]
     pub partition_count_min: u32,
+    #[prost(uint64, tag = "31")]
+    pub write_fence: u64,
     #[prost(message, repeated, tag = "12")]
     pub kafka_groups: ::prost::alloc::vec::Vec<KafkaGroupChange>,
     #[prost(message, optional, tag = "13")]
@@ -990,6 +992,8 @@ pub struct EdgeApply {
     pub losses: u64,
     #[prost(uint64, tag = "4")]
     pub resumes: u64,
+    #[prost(uint64, optional, tag = "20")]
+    pub start: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EdgeDefinition {
@@ -1036,6 +1040,8 @@ pub struct EdgeTarget {
     pub message_size_max: u32,
     #[prost(uint64, tag = "8")]
     pub limit_changes: u64,
+    #[prost(uint64, tag = "15")]
+    pub edge_fence: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EdgeStop {
@@ -1298,6 +1304,8 @@ pub struct PartitionState {
     pub rig_history: ::core::option::Option<RigHistory>,
     #[prost(uint32, tag = "30")]
     pub partition_count_min: u32,
+    #[prost(uint64, tag = "31")]
+    pub write_fence: u64,
     #[prost(message, repeated, tag = "18")]
     pub kafka_groups: ::prost::alloc::vec::Vec<KafkaGroup>,
     #[prost(message, optional, tag = "19")]
@@ -1462,6 +1470,8 @@ pub struct EdgeState {
     pub losses: u64,
     #[prost(message, optional, tag = "6")]
     pub stopped: ::core::option::Option<EdgeStop>,
+    #[prost(uint64, optional, tag = "15")]
+    pub fenced_from: ::core::option::Option<u64>,
     #[prost(message, repeated, tag = "7")]
     pub target_layouts: ::prost::alloc::vec::Vec<Layout>,
 }
@@ -2294,7 +2304,7 @@ pub struct CircuitRevision {
     #[prost(bytes = "bytes", tag = "5")]
     pub request_id: ::prost::bytes::Bytes,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CircuitEdge {
     #[prost(uint64, tag = "1")]
     pub edge_id: u64,
@@ -2316,6 +2326,8 @@ pub struct CircuitEdge {
     pub resume_from: i32,
     #[prost(uint64, tag = "10")]
     pub limit_changes: u64,
+    #[prost(message, optional, tag = "20")]
+    pub history: ::core::option::Option<EdgeHistory>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaiseFormatCommand {
@@ -2597,6 +2609,8 @@ pub struct MetadataState {
     pub topic_restores: ::prost::alloc::vec::Vec<TopicRestore>,
     #[prost(uint32, tag = "62")]
     pub deleted_recoveries: u32,
+    #[prost(message, repeated, tag = "70")]
+    pub removals: ::prost::alloc::vec::Vec<CircuitState>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SchemaDigest {
@@ -2654,8 +2668,6 @@ pub struct TopicState {
     pub strict_retention: bool,
     #[prost(message, repeated, tag = "13")]
     pub schemas: ::prost::alloc::vec::Vec<Schema>,
-    #[prost(bool, tag = "20")]
-    pub limits_timestamps: bool,
     #[prost(message, optional, tag = "60")]
     pub growth: ::core::option::Option<QueueGrowth>,
     #[prost(bool, tag = "61")]
@@ -2860,6 +2872,10 @@ pub struct QueueGrowth {
     pub older_workers: bool,
     #[prost(bool, tag = "4")]
     pub awaits_job_ids: bool,
+    #[prost(uint64, tag = "5")]
+    pub edge_fence: u64,
+    #[prost(uint64, tag = "6")]
+    pub write_fence: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpdateGrowthCommand {
@@ -2873,6 +2889,10 @@ pub struct UpdateGrowthCommand {
     pub ready_partitions: u32,
     #[prost(bool, optional, tag = "5")]
     pub older_workers: ::core::option::Option<bool>,
+    #[prost(uint64, tag = "6")]
+    pub fence: u64,
+    #[prost(enumeration = "SpreadStep", tag = "7")]
+    pub spread_step: i32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TopicRestore {
@@ -2902,6 +2922,10 @@ pub struct TopicRestore {
     pub phase: i32,
     #[prost(string, tag = "13")]
     pub failure: ::prost::alloc::string::String,
+    #[prost(uint64, repeated, tag = "14")]
+    pub denied_edges: ::prost::alloc::vec::Vec<u64>,
+    #[prost(string, repeated, tag = "15")]
+    pub edge_reports: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoredPartition {
@@ -2923,6 +2947,8 @@ pub struct PartitionSeed {
 pub struct TopicRestoreCommand {
     #[prost(bytes = "bytes", tag = "1")]
     pub request_id: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "6")]
+    pub edges: ::prost::alloc::vec::Vec<EdgePosition>,
     #[prost(oneof = "topic_restore_command::Change", tags = "2, 3, 4, 5")]
     pub change: ::core::option::Option<topic_restore_command::Change>,
 }
@@ -2939,6 +2965,37 @@ pub mod topic_restore_command {
         #[prost(string, tag = "5")]
         Fail(::prost::alloc::string::String),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EdgePosition {
+    #[prost(uint64, tag = "1")]
+    pub edge_id: u64,
+    #[prost(uint64, repeated, tag = "2")]
+    pub starts: ::prost::alloc::vec::Vec<u64>,
+    #[prost(string, tag = "3")]
+    pub risk: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct EdgeHistory {
+    #[prost(uint64, repeated, tag = "1")]
+    pub predecessors: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "2")]
+    pub rewinds: ::prost::alloc::vec::Vec<TopicRewind>,
+    #[prost(uint64, repeated, tag = "3")]
+    pub starts: ::prost::alloc::vec::Vec<u64>,
+    #[prost(string, tag = "4")]
+    pub risk: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopicRewind {
+    #[prost(uint64, tag = "1")]
+    pub topic_id: u64,
+    #[prost(uint32, tag = "2")]
+    pub recoveries: u32,
+    #[prost(uint64, tag = "3")]
+    pub backup_time_ms: u64,
+    #[prost(uint64, repeated, tag = "4")]
+    pub ends: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -3169,6 +3226,38 @@ impl ReplayPhase {
             "REPLAY_PHASE_PAUSED" => Some(Self::Paused),
             "REPLAY_PHASE_DONE" => Some(Self::Done),
             "REPLAY_PHASE_CANCELLED" => Some(Self::Cancelled),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum SpreadStep {
+    None = 0,
+    FenceWrites = 1,
+    Commit = 2,
+    Abort = 3,
+}
+impl SpreadStep {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::None => "SPREAD_STEP_NONE",
+            Self::FenceWrites => "SPREAD_STEP_FENCE_WRITES",
+            Self::Commit => "SPREAD_STEP_COMMIT",
+            Self::Abort => "SPREAD_STEP_ABORT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SPREAD_STEP_NONE" => Some(Self::None),
+            "SPREAD_STEP_FENCE_WRITES" => Some(Self::FenceWrites),
+            "SPREAD_STEP_COMMIT" => Some(Self::Commit),
+            "SPREAD_STEP_ABORT" => Some(Self::Abort),
             _ => None,
         }
     }
@@ -3932,8 +4021,12 @@ pub struct PartitionStatus {
     pub layouts: ::prost::alloc::vec::Vec<Layout>,
     #[prost(uint32, tag = "40")]
     pub partition_count_min: u32,
+    #[prost(uint64, tag = "90")]
+    pub write_fence: u64,
     #[prost(string, repeated, tag = "50")]
     pub handover_targets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "70")]
+    pub derived: ::prost::alloc::vec::Vec<DerivedState>,
     #[prost(message, optional, tag = "60")]
     pub growth: ::core::option::Option<PartitionGrowth>,
 }
@@ -3972,6 +4065,8 @@ pub struct EdgeProgress {
     pub source_partition_count: u32,
     #[prost(uint32, tag = "12")]
     pub target_partition_count: u32,
+    #[prost(uint64, tag = "15")]
+    pub reached_fence: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RetentionHolder {
@@ -4168,8 +4263,6 @@ pub struct PartitionGrowth {
     pub older_workers: ::core::option::Option<bool>,
     #[prost(uint64, tag = "3")]
     pub job_ids_ms: u64,
-    #[prost(uint64, tag = "4")]
-    pub earlier_job_ids_ms: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PlanRebalanceRequest {}
@@ -9665,6 +9758,8 @@ pub struct StatusRequest {
     pub related_groups: ::prost::alloc::vec::Vec<u64>,
     #[prost(string, repeated, tag = "5")]
     pub joined_topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "20")]
+    pub derived: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatusAnswer {

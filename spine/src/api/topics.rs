@@ -204,7 +204,7 @@ impl TopicApi {
         };
         if request.spread_keys && !topic.added_partitions().is_empty() {
             self.router.metadata.published().state.changed_growth(&topic, &command)?;
-            growth::check_spread(&self.statuses, &topic, request.forget_job_ids).await?;
+            growth::spread_keys(&self.statuses, &topic, request.forget_job_ids).await?;
         }
         self.router.metadata.submit(Command::AlterTopic(command)).await?;
         // The response must show the current settings, whichever node serves it.

@@ -58,6 +58,7 @@ async fn update_queue(statuses: &PartitionStatuses, queue: &Topic, older_workers
         topic_id: queue.id,
         ready_partitions,
         older_workers,
+        ..Default::default()
     };
     // After a failure, the next round tries again.
     if statuses.router.metadata.submit_once(Command::UpdateGrowth(command)).await.is_ok() {

@@ -63,9 +63,13 @@ impl Circuits {
             let known = running.iter().find(|progress| progress.edge_id == edge_id).cloned().unwrap_or_default();
             let stopped = edge.stopped().map(|stop| vec![stop.reason.clone()]);
             let target = edge.boundaries().first().and_then(|boundary| boundary.definition.as_ref()?.target.as_ref());
+            let next = if stopped.is_some() { edge.cursor() } else { known.next.max(edge.cursor()) };
+            // Only the committed cursor also binds a later leader.
+            let is_at_fence = edge.fenced_from().is_some_and(|from| from <= edge.cursor());
             wire::EdgeProgress {
                 edge_id,
-                next: if stopped.is_some() { edge.cursor() } else { known.next.max(edge.cursor()) },
+                next,
+                reached_fence: edge.definition().target.as_ref().filter(|_| is_at_fence).map_or(0, |it| it.edge_fence),
                 stopped: stopped.is_some(),
                 problems: stopped.unwrap_or(known.problems),
                 revision: edge.definition().revision,

@@ -47,7 +47,7 @@ impl WorkerPolls {
     }
 }
 
-/// Must be read after the fence and the layouts of the same status, so that it covers all job ids before them.
+/// Must be read after the write fence of the same status, so that it covers all job ids before it.
 pub(super) fn status(replica: &Replica, older_workers: Option<bool>) -> Option<wire::PartitionGrowth> {
     let settings = replica.settings();
     if replica.class != TopicClass::Jobs || settings.format < Feature::QueueGrowth.format() {
@@ -59,13 +59,10 @@ pub(super) fn status(replica: &Replica, older_workers: Option<bool>) -> Option<w
     let state = &shared.state;
     let leased_count = state.live_queues().map(|(_, queue)| queue.leases().len()).max().unwrap_or(0);
     let is_within_share = share.is_none_or(|share| leased_count + replayed_count(state) <= share);
-    let mark = state.layouts().last().filter(|layout| layout.partition_count >= state.partition_count_min());
-    let remaining_ms = |before: u64| state.jobs().ids_expire_ms(before).saturating_sub(now_ms);
     Some(wire::PartitionGrowth {
         limited_for: if is_within_share { settings.partition_count } else { 0 },
         older_workers,
-        job_ids_ms: remaining_ms(u64::MAX),
-        earlier_job_ids_ms: remaining_ms(mark.map_or(u64::MAX, |layout| layout.offset)),
+        job_ids_ms: state.jobs().ids_expire_ms().saturating_sub(now_ms),
     })
 }
 

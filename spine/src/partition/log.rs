@@ -36,6 +36,7 @@ pub(super) mod job_stamps;
 mod join_holds;
 mod lease_stamps;
 mod merged_results;
+mod moved_keys;
 mod pipeline_holds;
 mod policies;
 mod produce;

@@ -135,7 +135,8 @@ fn adds_partitions(metadata: &MetadataState, topic: &Topic, entry: &Batch) -> bo
     let has_grown = |target: wire::EdgeTarget| {
         let known = metadata.topic(&topic.config.tenant, &target.topic);
         known.is_some_and(|known| {
-            known.uuid() == target.topic_id && target.partition_count > known.key_partition_count()
+            let has_later_fence = target.edge_fence > known.growth.map_or(0, |growth| growth.edge_fence);
+            known.uuid() == target.topic_id && (target.partition_count > known.key_partition_count() || has_later_fence)
         })
     };
     record.partition_count.max(record.partition_count_min) > topic.key_partition_count()

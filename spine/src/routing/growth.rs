@@ -12,7 +12,7 @@ use arqon_proto::{Feature, TopicClass, wire};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
-pub(crate) use self::queues::{check_spread, check_switched};
+pub(crate) use self::queues::{FENCE_TIMEOUT, check_switched, spread_blocker, spread_keys};
 use super::statuses::PartitionStatuses;
 use crate::{
     error::{Error, ErrorKind, error, invalid},
@@ -166,8 +166,9 @@ pub(crate) async fn next_partition_count(
     if count <= logged.max(partition) {
         return None;
     }
-    let awaits_job_ids = topic.growth.is_some_and(|growth| growth.awaits_job_ids);
-    let switch = Switch { partition, first_count, logged, count, is_queue: is_queue(&topic.config), awaits_job_ids };
+    // A queue in use has ended its jobs before its count rose.
+    let may_have_jobs = is_queue(&topic.config) && topic.growth.is_none();
+    let switch = Switch { partition, first_count, logged, count, may_have_jobs };
     if !switch.is_safe(&statuses.leader_statuses(topic).await) {
         return None;
     }
@@ -182,26 +183,24 @@ struct Switch {
     first_count: u32,
     logged: u32,
     count: u32,
-    is_queue: bool,
-    awaits_job_ids: bool,
+    may_have_jobs: bool,
 }
 
 impl Switch {
     /// Whether the partitions of all earlier counts are done with the keys that move here.
     fn is_safe(&self, leaders: &[wire::PartitionStatus]) -> bool {
-        let Self { partition, first_count, logged, count, is_queue, awaits_job_ids } = *self;
+        let Self { partition, first_count, logged, count, may_have_jobs } = *self;
         let counts = leaders.iter().flat_map(|leader| &leader.layouts).map(|layout| layout.partition_count);
         let older_count = counts.filter(|earlier| *earlier < count).fold(first_count.max(logged), u32::max);
         let is_added = logged <= partition;
-        let waits_for_jobs = is_queue && (is_added || !count.is_multiple_of(logged));
+        let waits_for_jobs = may_have_jobs && (is_added || !count.is_multiple_of(logged));
         let is_done = |leader: &wire::PartitionStatus| {
             // Keys can also move between old partitions, which cannot all log last. They wait for each other's fences.
             let rejects_old_count = match is_added && leader.partition < partition {
                 true => has_logged(leader, count),
                 false => leader.partition_count_min >= count,
             };
-            let has_earlier_ids = awaits_job_ids && leader.growth.is_none_or(|it| it.earlier_job_ids_ms > 0);
-            rejects_old_count && !(waits_for_jobs && (has_earlier_ids || has_earlier_jobs(leader, count)))
+            rejects_old_count && !(waits_for_jobs && has_earlier_jobs(leader, count))
         };
         let mut others = (0..older_count).filter(|other| *other != partition);
         others.all(|other| leaders.iter().any(|leader| leader.partition == other && is_done(leader)))
@@ -235,7 +234,7 @@ mod tests {
     }
 
     fn switch(partition: u32, logged: u32, count: u32) -> Switch {
-        Switch { partition, first_count: 2, logged, count, is_queue: false, awaits_job_ids: false }
+        Switch { partition, first_count: 2, logged, count, may_have_jobs: false }
     }
 
     /// An edge with a backlog in two source partitions, whose leaders report these target counts.
@@ -272,20 +271,9 @@ mod tests {
     fn a_late_job_holds_back_the_partitions_that_its_key_can_move_to() {
         let is_safe = |partition, logged, count| {
             let leaders = [0, 1].map(|other| leader(other, &[2, count], count));
-            Switch { is_queue: true, ..switch(partition, logged, count) }.is_safe(&leaders)
+            Switch { may_have_jobs: true, ..switch(partition, logged, count) }.is_safe(&leaders)
         };
         assert_eq!([is_safe(2, 0, 4), is_safe(0, 2, 3), is_safe(0, 2, 4)], [false, false, true]);
-    }
-
-    #[test]
-    fn a_late_job_id_holds_back_the_spread_of_keys_until_it_expires_or_is_forgotten() {
-        let is_safe = |log_start, earlier_job_ids_ms, awaits_job_ids| {
-            let growth = Some(wire::PartitionGrowth { earlier_job_ids_ms, ..Default::default() });
-            let leaders = [0, 1].map(|other| wire::PartitionStatus { growth, log_start, ..leader(other, &[2, 4], 4) });
-            Switch { is_queue: true, awaits_job_ids, ..switch(3, 2, 4) }.is_safe(&leaders)
-        };
-        assert_eq!([is_safe(1, 9, true), is_safe(1, 0, true), is_safe(1, 9, false)], [false, true, true]);
-        assert!(!is_safe(0, 0, false), "the job itself has not ended");
     }
 
     #[test]

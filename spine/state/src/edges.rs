@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use arqon_proto::{
-    DecodeError, Feature,
+    DecodeError, Feature, is_fence_closed,
     wire::{self, EdgeBoundary, EdgeDefinition, EdgeStart, edge_command::Command},
 };
 
@@ -26,6 +26,7 @@ pub struct Edge {
     boundaries: Vec<EdgeBoundary>,
     /// The target's partition counts by source offset, also behind the cursor. Empty until the target grows.
     target_layouts: Vec<wire::Layout>,
+    fenced_from: Option<u64>,
     resumes: u64,
     losses: u64,
     stopped: Option<wire::EdgeStop>,
@@ -45,6 +46,11 @@ impl Edge {
     pub fn definition(&self) -> &EdgeDefinition {
         let newest = self.boundaries.last().and_then(|boundary| boundary.definition.as_ref());
         newest.expect("an edge is created and decoded only with a definition")
+    }
+
+    /// While the target tries to spread its keys: the first event whose target partition count is undecided.
+    pub fn fenced_from(&self) -> Option<u64> {
+        self.fenced_from
     }
 
     /// How often it was resumed.
@@ -91,6 +97,16 @@ impl Edge {
         self.restore_target_layouts();
     }
 
+    /// Follows the fence of the newest definition. When it opens, the events that waited get that definition's count.
+    fn update_fence(&mut self, end: u64) {
+        if is_fence_closed(edge_fence(self.definition())) {
+            self.fenced_from.get_or_insert(end);
+        } else if let Some(from) = self.fenced_from.take() {
+            self.target_layouts.iter_mut().for_each(|layout| layout.offset = layout.offset.min(from));
+            self.restore_target_layouts();
+        }
+    }
+
     /// Remembers where the target's partition count changes, before the cursor passes those boundaries.
     fn record_target_layouts(&mut self) {
         for EdgeBoundary { offset, definition } in &self.boundaries {
@@ -122,9 +138,13 @@ impl Edge {
     }
 }
 
+fn edge_fence(definition: &EdgeDefinition) -> u64 {
+    definition.target.as_ref().map_or(0, |target| target.edge_fence)
+}
+
 /// Whether `definition` supersedes `known`: its revision is later, partitions were added to its targets, the
-/// cluster was upgraded to a newer language, or the target's size limit has changed. Languages above 1 appear only in
-/// logs of format 7.
+/// cluster was upgraded to a newer language, or the target's size limit or fence has changed. Languages above 1 appear
+/// only in logs of format 7.
 pub fn is_newer(definition: &EdgeDefinition, known: &EdgeDefinition) -> bool {
     let version_of = |definition: &EdgeDefinition| {
         let count = |target: &Option<wire::EdgeTarget>| target.as_ref().map_or(0, |target| target.partition_count);
@@ -135,6 +155,7 @@ pub fn is_newer(definition: &EdgeDefinition, known: &EdgeDefinition) -> bool {
             count(&definition.failed),
             definition.language.max(1),
             limit_changes,
+            edge_fence(definition),
         )
     };
     version_of(definition) > version_of(known)
@@ -201,14 +222,20 @@ impl Edges {
                 if format >= Feature::KeyOrder.format() {
                     edge.record_target_layouts();
                 }
+                edge.update_fence(end);
                 edge.advance(edge.cursor);
             }
             Some(_) => {}
             None => {
                 let cursor = if apply.earliest { log_start } else { end };
+                let cursor = apply.start.map_or(cursor, |start| start.max(log_start).min(end));
                 let (boundaries, losses, resumes) = (vec![boundary(cursor)], apply.losses, apply.resumes);
                 let target_layouts = Vec::new();
-                self.edges.insert(id, Edge { cursor, boundaries, target_layouts, resumes, losses, stopped: None });
+                let fenced_from = is_fence_closed(edge_fence(definition)).then_some(cursor);
+                self.edges.insert(
+                    id,
+                    Edge { cursor, boundaries, target_layouts, fenced_from, resumes, losses, stopped: None },
+                );
             }
         }
     }
@@ -219,6 +246,7 @@ impl Edges {
             cursor: edge.cursor,
             boundaries: edge.boundaries.clone(),
             target_layouts: edge.target_layouts.clone(),
+            fenced_from: edge.fenced_from,
             resumes: edge.resumes,
             losses: edge.losses,
             stopped: edge.stopped.clone(),
@@ -228,11 +256,13 @@ impl Edges {
 
     pub(crate) fn decode(states: Vec<wire::EdgeState>) -> Result<Self, DecodeError> {
         let mut edges = BTreeMap::new();
-        for wire::EdgeState { edge_id, cursor, boundaries, target_layouts, resumes, losses, stopped } in states {
+        for wire::EdgeState { edge_id, cursor, boundaries, target_layouts, fenced_from, resumes, losses, stopped } in
+            states
+        {
             if boundaries.is_empty() || boundaries.iter().any(|boundary| boundary.definition.is_none()) {
                 return Err(DecodeError::Protobuf { what: "edge without a definition" });
             }
-            edges.insert(edge_id, Edge { cursor, boundaries, target_layouts, resumes, losses, stopped });
+            edges.insert(edge_id, Edge { cursor, boundaries, target_layouts, fenced_from, resumes, losses, stopped });
         }
         Ok(Self { edges, version: 0 })
     }
@@ -256,7 +286,7 @@ mod tests {
         run(
             edges,
             end,
-            Command::Apply(wire::EdgeApply { definition: Some(definition), earliest, losses: 0, resumes: 0 }),
+            Command::Apply(wire::EdgeApply { definition: Some(definition), earliest, ..Default::default() }),
         );
     }
 
@@ -294,6 +324,31 @@ mod tests {
         assert_eq!(again.get(7), edges.get(7));
         run(&mut edges, 40, Command::End(wire::EdgeEnd {}));
         assert!(edges.get(7).is_none());
+    }
+
+    #[test]
+    fn events_behind_a_fence_get_the_count_with_which_it_opens() {
+        let fence = |edges: &mut Edges, end, partition_count, edge_fence| {
+            let target = Some(wire::EdgeTarget { partition_count, edge_fence, ..Default::default() });
+            apply(edges, end, EdgeDefinition { target, ..definition(1, 0) }, false);
+            *edges = Edges::decode(edges.encode()).unwrap();
+            edges.get(7).unwrap().fenced_from()
+        };
+        let count_at = |edges: &Edges, offset| {
+            let boundary = edges.get(7).unwrap().boundaries().iter().rfind(|it| it.offset <= offset).unwrap();
+            boundary.definition.as_ref().unwrap().target.as_ref().unwrap().partition_count
+        };
+        let edges = &mut Edges::default();
+        assert_eq!(fence(edges, 10, 2, 1), Some(10));
+        assert_eq!(fence(edges, 20, 2, 2), None);
+        assert_eq!(fence(edges, 30, 2, 3), Some(30));
+        assert_eq!(fence(edges, 40, 2, 5), Some(30), "the edge has missed the end of an attempt");
+        advance(edges, 30);
+        assert_eq!(fence(edges, 50, 4, 6), None);
+        assert_eq!([30, 45, 50].map(|offset| count_at(edges, offset)), [4, 4, 4]);
+        let rewind = wire::EdgeResume { resumes: 1, from: EdgeStart::Earliest.into(), ..Default::default() };
+        run(edges, 60, Command::Resume(rewind));
+        assert_eq!([15, 29, 30].map(|offset| count_at(edges, offset)), [2, 2, 4]);
     }
 
     #[test]

@@ -268,11 +268,9 @@ impl Jobs {
         self.scheduled.first().map(|(due_ms, _)| *due_ms)
     }
 
-    /// When the ids of all jobs before `offset` have expired; 0 if they have none.
-    pub fn ids_expire_ms(&self, offset: u64) -> u64 {
-        let Ids { first, in_order } = &self.ids;
-        let count = in_order.partition_point(|(_, id)| first.get(id).is_some_and(|job| *job < offset));
-        count.checked_sub(1).map_or(0, |newest| in_order[newest].0.saturating_add(limits::JOB_ID_EXPIRY_MS))
+    /// When all job ids have expired; 0 if there are none.
+    pub fn ids_expire_ms(&self) -> u64 {
+        self.ids.in_order.back().map_or(0, |(time_ms, _)| time_ms.saturating_add(limits::JOB_ID_EXPIRY_MS))
     }
 
     /// Number of scheduled jobs.

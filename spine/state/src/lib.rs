@@ -73,7 +73,7 @@ use prost::Message;
 pub use archive::Archived;
 pub use compaction::CompactedView;
 pub use consumers::{ConsumerGroup, Consumers, GroupKey, MemberId};
-pub use derived::{Derived, OutOfSequence, Predecessor};
+pub use derived::{Derived, Inherited, OutOfSequence, Predecessor, surviving_end};
 pub use edges::{Edge, Edges, is_newer};
 pub use history::{REASON_SIZE_MAX, truncated};
 pub use in_flight::{Admission, InFlight};
@@ -185,6 +185,7 @@ pub struct PartitionState {
     log_start: Option<wire::LogStart>,
     layouts: Vec<wire::Layout>,
     partition_count_min: u32,
+    write_fence: u64,
     edges: Edges,
     derived: Derived,
     consumers: Consumers,
@@ -274,6 +275,7 @@ impl PartitionState {
         }
         record.forgotten.iter().for_each(|queue| self.results.forget(queue));
         self.partition_count_min = self.partition_count_min.max(record.partition_count_min);
+        self.write_fence = self.write_fence.max(record.write_fence);
         if record.partition_count > self.partition_count() {
             let offset = header.base_offset.0;
             self.layouts.push(wire::Layout { partition_count: record.partition_count, offset });
@@ -281,7 +283,7 @@ impl PartitionState {
         let kept = self.compacted().map_or(self.log_start.map_or(0, |start| start.offset), |view| view.start);
         self.time_index.trim(kept);
         self.edges.apply(&record, kept, header.base_offset.0, self.format);
-        self.derived.close(&record.closed_edges);
+        self.derived.close(&record.closed_edges, self.format);
         let mut command = record.jobs.take().unwrap_or_default();
         for report in command.reports.drain(..) {
             self.report_zones.record(report.first, header.index.0);
@@ -531,6 +533,11 @@ impl PartitionState {
         self.layouts.last().map_or(0, |layout| layout.partition_count)
     }
 
+    /// The latest [`wire::QueueGrowth::write_fence`] in the log.
+    pub fn write_fence(&self) -> u64 {
+        self.write_fence
+    }
+
     /// The lowest count that producers may partition by. It is ahead of the partition count during an increase.
     pub fn partition_count_min(&self) -> u32 {
         self.partition_count_min.max(self.partition_count())
@@ -578,6 +585,7 @@ impl PartitionState {
             log_start: self.log_start,
             layouts: self.layouts.clone(),
             partition_count_min: self.partition_count_min,
+            write_fence: self.write_fence,
             format: self.format,
             edges: self.edges.encode(),
             derived,
@@ -616,6 +624,7 @@ impl PartitionState {
             log_start: state.log_start,
             layouts: state.layouts,
             partition_count_min: state.partition_count_min,
+            write_fence: state.write_fence,
             edges: Edges::decode(state.edges)?,
             derived: Derived::decode(state.derived, &state.closed_edges)?,
             consumers: Consumers::decode(state.consumers, state.kafka_groups)?,

@@ -1,14 +1,18 @@
 //! Adding partitions to a queue in use. The raw client stands for a release that does not see them.
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+use std::time::Duration;
+
 use arqon_proto::{
-    BatchBuilder, Compression, JOB_ID_HEADER, Record,
+    BatchBuilder, Compression, JOB_ID_HEADER, Record, is_fence_closed,
+    provenance::PARENT_HEADER,
     wire::{self, ErrorCode, frame::Body, list_offsets::At},
 };
-use arqon_sdk::{Client, JobFilter, NewEvent, Options, ProducerOptions};
+use arqon_sdk::{Client, JobFilter, NewEvent, Options, Producer, ProducerOptions};
 use arqon_test_support::cluster::{Cluster, authorized, fetch_from, until};
 
 const JOBS: &str = "a.jobs";
+const PARENT: &str = "a.jobs/0/0/parent";
 
 struct Queue {
     cluster: Cluster,
@@ -61,7 +65,11 @@ impl Queue {
     }
 
     async fn status(&self) -> wire::TopicStatus {
-        let request = authorized(wire::DescribeTopic { topic: JOBS.into() }, &self.cluster.admin());
+        self.status_of(JOBS).await
+    }
+
+    async fn status_of(&self, topic: &str) -> wire::TopicStatus {
+        let request = authorized(wire::DescribeTopic { topic: topic.into() }, &self.cluster.admin());
         self.cluster.control(self.via).await.describe_topic(request).await.unwrap().into_inner()
     }
 
@@ -90,6 +98,51 @@ impl Queue {
         };
         let leases = leased.leases.iter().map(|it| wire::LeaseRef { offset: it.offset, attempt: it.attempt }).collect();
         wire::Ack { topic: JOBS.into(), partition, group: group.into(), leases, ..Default::default() }
+    }
+
+    /// Adds an edge from the new topic `a.events`.
+    async fn add_edge(&self) -> Producer {
+        self.cluster.create(0, "a.events", 2).await.unwrap();
+        let edge = wire::EdgeSpec {
+            name: "e".into(),
+            from: "a.events".into(),
+            to: JOBS.into(),
+            earliest: true,
+            ..Default::default()
+        };
+        let circuit = wire::ApplyCircuitRequest { name: "c".into(), edges: vec![edge], ..Default::default() };
+        self.cluster.control(0).await.apply_circuit(authorized(circuit, &self.cluster.admin())).await.unwrap();
+        self.sdk.producer("a.events", ProducerOptions::default()).await.unwrap()
+    }
+
+    /// Grows the queue from 1 to 2 partitions, and gives it a paused edge with one event to write.
+    async fn with_paused_edge() -> (Self, Producer) {
+        let queue = Self::start(1, 1).await;
+        let events = queue.add_edge().await;
+        queue.submit(NewEvent::new("")).await;
+        queue.ack(queue.lease(0, "g").await).await;
+        let pause = wire::PauseCircuitRequest { name: "c".into(), ..Default::default() };
+        queue.cluster.control(0).await.pause_circuit(authorized(pause, &queue.cluster.admin())).await.unwrap();
+        queue.grow(2).await;
+        events.publish(NewEvent::new("{}")).await.unwrap();
+        (queue, events)
+    }
+
+    /// With 1, returns when a spread has passed its first checks, and waits for the paused edge.
+    async fn wait_for_edge_fence(&self, source_count: usize) {
+        until("that many source partitions are at their fence", async || {
+            let source = self.status_of("a.events").await;
+            let edges = source.leaders.iter().flat_map(|leader| &leader.edges);
+            edges.filter(|edge| edge.reached_fence > 0).count() >= source_count
+        })
+        .await;
+    }
+
+    /// Resumes the edge, and returns when it has written its job.
+    async fn drain_edge(&self) {
+        let resume = wire::ResumeCircuitRequest { name: "c".into(), ..Default::default() };
+        self.cluster.control(0).await.resume_circuit(authorized(resume, &self.cluster.admin())).await.unwrap();
+        self.wait_for_edge_fence(2).await;
     }
 
     async fn ack(&self, ack: wire::Ack) {
@@ -180,17 +233,7 @@ async fn keys_spread_only_after_the_earlier_jobs_and_their_ids() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_edge_keeps_to_the_earlier_partitions_until_keys_are_spread() {
     let queue = Queue::start(1, 1).await;
-    queue.cluster.create(0, "a.events", 1).await.unwrap();
-    let edge = wire::EdgeSpec {
-        name: "e".into(),
-        from: "a.events".into(),
-        to: JOBS.into(),
-        earliest: true,
-        ..Default::default()
-    };
-    let circuit = wire::ApplyCircuitRequest { name: "c".into(), edges: vec![edge], ..Default::default() };
-    queue.cluster.control(0).await.apply_circuit(authorized(circuit, &queue.cluster.admin())).await.unwrap();
-    let events = queue.sdk.producer("a.events", ProducerOptions::default()).await.unwrap();
+    let events = queue.add_edge().await;
     let counts = async || Vec::from_iter(queue.status().await.leaders.iter().map(|leader| leader.committed));
     let publish = async |total: u64| {
         for key in 0..10 {
@@ -223,6 +266,7 @@ async fn an_older_client_reads_all_jobs_or_is_refused_and_still_submits_and_work
     let scans = [
         Body::Fetch(wire::Fetch { topic_id: described.topic_id, ..fetch_from(JOBS, 0) }),
         offset(At::Earliest(true)),
+        offset(At::Latest(true)),
         list(wire::ListJobs::default()),
     ];
     for scan in &scans {
@@ -241,7 +285,6 @@ async fn an_older_client_reads_all_jobs_or_is_refused_and_still_submits_and_work
     queue.write(0, 1, Record { headers, ..Default::default() }).await.unwrap();
     for look_up in [
         Body::Fetch(wire::Fetch { bytes_max: 1, ..fetch_from(JOBS, 0) }),
-        offset(At::Latest(true)),
         list(wire::ListJobs { job_id: "a".into(), ..Default::default() }),
         list(wire::ListJobs { cursor: Some(1), ..Default::default() }),
     ] {
@@ -249,5 +292,100 @@ async fn an_older_client_reads_all_jobs_or_is_refused_and_still_submits_and_work
     }
     assert_eq!(older.work(wire::Work { wait_ms: 20_000, ..work("g") }).await.unwrap().0.leases.len(), 2);
     queue.wait_for_spread(1).await;
+    queue.cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_that_arrives_during_a_spread_aborts_it_and_producers_continue() {
+    let ordered = || NewEvent::new("").key("key").in_order();
+    let aborts = async |late: NewEvent, reason: &str| {
+        let (queue, _events) = Queue::with_paused_edge().await;
+        let interfere = async {
+            queue.wait_for_edge_fence(1).await;
+            queue.submit(late.header(PARENT_HEADER, PARENT)).await;
+            queue.drain_edge().await;
+            assert_eq!(queue.write(0, 1, keyed()).await, Err(ErrorCode::Overloaded));
+            queue.submit(ordered()).await
+        };
+        let (spread, position) = tokio::join!(queue.spread_keys(false), interfere);
+        assert!(spread.as_ref().is_err_and(|message| message.contains(reason)), "{spread:?}");
+        assert_eq!(position, (0, 3));
+        assert_eq!(queue.status().await.description.unwrap().key_partition_count(), 1);
+        queue.cluster.shutdown().await;
+    };
+    tokio::join!(
+        Box::pin(aborts(ordered(), "has not ended")),
+        Box::pin(aborts(ordered().delay(Duration::from_secs(3_600)), "scheduled jobs")),
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn events_that_arrive_during_a_spread_become_jobs_in_the_new_partitions_of_their_keys() {
+    let (queue, events) = Queue::with_paused_edge().await;
+    assert!(queue.spread_keys(false).await.unwrap_err().contains("has not caught up"));
+    let interfere = async {
+        queue.wait_for_edge_fence(1).await;
+        queue.drain_edge().await;
+        for key in 0..10 {
+            events.publish(NewEvent::new("{}").key(key.to_string())).await.unwrap();
+        }
+        queue.ack(queue.lease(0, "g").await).await;
+    };
+    tokio::join!(queue.spread_keys(false), interfere).0.unwrap();
+    let mut expected = [2, 0];
+    for key in 0..10 {
+        expected[queue.submit(NewEvent::new("").key(key.to_string())).await.0 as usize] += 2;
+    }
+    let counts = async || Vec::from_iter(queue.status().await.leaders.iter().map(|leader| leader.committed));
+    until("the edge has caught up", async || counts().await.iter().sum::<u64>() >= 22).await;
+    assert_eq!(counts().await, expected);
+    queue.cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_ordered_job_is_not_retried_in_a_partition_that_its_key_has_left() {
+    let queue = Queue::start(1, 1).await;
+    let job = |key: u64| NewEvent::new("").key(key.to_string());
+    for key in 0..10 {
+        queue.submit(job(key).in_order()).await;
+        queue.ack(queue.lease(0, "g").await).await;
+    }
+    queue.grow(2).await;
+    queue.spread_keys(false).await.unwrap();
+    let mut moved_count = 0;
+    for key in 0..10 {
+        let producer = queue.sdk.producer(JOBS, ProducerOptions::default()).await.unwrap();
+        let retried = producer.publish(job(key).in_order().retry_of((JOBS, 0, key))).await;
+        if queue.submit(job(key)).await.0 == 0 {
+            retried.unwrap();
+        } else {
+            moved_count += 1;
+            assert!(retried.unwrap_err().to_string().contains("as a new job"));
+            assert_eq!(
+                queue.submit(job(key).retry_of((JOBS, 0, key))).await.0,
+                0,
+                "without an order, it can run anywhere"
+            );
+        }
+    }
+    assert!((1..10).contains(&moved_count));
+    queue.cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_write_fence_also_holds_children_and_a_late_job_id_aborts_the_spread() {
+    let (queue, _events) = Queue::with_paused_edge().await;
+    let child = || NewEvent::new("").header(PARENT_HEADER, PARENT).job_id("a");
+    let interfere = async {
+        queue.wait_for_edge_fence(1).await;
+        let position = queue.submit(child()).await;
+        queue.drain_edge().await;
+        queue.ack(queue.lease(0, "g").await).await;
+        until("writes are fenced", async || is_fence_closed(queue.status().await.leaders[0].write_fence)).await;
+        let headers = vec![(PARENT_HEADER.to_owned(), PARENT.to_owned())];
+        assert_eq!(queue.write(0, 1, Record { headers, ..keyed() }).await, Err(ErrorCode::Overloaded));
+        assert_eq!(queue.submit(child()).await, position);
+    };
+    assert!(tokio::join!(queue.spread_keys(false), interfere).0.unwrap_err().contains("--forget-job-ids"));
     queue.cluster.shutdown().await;
 }

@@ -181,9 +181,9 @@ pub async fn alter(args: AlterArgs) -> Result<(), Failure> {
         topic = wait::added_partitions(&mut control, topic).await?;
     }
     if args.spread_keys && !args.no_wait {
-        wait::spread_keys(&mut control, &topic, args.forget_job_ids).await?;
+        wait::spread_keys(&mut control, &topic).await?;
     }
-    let has_effect = !plan.topics.is_empty() || args.forget_job_ids;
+    let has_effect = !plan.topics.is_empty();
     let changed = before.description.map(|before| has_effect || settings(&before) != settings(&topic));
     if args.json {
         let mut document = description(&topic);

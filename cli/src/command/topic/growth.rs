@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use arqon_proto::{TopicClass, wire};
+use arqon_proto::wire;
 
 use crate::output::counted;
 use crate::time::format_duration;
@@ -32,11 +32,10 @@ pub(super) fn has_switched(topic: &wire::TopicDescription, leader: &wire::Partit
     leader.layouts.last().is_some_and(|layout| layout.partition_count as usize >= topic.partitions.len())
 }
 
-/// What keeps a queue's keys from using all its partitions, before or after `--spread-keys`.
+/// What keeps a queue's keys from using all its partitions.
 pub(super) fn blockers(topic: &wire::TopicDescription, leaders: &[wire::PartitionStatus]) -> Vec<String> {
-    let is_switching = leaders.iter().any(|leader| leader.growth.is_some() && !has_switched(topic, leader));
     let mut blockers = Vec::new();
-    if topic.class != TopicClass::Jobs.name() || (topic.growth.is_none() && !is_switching) {
+    if topic.growth.is_none() {
         return blockers;
     }
     if leaders.len() < topic.partitions.len() {
@@ -55,16 +54,17 @@ pub(super) fn blockers(topic: &wire::TopicDescription, leaders: &[wire::Partitio
         blockers.push(format!("up to {} must end first, in every group", counted(open_count, "job")));
     }
     let scheduled_count: u64 = old().map(|leader| leader.scheduled).sum();
-    if scheduled_count > 0 && topic.queue.as_ref().is_some_and(|it| it.key_concurrency > 0 || it.key_rate.is_some()) {
-        blockers.push(format!("the queue has limits per key, and {}", counted(scheduled_count, "scheduled job")));
+    if scheduled_count > 0 {
+        blockers.push(format!("{} must run or be cancelled first", counted(scheduled_count, "scheduled job")));
     }
     blockers
 }
 
 /// Says so if job ids that would move to another partition are still deduplicated.
 pub(super) fn job_ids_blocker(topic: &wire::TopicDescription, leaders: &[wire::PartitionStatus]) -> Option<String> {
-    let reports = leaders.iter().filter_map(|leader| leader.growth.as_ref());
-    let times_ms = reports.map(|it| if topic.growth.is_some() { it.job_ids_ms } else { it.earlier_job_ids_ms });
+    let old = leaders.iter().filter(|leader| leader.partition < topic.key_partition_count());
+    let reports = old.filter_map(|leader| leader.growth.as_ref());
+    let times_ms = reports.map(|it| it.job_ids_ms);
     let time_ms = times_ms.max().filter(|time_ms| *time_ms > 0)?;
     Some(format!(
         "job ids are deduplicated for another {}; wait, or run `arqon topic alter {} --spread-keys --forget-job-ids`",

@@ -7,7 +7,10 @@
 
 use std::sync::Arc;
 
-use arqon_proto::{Feature, TopicClass, wire};
+use arqon_proto::{
+    Feature, TopicClass, is_fence_closed,
+    wire::{self, SpreadStep},
+};
 
 use super::{MetadataState, Topic};
 use crate::{
@@ -29,6 +32,11 @@ impl Topic {
     /// Whether some added partitions may not get jobs yet.
     pub(crate) fn has_unready_partitions(&self) -> bool {
         self.growth.is_some_and(|growth| growth.ready_partitions < self.config.partitions)
+    }
+
+    /// Identifies the attempt to spread the keys that is in progress.
+    pub(crate) fn closed_fence(&self) -> Option<u64> {
+        self.growth.map(|growth| growth.edge_fence).filter(|fence| is_fence_closed(*fence))
     }
 
     /// `None` if keys and job ids use all partitions.
@@ -97,16 +105,34 @@ impl MetadataState {
     pub(super) fn update_growth(&mut self, command: &wire::UpdateGrowthCommand) -> Result<(), Error> {
         self.require_feature(Feature::QueueGrowth)?;
         let mut topic = Arc::unwrap_or_clone(self.expected_topic(&command.tenant, &command.name, command.topic_id)?);
+        let step = if topic.closed_fence() == Some(command.fence) { command.spread_step() } else { SpreadStep::None };
         let Some(growth) = &mut topic.growth else {
             return Err(invalid("name", format!("topic {:?} got no partitions while in use", command.name)));
         };
         growth.ready_partitions = growth.ready_partitions.max(command.ready_partitions.min(topic.config.partitions));
         growth.older_workers = command.older_workers.unwrap_or(growth.older_workers);
+        take_step(growth, step, topic.config.partitions);
         self.topics.entry(command.tenant.clone()).or_default().insert(command.name.clone(), Arc::new(topic));
         Ok(())
     }
 }
 
+fn take_step(growth: &mut wire::QueueGrowth, step: SpreadStep, partition_count: u32) {
+    // The queue may have grown again meanwhile.
+    let may_commit = is_fence_closed(growth.write_fence) && growth.ready_partitions == partition_count;
+    match step {
+        SpreadStep::None => return,
+        SpreadStep::FenceWrites => {}
+        SpreadStep::Commit if may_commit => {
+            growth.key_partitions = partition_count;
+            growth.edge_fence += 1;
+        }
+        SpreadStep::Commit | SpreadStep::Abort => growth.edge_fence += 1,
+    }
+    growth.write_fence = growth.edge_fence;
+}
+
+/// Starts an attempt to spread the keys, unless one is in progress or has succeeded.
 fn with_spread_keys(queue: &Topic, forget_job_ids: bool) -> Result<Option<wire::QueueGrowth>, Error> {
     let Some(growth) = queue.growth else { return Ok(None) };
     let count = queue.config.partitions;
@@ -118,9 +144,10 @@ fn with_spread_keys(queue: &Topic, forget_job_ids: bool) -> Result<Option<wire::
         );
         return Err(invalid("spread_keys", problem));
     }
-    // A repeated command must not bring back a wait that the administrator has ended.
-    let awaits_job_ids = !forget_job_ids && (growth.key_partitions < count || growth.awaits_job_ids);
-    Ok(Some(wire::QueueGrowth { key_partitions: count, awaits_job_ids, ..growth }))
+    if growth.key_partitions == count || queue.closed_fence().is_some() {
+        return Ok(Some(growth));
+    }
+    Ok(Some(wire::QueueGrowth { edge_fence: growth.edge_fence + 1, awaits_job_ids: !forget_job_ids, ..growth }))
 }
 
 #[cfg(test)]
@@ -184,10 +211,26 @@ mod tests {
             topic_id,
             ready_partitions,
             older_workers,
+            ..Default::default()
         };
         run(state, Command::UpdateGrowth(command)).unwrap();
         let described = queue(state).growth_description().unwrap();
         (described.key_partitions, described.spread_partitions)
+    }
+
+    /// Returns the key count and both fences.
+    fn step(state: &mut MetadataState, fence: u64, step: SpreadStep) -> (u32, u64, u64) {
+        let command = wire::UpdateGrowthCommand {
+            tenant: "acme".into(),
+            name: "a.jobs".into(),
+            topic_id: queue(state).id,
+            fence,
+            spread_step: step.into(),
+            ..Default::default()
+        };
+        run(state, Command::UpdateGrowth(command)).unwrap();
+        let growth = queue(state).growth.unwrap();
+        (growth.key_partitions, growth.edge_fence, growth.write_fence)
     }
 
     #[test]
@@ -200,10 +243,16 @@ mod tests {
         assert!(alter(state, spread(false)).unwrap_err().contains("2 of the 4"));
         assert_eq!(update(state, 4, Some(true)), (1, 1));
         assert_eq!(update(state, 2, Some(false)), (1, 4));
-        for (forget_job_ids, awaits) in [(false, true), (false, true), (true, false), (false, false)] {
-            alter(state, spread(forget_job_ids)).unwrap();
-            assert_eq!(queue(state).growth.unwrap().awaits_job_ids, awaits);
-        }
+        alter(state, spread(false)).unwrap();
+        assert_eq!(step(state, 1, SpreadStep::FenceWrites), (1, 1, 1));
+        assert_eq!(step(state, 1, SpreadStep::Abort), (1, 2, 2));
+        alter(state, spread(false)).unwrap();
+        alter(state, spread(false)).unwrap();
+        assert_eq!(step(state, 3, SpreadStep::FenceWrites), (1, 3, 3));
+        assert_eq!(step(state, 1, SpreadStep::Commit), (1, 3, 3), "a former leader's command is ignored");
+        assert_eq!(step(state, 3, SpreadStep::Commit), (4, 4, 4));
+        alter(state, spread(false)).unwrap();
+        assert_eq!(queue(state).closed_fence(), None);
         assert_eq!((queue(state).key_partition_count(), queue(state).growth_description()), (4, None));
     }
 
@@ -251,6 +300,8 @@ mod tests {
         alter(state, grow(2)).unwrap();
         update(state, 2, None);
         alter(state, spread(false)).unwrap();
+        step(state, 1, SpreadStep::FenceWrites);
+        step(state, 1, SpreadStep::Commit);
         alter(state, grow(3)).unwrap();
         assert_eq!(update(state, 3, Some(true)), (2, 2));
         let bytes = state_fixture("metadata-state-v18-growth.bin", &state.encode());

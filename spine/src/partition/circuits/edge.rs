@@ -37,6 +37,8 @@ pub(super) struct Edge {
     /// Offsets at which a target gained partitions. Later outputs wait until all earlier ones are written, which keeps
     /// each key in order even though it may now map to another partition.
     barriers: Vec<u64>,
+    /// See [`state::Edge::fenced_from`].
+    fenced_from: Option<u64>,
     pub gate: Gate,
     /// What the stamps of all its events share.
     stamp: StampSource,
@@ -83,6 +85,7 @@ impl Edge {
             stamp: StampSource { edge_id: id, circuit, edge, ..source.clone() },
             rules: Vec::new(),
             barriers: Vec::new(),
+            fenced_from: None,
             gate: Gate::default(),
             resumes: known.resumes(),
             cursor: known.cursor(),
@@ -130,6 +133,7 @@ impl Edge {
         let count = |rule: &Rule| rule.definition.target.as_ref().map_or(0, |target| target.partition_count);
         let grown = rules.windows(2).filter(|pair| count(&pair[0].1) != count(&pair[1].1));
         self.barriers = grown.map(|pair| pair[1].0).collect();
+        self.fenced_from = known.fenced_from();
         self.rules = rules;
     }
 
@@ -164,7 +168,8 @@ impl Edge {
     /// Offset of the next event to process, if the edge can accept one.
     pub(super) fn wants(&self) -> Option<u64> {
         let is_closed = self.is_paused || self.is_ended || self.is_full || self.stopping.is_some();
-        let may_process = !is_closed && !self.rules.is_empty() && self.gate.is_open_at(self.position);
+        let is_fenced = self.fenced_from.is_some_and(|from| from <= self.position);
+        let may_process = !is_closed && !is_fenced && !self.rules.is_empty() && self.gate.is_open_at(self.position);
         (may_process && (!self.barriers.contains(&self.position) || self.is_idle())).then_some(self.position)
     }
 

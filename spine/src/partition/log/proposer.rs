@@ -3,10 +3,7 @@
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
-use arqon_proto::{
-    Batch, BatchKind, BatchTimestamps, DecodeError, Feature, JOB_ID_HEADER, Offset, Term, TopicClass, records, wire,
-    wire::Stamps,
-};
+use arqon_proto::{Batch, BatchKind, BatchTimestamps, Feature, Offset, Term, TopicClass, wire, wire::Stamps};
 use arqon_raft::{Applied, Proposal, ProposeError};
 use bytes::Bytes;
 use futures_util::{FutureExt, TryFutureExt};
@@ -16,6 +13,7 @@ use tokio::sync::{mpsc, watch};
 use super::{
     NotProposed, PolicyGate, SizeLimits, Submission, SubmitQueue,
     merged_results::MergedResults,
+    moved_keys,
     policies::Evaluation,
     submit::{Chain, Counters, Proposed},
 };
@@ -174,7 +172,14 @@ impl Proposer {
             true => self.size_limits.disk_rejection(),
             false => self.size_limits.write_rejection(&batch),
         };
-        let failure = self.check_partition_count(partition_count, &batch).err().or_else(check_limits).or(blocked);
+        // The fence is checked first: once it is seen open, so is the count with which it opened.
+        let placed = if is_rewritten {
+            Ok(())
+        } else {
+            moved_keys::check_new_jobs(&self.replica, &batch, edge_outputs.is_some())
+        };
+        let placed = placed.and_then(|()| self.check_partition_count(partition_count));
+        let failure = placed.err().or_else(check_limits).or(blocked);
         if let Some(failure) = failure {
             // A producer that retries a stored batch must still learn that it is a duplicate.
             let check = |state: &PartitionState, in_flight: &mut InFlight| match edge_outputs {
@@ -258,7 +263,7 @@ impl Proposer {
 
     /// Checks that a producer that partitioned by `partition_count` may write now. Events before the entry that records
     /// a new count are all partitioned by the old count, and events after it by the new one.
-    fn check_partition_count(&self, partition_count: u32, batch: &Batch) -> Result<(), Error> {
+    fn check_partition_count(&self, partition_count: u32) -> Result<(), Error> {
         if partition_count == 0 || self.replica.settings().format < Feature::PartitionLayouts.format() {
             return Ok(());
         }
@@ -272,24 +277,10 @@ impl Proposer {
             let message = format_args!("topic {} now has {newest_count} partitions", self.replica.topic.name);
             return Err(error(ErrorKind::PartitionsAdded, message).about("partition_count"));
         }
-        if partition_count > current_count && !self.may_precede_mark(current_count, partition_count, batch) {
+        if partition_count > current_count {
             return Err(self.replica.partition_count_pending());
         }
         Ok(())
-    }
-
-    /// While a queue spreads its keys, an added partition takes the jobs that depend on no earlier one. Otherwise an
-    /// earlier job that submits them could never end.
-    fn may_precede_mark(&self, logged_count: u32, partition_count: u32, batch: &Batch) -> bool {
-        let is_added = (1..=self.replica.partition.0).contains(&logged_count);
-        let growth = self.replica.settings().growth.filter(|it| is_added && it.key_partitions == partition_count);
-        let Some(growth) = growth else { return false };
-        let mut must_wait = false;
-        let read = records::<DecodeError>(batch, |_, job| {
-            must_wait |= !job.key.is_empty() || (growth.awaits_job_ids && job.header(JOB_ID_HEADER).is_some());
-            Ok(())
-        });
-        read.is_ok() && !must_wait
     }
 
     async fn propose_control(&mut self, term: Term, record: &wire::ControlRecord) -> Result<Proposal, ProposeError> {

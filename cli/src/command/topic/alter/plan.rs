@@ -85,17 +85,18 @@ impl Plan {
         if topic.class != TopicClass::Jobs.name() {
             return Err(Failure::failed(format!("--spread-keys needs a queue, and {name} has class {}", topic.class)));
         }
-        if topic.growth.is_some() {
-            let old = topic.key_partition_count();
-            self.lines.extend([
-                format!("{name}: keys and job ids move from {old} to {} partitions", topic.partitions.len()),
-                "stop the producers first: they wait for all earlier jobs to end, and may time out".to_owned(),
-                "clients and Shields of 0.4.0 or earlier fail, unless they were started after the queue grew"
-                    .to_owned(),
-            ]);
-        } else if !change.forget_job_ids {
+        if topic.growth.is_none() {
             return Ok(());
         }
+        let old = topic.key_partition_count();
+        self.lines.extend([
+            format!("{name}: keys and job ids move from {old} to {} partitions", topic.partitions.len()),
+            "producers wait a few seconds for the open jobs; if those do not end, nothing changes".to_owned(),
+            "retry failed jobs first: afterwards, one with key order or key limits must be submitted as a new job"
+                .to_owned(),
+            "a group that is created later can run a key's jobs from before and after the change out of order"
+                .to_owned(),
+        ]);
         if change.forget_job_ids {
             self.lines.push("a job that is submitted again with an earlier id can run a second time".to_owned());
         }

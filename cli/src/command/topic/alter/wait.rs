@@ -117,13 +117,8 @@ pub(super) async fn added_partitions(
 }
 
 /// Waits until all partitions of a queue accept keys that are hashed to all of them.
-pub(super) async fn spread_keys(
-    control: &mut Control,
-    topic: &wire::TopicDescription,
-    forgets_job_ids: bool,
-) -> Result<(), Failure> {
-    const CAUSES: &str = "producers get backpressure until every group has ended the earlier jobs, and circuits have \
-                          written their backlog (see `arqon topic describe`)";
+pub(super) async fn spread_keys(control: &mut Control, topic: &wire::TopicDescription) -> Result<(), Failure> {
+    const CAUSES: &str = "a partition of the queue, or of a topic that a circuit derives its jobs from, has no leader";
     let count = topic.partitions.len();
     let mut watch = Watch::new();
     loop {
@@ -131,11 +126,6 @@ pub(super) async fn spread_keys(
         let done_count = status.leaders.iter().filter(|leader| growth::has_switched(topic, leader)).count();
         if done_count >= count {
             return Ok(());
-        }
-        if let Some(blocker) = growth::job_ids_blocker(topic, &status.leaders).filter(|_| !forgets_job_ids) {
-            return Err(Failure::failed(format!(
-                "a job with an id arrived meanwhile, so producers get backpressure: {blocker}"
-            )));
         }
         watch.pause(format!("{done_count} of {count} partitions accept the spread keys"), CAUSES).await;
     }
