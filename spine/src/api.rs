@@ -36,11 +36,12 @@ mod topics;
 
 pub(crate) use access::{Credentials, authorize};
 pub(crate) use archive::ArchiveApi;
-pub(crate) use circuits::job_options;
+pub(crate) use circuits::{job_options, restore_warnings};
 pub(crate) use groups::check_group_name;
 pub(crate) use jobs::WorkerConnection;
 pub(crate) use lifecycle::ChangedVersion;
 pub(crate) use listing::Listing;
+pub(crate) use older_readers::OlderReader;
 pub(crate) use schedules::check as check_schedule;
 pub(crate) use tokens::Revoked;
 

@@ -31,7 +31,7 @@ use crate::{
     archive::NodeArchive,
     cluster::Health,
     error::{Error, ErrorKind, error},
-    routing::Router,
+    routing::{Router, statuses::PartitionStatuses},
 };
 
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
@@ -60,6 +60,7 @@ pub(crate) struct BackupStatus {
 /// Takes backups, restores topics and deletes old objects while this node is the metadata leader.
 pub(crate) struct Backups {
     router: Arc<Router>,
+    statuses: PartitionStatuses,
     health: Arc<Health>,
     cluster: String,
     pub node: Arc<NodeArchive>,
@@ -68,8 +69,14 @@ pub(crate) struct Backups {
 }
 
 impl Backups {
-    pub(crate) fn new(router: Arc<Router>, health: Arc<Health>, cluster: String, node: Arc<NodeArchive>) -> Self {
-        Self { router, health, cluster, node, status: Mutex::default(), check_requests: Default::default() }
+    pub(crate) fn new(
+        statuses: PartitionStatuses,
+        health: Arc<Health>,
+        cluster: String,
+        node: Arc<NodeArchive>,
+    ) -> Self {
+        let router = statuses.router.clone();
+        Self { router, statuses, health, cluster, node, status: Mutex::default(), check_requests: Default::default() }
     }
 
     /// `None` unless this node coordinates the backups.

@@ -19,7 +19,7 @@ use super::{Listing, authorize, listing::has_current_metadata};
 use crate::{
     cluster::Health,
     error::{Error, invalid},
-    metadata::{current, is_broker_edge},
+    metadata::{current, is_broker_edge, pending_risk},
     operators::Operators,
     routing::{Router, statuses::PartitionStatuses},
 };
@@ -343,7 +343,7 @@ fn to_circuit(state: &CircuitState) -> wire::Circuit {
 }
 
 /// One warning for each new edge that is created paused.
-fn restore_warnings(
+pub(crate) fn restore_warnings(
     state: &crate::metadata::MetadataState,
     before: Option<&CircuitState>,
     command: &wire::ApplyCircuitCommand,
@@ -400,6 +400,7 @@ fn serves(operator: &wire::OperatorStatus, edge: &EdgeSpec) -> bool {
 /// Aggregates an edge's status from the leaders of its source topic.
 fn edge_status(source: Option<&SourceStatus>, spec: &EdgeSpec, edge: &wire::CircuitEdge) -> wire::EdgeStatus {
     let mut status = wire::EdgeStatus { name: edge.name.clone(), paused: edge.paused, ..Default::default() };
+    status.problems.extend(pending_risk(edge).map(|risk| format!("needs review after a restore: {risk}")));
     let Some(source) = source else { return status };
     for partition in 0..source.partition_count {
         let reported = source.leaders.iter().find(|leader| leader.partition == partition);

@@ -65,8 +65,6 @@ pub struct Topic {
     pub keeps_unworked: bool,
     /// Whether retention is also an upper bound.
     pub strict_retention: bool,
-    /// Whether Kafka timestamps have a default limit. Producers of a topic from before format 18 may rely on having none.
-    pub limits_timestamps: bool,
     /// The partition count at creation; 0 if the topic was created before this was recorded.
     pub first_partition_count: u32,
     /// For jobs topics: limits and other delivery settings.
@@ -96,12 +94,6 @@ impl Topic {
         Bytes::from([id.to_be_bytes(), random].concat())
     }
 
-    /// The default of Kafka's `message.timestamp.after.max.ms`. It allows any plausible date, but not microseconds.
-    pub(crate) fn timestamp_after_ms_default(&self) -> i64 {
-        const THOUSAND_YEARS_MS: i64 = 1_000 * 365 * 24 * 3_600_000;
-        if self.limits_timestamps { THOUSAND_YEARS_MS } else { i64::MAX }
-    }
-
     /// The queue's settings, if any is set.
     pub(crate) fn queue_settings(&self) -> Option<wire::QueueSettings> {
         (self.queue != wire::QueueSettings::default()).then_some(self.queue)
@@ -115,7 +107,6 @@ impl Topic {
             request_id: self.request_id.clone(),
             keeps_unworked: self.keeps_unworked,
             strict_retention: self.strict_retention,
-            limits_timestamps: self.limits_timestamps,
             first_partition_count: self.first_partition_count,
             queue: self.queue_settings(),
             schedules: self.schedules.to_vec(),
@@ -134,7 +125,6 @@ impl Topic {
             is_identified: identified_from > 0 && topic.topic_id >= identified_from,
             keeps_unworked: topic.keeps_unworked,
             strict_retention: topic.strict_retention,
-            limits_timestamps: topic.limits_timestamps,
             first_partition_count: topic.first_partition_count,
             queue: topic.queue.unwrap_or_default(),
             schedules: Arc::new(topic.schedules),
@@ -177,6 +167,8 @@ pub struct MetadataState {
     archive: Option<wire::ClusterArchive>,
     restore_hold: Option<wire::RestoreHold>,
     topic_restores: Vec<Arc<wire::TopicRestore>>,
+    /// The edges that each of the latest commands removed from a circuit, oldest first.
+    pub(super) removals: Vec<Arc<wire::CircuitState>>,
     deleted_recoveries: u32,
     /// 0 until the format is first raised.
     format: u32,
@@ -582,7 +574,6 @@ impl MetadataState {
             partitions,
             is_identified: self.identified_from > 0,
             strict_retention: self.format() >= Feature::StrictRetention.format() && config.tenant != SYSTEM_TENANT,
-            limits_timestamps: self.format() >= Feature::Timestamps.format() && config.tenant != SYSTEM_TENANT,
             keeps_unworked: self.format() >= Feature::UnworkedJobs.format() && config.class == TopicClass::Jobs.name(),
             first_partition_count: if self.format() >= Feature::PartitionLayouts.format() {
                 config.partitions
@@ -649,6 +640,7 @@ impl MetadataState {
             operator_versions: self.operator_versions.encode(),
             archive: self.archive.clone(),
             topic_restores: self.topic_restores.iter().map(|restore| (**restore).clone()).collect(),
+            removals: self.removals.iter().map(|removal| (**removal).clone()).collect(),
             deleted_recoveries: self.deleted_recoveries,
             restore_hold: self.restore_hold,
         }
@@ -689,6 +681,7 @@ impl MetadataState {
             operator_versions: OperatorVersions::new(state.operator_versions),
             archive: state.archive,
             topic_restores: state.topic_restores.into_iter().map(Arc::new).collect(),
+            removals: state.removals.into_iter().map(Arc::new).collect(),
             deleted_recoveries: state.deleted_recoveries,
             restore_hold: state.restore_hold,
             format: state.format,

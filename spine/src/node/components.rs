@@ -15,7 +15,8 @@ use crate::{
     clock::Clock,
     cluster::{
         Balancer, Health, HealthMonitor, JoinHandler, Membership, Readiness, Reports, TokenKeys,
-        restore_preferred_leaders, run_queue_growth, run_upkeep, track_lost_quorums, track_remote_leaders, watch_disk,
+        restore_preferred_leaders, run_key_spreads, run_queue_growth, run_upkeep, track_lost_quorums,
+        track_remote_leaders, watch_disk,
     },
     config::{Config, certificates::Certificates, keys::Origin},
     extensions::{Extensions, Providers},
@@ -106,7 +107,7 @@ impl Components {
         let quotas = Arc::new(Quotas::new(node, metadata.clone(), Box::new(led_size)));
         let backups = resources.archive.clone();
         let backups =
-            backups.map(|node| Arc::new(Backups::new(router.clone(), health.clone(), config.cluster.clone(), node)));
+            backups.map(|node| Arc::new(Backups::new(statuses.clone(), health.clone(), config.cluster.clone(), node)));
         let api = Arc::new(Api::new(Dependencies {
             backups: backups.clone(),
             quotas: quotas.clone(),
@@ -263,6 +264,10 @@ impl Components {
             supervisor.spawn(
                 "queue growth",
                 run_queue_growth(PartitionStatuses { router: router.clone(), operators: operators.clone() }),
+            ),
+            supervisor.spawn(
+                "key spreads",
+                run_key_spreads(PartitionStatuses { router: router.clone(), operators: operators.clone() }),
             ),
             supervisor.spawn("operator expiry", tracker.expire()),
         ];

@@ -87,6 +87,14 @@ impl MetadataSync {
         if settings.format < Feature::TopicIds.format() {
             return None;
         }
+        if let Some(growth) = settings.growth.filter(|growth| growth.write_fence > shared.state.write_fence()) {
+            // A later leader whose metadata lags must not take an open fence to mean that the keys have stayed.
+            return Some(wire::ControlRecord {
+                write_fence: growth.write_fence,
+                partition_count_min: growth.key_partitions,
+                ..Default::default()
+            });
+        }
         let queues = shared.state.result_queues_if_over(CLEANUP_QUEUE_COUNT);
         let edges = self.unrecorded_edges(&shared.state);
         let writers: Vec<u64> = shared.state.derived().edges().collect();
@@ -113,6 +121,9 @@ impl MetadataSync {
                 continue;
             }
             let recorded = state.edges().get(facts.id);
+            let start = facts.starts.get(self.replica.partition.0 as usize).copied();
+            // An edge stops at losses that it has not accounted for. A resume that is already due follows as usual.
+            let starts_stopped = facts.starts_stopped && start.is_some();
             let command = match recorded {
                 Some(recorded) if facts.resumes > recorded.resumes() => EdgeCommand::Resume(wire::EdgeResume {
                     resumes: facts.resumes,
@@ -127,8 +138,9 @@ impl MetadataSync {
                 _ => EdgeCommand::Apply(wire::EdgeApply {
                     definition: Some(facts.definition.clone()),
                     earliest: facts.is_earliest || self.replica.partition.0 >= facts.first_partition_count,
-                    losses: facts.losses,
-                    resumes: facts.resumes,
+                    start,
+                    losses: if starts_stopped { 0 } else { facts.losses },
+                    resumes: if starts_stopped { 0 } else { facts.resumes },
                 }),
             };
             commands.push(wire::EdgeCommand { edge_id: facts.id, command: Some(command) });

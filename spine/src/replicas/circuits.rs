@@ -46,6 +46,7 @@ fn edge_settings(state: &MetadataState, circuit: &CircuitState, edge: &wire::Cir
         target: Some(wire::EdgeTarget {
             message_size_max: to.config.message_size_max,
             limit_changes: edge.limit_changes,
+            edge_fence: to.growth.map_or(0, |growth| growth.edge_fence),
             ..target(to)
         }),
         failed: topic(&failed_topic(&circuit.name)).map(target),
@@ -58,6 +59,7 @@ fn edge_settings(state: &MetadataState, circuit: &CircuitState, edge: &wire::Cir
         results: spec.results.clone(),
         job: spec.job.clone(),
     };
+    let starts_stopped = edge.history.as_ref().is_some_and(|history| !history.risk.is_empty());
     Some(EdgeSettings {
         id: edge.edge_id,
         definition,
@@ -69,9 +71,11 @@ fn edge_settings(state: &MetadataState, circuit: &CircuitState, edge: &wire::Cir
         } else {
             u32::MAX
         },
+        starts: edge.history.as_ref().map(|history| history.starts.clone()).unwrap_or_default(),
+        starts_stopped,
         is_paused: edge.paused,
         resumes: edge.resumes,
         resume_from: edge.resume_from(),
-        losses: losses(from) + losses(to),
+        losses: losses(from) + losses(to) + u64::from(starts_stopped),
     })
 }
