@@ -1,4 +1,4 @@
-"""Draws the pictures of docs/guides/nvm.md.
+"""Draws the pictures of docs/reference/operator-measurements.md.
 
     python plot.py signal SENT.wav CAPTURE.wav OUT.png
     python plot.py snr RATES.csv OUT.png
