@@ -36,9 +36,12 @@ def test_every_command_still_has_its_options(release):
     def options(text):
         return set(re.findall(r"^ {2,6}(?:-\w, )?(--[\w-]+)", text, re.MULTILINE))
 
-    _, *sections = re.split(r"^#+ `?arqon", (release.tree / "docs/reference/cli.md").read_text(), flags=re.MULTILINE)
+    top, *sections = re.split(r"^#+ `?arqon", (release.tree / "docs/reference/cli.md").read_text(), flags=re.MULTILINE)
+    # From 0.5.0 on, the page's first block has the options of every command.
+    global_options = options(top.partition("\n```\n")[0])
     assert len(sections) > 100
     for section in sections:
         command = section.partition("\n")[0].strip("`").split()
         current = subprocess.check_output([PROGRAM, *command, "--help"], text=True)
-        assert set() < options(section) <= options(current), command
+        shared = re.findall(r"`(--[\w-]+)`", section.partition("[Shared options]")[2])
+        assert set() < {*global_options, *shared, *options(section)} <= options(current), command

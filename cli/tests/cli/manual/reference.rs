@@ -6,13 +6,51 @@ use std::fmt::Write;
 use super::{check_generated, documented, read};
 use crate::running::{arqon, succeed};
 
-/// Appends the help of `command` and of its subcommands.
-fn append_help(page: &mut String, command: &[&str]) {
+/// `arqon topic list` has each of the options below. Other commands omit those that they describe in the same words.
+const TYPICAL_COMMAND: [&str; 2] = ["topic", "list"];
+const GLOBAL_OPTIONS: [&str; 4] = ["--log-level", "--log-json", "--help", "--version"];
+const SHARED_OPTIONS: [&str; 5] = ["--server", "--token-file", "--ca", "--control", "--json"];
+
+/// The help of `command`. It ends with an empty line, so that every option does.
+fn help_of(command: &[&str]) -> String {
     let help = succeed(arqon(command).arg("--help").env_clear(), b"");
-    let text: Vec<_> = help.lines().map(str::trim_end).collect();
+    let lines: Vec<&str> = help.lines().map(str::trim_end).collect();
+    lines.join("\n") + "\n\n"
+}
+
+/// The lines of `help` that name and describe `option`.
+fn entry_of(help: &str, option: &str) -> String {
+    let is_description = |line: &str| line == "\n" || line.starts_with("          ");
+    let is_name = |line: &str| !is_description(line) && line.split_whitespace().take(2).any(|word| word == option);
+    let mut lines = help.split_inclusive('\n').skip_while(|line| !is_name(line));
+    let name = lines.next().unwrap_or_else(|| panic!("{option} is not in:\n{help}"));
+    let description: String = lines.take_while(|line| is_description(line)).collect();
+    format!("{name}{description}")
+}
+
+/// Appends the help of `command` and of its subcommands, without the options that they share with `typical_help`.
+fn append_help(page: &mut String, command: &[&str], typical_help: &str) {
+    let mut help = help_of(command);
+    let mut shared = Vec::new();
+    for option in GLOBAL_OPTIONS.into_iter().chain(SHARED_OPTIONS) {
+        let entry = entry_of(typical_help, option);
+        if help.contains(&entry) && entry_of(&help, option) == entry {
+            help = help.replacen(&entry, "", 1);
+            if SHARED_OPTIONS.contains(&option) {
+                shared.push(format!("`{option}`"));
+            }
+        }
+    }
+    if !help.contains("\nOptions:\n ") {
+        help = help.replace("\nOptions:\n", "\n");
+    }
     let level = "#".repeat(command.len().max(1) + 1);
-    write!(page, "\n{level} {}\n\n```text\n{}\n```\n", [&["arqon"], command].concat().join(" "), text.join("\n"))
-        .unwrap();
+    let title = [&["arqon"], command].concat().join(" ");
+    writeln!(page, "\n{level} {title}\n\n```text\n{}\n```", help.trim_end()).unwrap();
+    if !shared.is_empty() {
+        writeln!(page, "\n[Shared options](#shared-options): {}", shared.join(", ")).unwrap();
+    }
+    let text: Vec<&str> = help.lines().collect();
     let is_list = |heading: &str| match command {
         [] => heading.ends_with(':') && !heading.starts_with(' ') && heading != "Options:",
         _ => heading == "Commands:",
@@ -22,14 +60,20 @@ fn append_help(page: &mut String, command: &[&str]) {
     // Continuation lines are indented further.
     let names = listed.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
     for name in names.filter(|name| !["", "help"].contains(name)) {
-        append_help(page, &[command, &[name]].concat());
+        append_help(page, &[command, &[name]].concat(), typical_help);
     }
 }
 
 #[test]
 fn the_command_line_reference_is_current() {
-    let mut page = String::new();
-    append_help(&mut page, &[]);
+    let typical_help = help_of(&TYPICAL_COMMAND);
+    let block = |options: &[&str]| {
+        let entries: String = options.iter().map(|option| entry_of(&typical_help, option)).collect();
+        format!("```text\n{}\n```", entries.trim_end())
+    };
+    let mut page = format!("\n## Shared options\n\nEvery command takes these:\n\n{}\n", block(&GLOBAL_OPTIONS));
+    writeln!(page, "\nA command takes these if its section names them:\n\n{}", block(&SHARED_OPTIONS)).unwrap();
+    append_help(&mut page, &[], &typical_help);
     check_generated("cli", "Command line reference", "`arqon --help`", &page);
 }
 
