@@ -131,7 +131,7 @@ fn two_hundred_seeds_give_the_rates_for_groups_and_errors_in_the_guide() {
 }
 
 fn assert_in_guide(rows: &[String]) {
-    let guide = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guides/replay-compare.md");
+    let guide = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/replay-noise.md");
     let guide = std::fs::read_to_string(guide).unwrap();
     rows.iter().for_each(|row| assert!(guide.contains(row), "the guide lacks {row}"));
 }

@@ -1,4 +1,4 @@
-//! Checks docs/guides/replay-compare.md against the code.
+//! Checks docs/guides/replay-compare.md and its reference page against the code.
 
 use super::*;
 
@@ -23,7 +23,7 @@ fn the_examples_in_the_guide_are_correct() {
 
 #[test]
 fn the_guide_lists_all_figures() {
-    let page = include_str!("../../../../docs/guides/replay-compare.md");
+    let page = include_str!("../../../../docs/reference/replay-comparison.md");
     for (name, _) in Summary::default().figures() {
         assert!(page.contains(&format!("| `{name}` |")), "{name}");
     }
