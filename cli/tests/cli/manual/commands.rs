@@ -1,4 +1,5 @@
 //! Runs the `sh` blocks of the start page and the guides: each page as one script, against a new cluster.
+//! Every page in `docs/guides/` needs a test here, or an entry in [`TESTED_ELSEWHERE`].
 //!
 //! For `testing/releases/`, `ARQON_MANUAL_ROOT` names the tree of a release whose pages to run, and
 //! `ARQON_MANUAL_CLIENT` another `arqon` for their commands.
@@ -10,9 +11,41 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use super::{pages_in, root};
+use super::{pages_in, read, root};
 use crate::replays::{CANDIDATE, pictures, worker};
 use crate::running::{Cluster, succeed};
+
+/// Tests of other modules and suites, each with the guides whose examples it runs.
+const TESTED_ELSEWHERE: &[(&str, &[&str])] = &[
+    ("cli/tests/cli/manual/rust_guide.rs", &["rust"]),
+    ("examples/search/check.py", &["replay-pipelines"]),
+    ("operators/tests/test_guides.py", &["audio-devices", "bowlnet", "helios", "instrument", "nvm", "optical", "qml"]),
+    ("sdk/browser/tests/page.test.ts", &["browser"]),
+    ("sdk/python/tests/tasks/test_app_guide.py", &["apps"]),
+    ("sdk/python/tests/tasks/test_evaluation_sets.py", &["evaluation-sets"]),
+    (
+        "sdk/python/tests/test_docs.py",
+        &[
+            "python",
+            "python-celery",
+            "python-client",
+            "python-events",
+            "python-hardware",
+            "python-history",
+            "python-jobs",
+            "python-values",
+            "python-workflows",
+            "streams",
+        ],
+    ),
+    ("sdk/python/tests/test_replays.py", &["python-replays"]),
+    ("testing/kafka/test_debezium.py", &["debezium"]),
+    ("testing/kafka/test_libraries.py", &["kafka"]),
+    ("testing/kafka/test_migration.py", &["kafka-migration"]),
+];
+
+/// The console's address in the guides. That of a test's cluster has another port.
+const CONSOLE_URL: &str = "http://127.0.0.1:7715";
 
 fn manual_root() -> PathBuf {
     std::env::var_os("ARQON_MANUAL_ROOT").map_or(root().to_owned(), PathBuf::from)
@@ -37,8 +70,10 @@ impl Reader {
             PathBuf::from(std::env::var_os("ARQON_MANUAL_CLIENT").unwrap_or(env!("CARGO_BIN_EXE_arqon").into()));
         let path = format!("{}:{}", binary.parent().unwrap().display(), std::env::var("PATH").unwrap());
         let script = format!("trap 'jobs -p | xargs -r kill; wait' EXIT\n{script}");
-        let mut shell = Command::new("bash");
-        shell.args(["-exo", "pipefail", "-c", &script]).current_dir(self.folder.path()).env("PATH", path);
+        // A page may wait in a loop for something that never happens.
+        let mut shell = Command::new("timeout");
+        shell.args(["--foreground", "10m", "bash", "-exo", "pipefail", "-c", &script]);
+        shell.current_dir(self.folder.path()).env("PATH", path).env("no_proxy", "127.0.0.1");
         for (name, value) in self.cluster.arqon(&[]).get_envs() {
             match value {
                 Some(value) => shell.env(name, value),
@@ -58,12 +93,15 @@ impl Reader {
             let (language, block) = pair[1].split_once('\n').unwrap();
             let caption = pair[0].trim_end().lines().last().unwrap_or_default();
             if language == "sh" {
-                script += block;
+                // A block in a list is indented, but the end of a here-document must not be.
+                let indent = pair[0].rsplit('\n').next().unwrap_or_default();
+                script.extend(block.split_inclusive('\n').map(|line| line.strip_prefix(indent).unwrap_or(line)));
             } else if let Some(name) = caption.strip_prefix('`').and_then(|rest| rest.strip_suffix("`:")) {
                 fs::write(self.folder.path().join(name), block).unwrap();
             }
         }
-        let output = self.shell(&script);
+        assert!(!script.is_empty(), "{page} has no sh block");
+        let output = self.shell(&script.replace(CONSOLE_URL, self.cluster.text("console_url").trim_end_matches('/')));
         assert!(expected.iter().all(|text| output.contains(text)), "{page} printed:\n{output}");
     }
 }
@@ -113,7 +151,7 @@ fn artifacts() {
 fn policies() {
     let reader = Reader::new();
     let policies = root().join("shield/overseer/tests/policies");
-    // These stand in for the output of `opa build`.
+    // These stand in for the output of `opa build`. The guides up to 0.4.0 do not write `pulses.jsonl`.
     reader.shell(&format!(
         r#"cp {policies:?}/pulse_limits.wasm policy.wasm; tar czf pulse_limits.tar.gz policy.wasm; cp policy.wasm stricter.wasm
         echo '{{"device": "speaker", "volts": 1, "amperes": 0.1, "seconds": 1}}' >pulses.jsonl"#
@@ -124,6 +162,13 @@ fn policies() {
 #[test]
 fn operators() {
     Reader::new().follow("docs/guides/operators.md", &["ADA"]);
+}
+
+#[test]
+fn administration() {
+    Reader::new().follow("docs/operating/groups.md", &["first", "billing"]);
+    Reader::new().follow("docs/operating/topics.md", &["compression: zstd", "3145728 bytes"]);
+    Reader::new().follow("docs/operating/topic-backups.md", &["hello"]);
 }
 
 #[test]
@@ -139,11 +184,65 @@ fn rigs() {
 #[test]
 fn replay() {
     let reader = Reader::new();
-    let (cluster, folder) = (&reader.cluster, reader.folder.path());
+    if !fs::read_to_string(manual_root().join("docs/guides/replay.md")).unwrap().contains("genesis.jobs") {
+        reader.follow("docs/guides/replay.md", &["verdict: pass", "shout@2 is promoted", "jobs and results match"]);
+        return;
+    }
+    // The guides up to 0.4.0 assume a queue with workers and past jobs.
+    let cluster = &reader.cluster;
+    let folder = reader.folder.path();
     reader.shell("arqon topic create genesis.jobs; touch compare.toml");
     let _workers = [worker(cluster, folder, "1", ""), worker(cluster, folder, "2", CANDIDATE)];
     succeed(&mut cluster.arqon(&["publish", "genesis.jobs", "--wait"]), pictures().repeat(25).as_bytes());
     reader.follow("docs/guides/replay.md", &["100 jobs", "genesis@2"]);
+}
+
+#[test]
+fn replay_compare() {
+    let reader = Reader::new();
+    reader.follow("docs/guides/replay-compare.md", &["verdict: pass"]);
+    let without_rules = reader.shell("arqon replay diff rounding || echo exit code $?");
+    assert!(without_rules.contains("made_at") && without_rules.contains("exit code 3"), "{without_rules}");
+}
+
+#[test]
+fn replay_scores() {
+    let page = fs::read_to_string(manual_root().join("docs/guides/replay-scores.md")).unwrap();
+    let report = page.split("```").find_map(|block| block.strip_prefix("text\n")).unwrap();
+    let printed: Vec<_> = report.lines().chain(["leap@2 is promoted"]).collect();
+    Reader::new().follow("docs/guides/replay-scores.md", &printed);
+}
+
+#[test]
+fn canary() {
+    Reader::new()
+        .follow("docs/guides/canary.md", &["shout@2 is promoted", "its mean score is 0.000", "promotion undone"]);
+}
+
+#[test]
+fn console() {
+    let reader = Reader::new();
+    reader.follow("docs/guides/console.md", &["HELLO"]);
+    assert!(reader.shell("arqon job logs shop.jobs --id order-17").contains("out of stock"));
+}
+
+#[test]
+fn every_guide_has_a_test() {
+    let mut untested = pages_in(&root().join("docs/guides"));
+    for (test, names) in TESTED_ELSEWHERE {
+        let source = read(test);
+        for name in *names {
+            let file = format!("docs/guides/{name}.md");
+            let page = root().join(&file);
+            assert!(page.exists(), "{file} is not a guide");
+            assert!(source.contains(&file), "{test} does not name {file}");
+            untested.retain(|other| *other != page);
+        }
+    }
+    // Without whitespace, because rustfmt may wrap a call.
+    let source: String = include_str!("commands.rs").split_whitespace().collect();
+    untested.retain(|page| !source.contains(&format!(".follow(\"{}\"", page.strip_prefix(root()).unwrap().display())));
+    assert!(untested.is_empty(), "no test runs {untested:#?}; add one here, or list it in TESTED_ELSEWHERE");
 }
 
 /// Commands that run until they are stopped are in indented blocks, which this module does not run. Neither does it run
