@@ -29,6 +29,8 @@ jobs:
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" "CARGO_TARGET_DIR=$PWD/target" .ci/run
       # The cache is saved without root.
       - run: sudo chown -R "$USER" target ~/.cargo
+      - uses: actions/upload-artifact@v4
+        with: {name: manual, path: target/site}
 
   dependencies:
     runs-on: ubuntu-24.04
