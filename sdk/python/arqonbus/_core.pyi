@@ -249,14 +249,19 @@ class NewEvent:
         content: str | None = None,
         tombstone: bool | None = None,
     ) -> NewEvent: ...
-    def pinned_to(self, app_version: str) -> NewEvent: ...
-    def with_parent(self, job: Event) -> NewEvent: ...
+    def pinned_to(self, app_version: str) -> NewEvent:
+        """A copy that is pinned to this version of an app."""
+    def with_parent(self, job: Event) -> NewEvent:
+        """A copy that records `job` as its parent, for `arqon trace`."""
     @property
-    def payload(self) -> bytes: ...
+    def payload(self) -> bytes:
+        """The encoded payload."""
     @property
-    def schema(self) -> str: ...
+    def schema(self) -> str:
+        """The schema name with its version, or empty."""
     @property
-    def key(self) -> bytes: ...
+    def key(self) -> bytes:
+        """The partitioning key, or empty."""
     def as_event(self, topic: str) -> Event:
         """The event as a consumer of `topic` would read it, for tests without a bus."""
 
@@ -287,14 +292,17 @@ class Receipt:
 
     def __new__(cls, topic: str, partition: int, offset: int, time_ms: int, duplicate: bool) -> Receipt: ...
     @property
-    def topic(self) -> str: ...
+    def topic(self) -> str:
+        """The topic that stores the event."""
     @property
-    def partition(self) -> int: ...
+    def partition(self) -> int:
+        """The partition, counted from 0."""
     @property
     def offset(self) -> int:
         """-1 if another attempt's result is stored and its offset is unknown."""
     @property
-    def time_ms(self) -> int: ...
+    def time_ms(self) -> int:
+        """When the broker appended the event, in milliseconds since the Unix epoch."""
     @property
     def duplicate(self) -> bool:
         """Whether it was already stored: a resent event, a job with the same id, or another result of the job."""
@@ -304,27 +312,38 @@ class Event:
     """An event read from a topic."""
 
     @property
-    def topic(self) -> str: ...
+    def topic(self) -> str:
+        """The topic that the event was read from."""
     @property
-    def partition(self) -> int: ...
+    def partition(self) -> int:
+        """The partition, counted from 0."""
     @property
-    def offset(self) -> int: ...
+    def offset(self) -> int:
+        """The position in the partition."""
     @property
-    def time_ms(self) -> int: ...
+    def time_ms(self) -> int:
+        """When the broker appended the event, in milliseconds since the Unix epoch."""
     @property
-    def id(self) -> bytes: ...
+    def id(self) -> bytes:
+        """A UUID, as 16 bytes."""
     @property
-    def schema(self) -> str: ...
+    def schema(self) -> str:
+        """The schema name with its version, or empty."""
     @property
-    def key(self) -> bytes: ...
+    def key(self) -> bytes:
+        """The partitioning key, or empty."""
     @property
-    def payload(self) -> bytes: ...
+    def payload(self) -> bytes:
+        """The raw bytes, which `text`, `json` and `array` decode."""
     @property
-    def headers(self) -> dict[str, str]: ...
+    def headers(self) -> dict[str, str]:
+        """A copy of the headers."""
     @property
-    def traceparent(self) -> str: ...
+    def traceparent(self) -> str:
+        """The W3C trace context, or empty."""
     @property
-    def event_type(self) -> str: ...
+    def event_type(self) -> str:
+        """The protocol's event type, in lower case."""
     @property
     def job_id(self) -> str | None:
         """For a job: the `job_id` it was submitted with."""
@@ -358,7 +377,8 @@ class Event:
     @property
     def is_tombstone(self) -> bool:
         """Whether the payload is null, which in a compacted topic deletes the key. An empty payload is a value."""
-    def text(self) -> str: ...
+    def text(self) -> str:
+        """Decodes the payload as UTF-8. Raises `UnicodeDecodeError` for other bytes."""
     @overload
     def json(self, kind: None = None, /, *, raw: bool = False) -> Any: ...
     @overload
@@ -756,37 +776,52 @@ class Shutdown:
 
 @final
 class Topic:
+    """A topic's settings, as `BusClient.create_topic` and `BusClient.describe_topic` return them."""
+
     @property
-    def name(self) -> str: ...
+    def name(self) -> str:
+        """The name within the tenant, such as `orders.jobs`."""
     @property
-    def topic_class(self) -> str: ...
+    def topic_class(self) -> str:
+        """What the topic holds, such as `jobs` or `results`."""
     @property
     def _has_job_logs(self) -> bool: ...
     @property
-    def partitioner(self) -> str: ...
+    def partitioner(self) -> str:
+        """The hash that maps keys to partitions: `xxh3`, or Kafka's `murmur2`."""
     @property
     def compact(self) -> bool:
         """Whether the topic is compacted. Only then does it have the next three settings, which are in seconds."""
     @property
-    def compaction_delay(self) -> float | None: ...
+    def compaction_delay(self) -> float | None:
+        """In seconds; see `BusClient.create_topic`. `None` unless the topic is compacted."""
     @property
-    def compaction_lag(self) -> float | None: ...
+    def compaction_lag(self) -> float | None:
+        """In seconds; see `BusClient.create_topic`. `None` unless the topic is compacted."""
     @property
-    def tombstone_retention(self) -> float | None: ...
+    def tombstone_retention(self) -> float | None:
+        """For how many seconds a tombstone is kept. `None` unless the topic is compacted."""
     @property
-    def max_message_size(self) -> int | None: ...
+    def max_message_size(self) -> int | None:
+        """The topic's own size limit in bytes, or `None` if it has the default."""
     @property
-    def compression(self) -> str: ...
+    def compression(self) -> str:
+        """The codec of producers that do not choose their own."""
     @property
-    def partition_count(self) -> int: ...
+    def partition_count(self) -> int:
+        """The number of partitions when the topic was described."""
     @property
-    def replication(self) -> int: ...
+    def replication(self) -> int:
+        """The number of replicas of each partition."""
     @property
-    def results_topic(self) -> str: ...
+    def results_topic(self) -> str:
+        """For a queue: the topic that stores its results."""
     @property
-    def attempts_max(self) -> int: ...
+    def attempts_max(self) -> int:
+        """For a queue: how many attempts a job gets before it is dead-lettered."""
     @property
-    def exclusive(self) -> bool: ...
+    def exclusive(self) -> bool:
+        """For a queue: whether it leases one job at a time, as hardware needs."""
     @property
     def format(self) -> int:
         """The cluster's format version, which determines the features that it supports."""

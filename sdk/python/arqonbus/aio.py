@@ -50,6 +50,7 @@ class AsyncDelivery:
         self._core = core
 
     async def wait(self) -> _core.Receipt:
+        """See `Delivery.wait`."""
         return await outcome(self._core.receipt())
 
 
@@ -92,6 +93,7 @@ class AsyncReader(AsyncSource[Event]):
     """The asyncio version of `Reader`."""
 
     async def close(self) -> None:
+        """See `Consumer.close`."""
         await outcome(self._close_operation())
 
 
@@ -112,6 +114,7 @@ class AsyncConsumer(AsyncReader):
 
     @property
     def position(self) -> str:
+        """See `Consumer.position`."""
         return self._core.position()
 
     def _close_operation(self) -> Pending[None]:
@@ -142,12 +145,15 @@ class AsyncGroupConsumer(AsyncReader):
                 return None
 
     async def commit(self) -> None:
+        """See `GroupConsumer.commit`."""
         await outcome(self._core.commit())
 
     async def seek(self, partition: int, offset: int) -> None:
+        """See `GroupConsumer.seek`."""
         await outcome(self._core.seek(partition, offset))
 
     async def position(self) -> str:
+        """See `GroupConsumer.position`."""
         return await outcome(self._core.position())
 
     def _close_operation(self) -> Pending[None]:
@@ -170,6 +176,7 @@ class AsyncStreamReader(AsyncSource[StreamItem]):
         return item_of(item)
 
     async def close(self) -> None:
+        """See `StreamReader.close`."""
         await outcome(self._close_operation())
 
     def _close_operation(self) -> Pending[None]:
@@ -186,22 +193,28 @@ class AsyncJob(JobBase):
     async def complete(
         self, payload: Payload = b"", *, topic: str | None = None, **options: Unpack[EventOptions]
     ) -> _core.Receipt:
+        """See `Job.complete`."""
         return await outcome(self._core.complete(new_event(payload, **options), topic))
 
     async def ack(self) -> None:
+        """See `Job.ack`."""
         await outcome(self._core.ack())
 
     @staticmethod
     async def ack_all(jobs: Sequence[AsyncJob]) -> list[AsyncJob]:
+        """See `Job.ack_all`."""
         return [jobs[number] for number in await outcome(_core.ack_all([job._core for job in jobs]))]
 
     async def fail(self, reason: str) -> None:
+        """See `Job.fail`."""
         await outcome(self._core.fail(reason))
 
     async def retry(self, delay: Seconds, reason: str = "") -> None:
+        """See `Job.retry`."""
         await outcome(self._core.retry(seconds(delay), reason))
 
     async def put_back(self, delay: Seconds = 0.0) -> None:
+        """See `Job.put_back`."""
         await outcome(self._core.postpone(seconds(delay)))
 
 
@@ -232,6 +245,7 @@ class AsyncWorker(AsyncSource[AsyncJob]):
         return AsyncJob(job)
 
     async def next_many(self, count_max: int) -> list[AsyncJob]:
+        """See `Worker.next_many`."""
         jobs: list[AsyncJob] = []
         if await outcome(self._core.ready(None, count_max)):
             while len(jobs) < count_max and (job := self._core.take()) is not None:
@@ -239,9 +253,11 @@ class AsyncWorker(AsyncSource[AsyncJob]):
         return jobs
 
     def stop(self) -> None:
+        """See `Worker.stop`."""
         self._core.stop()
 
     async def close(self, grace: Seconds = 0.0) -> int:
+        """See `Worker.close`."""
         return await outcome(self._core.close(seconds(grace)))
 
     def _close_operation(self) -> _core.Pending[Any]:
@@ -277,6 +293,7 @@ class AsyncBusClient(
         name: str | None = None,
         compression: Compression | None = None,
     ) -> Self:
+        """See `BusClient.connect`."""
         return cls(await outcome(connecting(url, token, ca, wait, timeout, name, compression)))
 
     @property
@@ -305,6 +322,7 @@ class AsyncBusClient(
         tombstone_retention: Seconds | None = None,
         max_message_size: int | None = None,
     ) -> Topic:
+        """See `BusClient.create_topic`."""
         retention_seconds = retention_of(retention, compact)
         compaction = compaction_of(compact, compaction_delay, compaction_lag, tombstone_retention)
         local_seconds = None if local_retention is None else seconds(local_retention)
@@ -316,9 +334,11 @@ class AsyncBusClient(
         return await outcome(guarded(pending, self))
 
     async def describe_topic(self, topic: str) -> Topic:
+        """See `BusClient.describe_topic`."""
         return await outcome(self._core.describe_topic(topic))
 
     async def offset_at(self, topic: str, partition: int, start: str | datetime) -> int:
+        """See `BusClient.offset_at`."""
         return await outcome(self._core.offset_at(topic, partition, start_of(start)))
 
     async def _producer(self, topic: str) -> Producer:
@@ -331,24 +351,29 @@ class AsyncBusClient(
         return producer
 
     async def publish(self, topic: str, payload: Payload = b"", **options: Unpack[JobOptions]) -> Receipt:
+        """See `BusClient.publish`."""
         event = new_event(payload, **options)
         receipt = await self._publish_result(topic, event)
         return receipt or await outcome((await self._producer(topic)).publish(child(self, topic, event)))
 
     async def delete_key(self, topic: str, key: str | bytes) -> list[Receipt]:
+        """See `BusClient.delete_key`."""
         require_effects("publish events or submit jobs", self)
         return await outcome(self._core.delete_key(topic, new_event(b"", key=key, tombstone=True)))
 
     async def publish_many(self, topic: str, events: Iterable[Payload | NewEvent]) -> list[Receipt]:
+        """See `BusClient.publish_many`."""
         encoded_events = children(self, topic, events)
         return await outcome((await self._producer(topic)).publish_many(encoded_events))
 
     async def send(self, topic: str, payload: Payload = b"", **options: Unpack[JobOptions]) -> AsyncDelivery:
+        """See `BusClient.send`."""
         guard_exit()
         event = new_event(payload, **options)
         return AsyncDelivery(await outcome((await self._producer(topic)).send(child(self, topic, event))))
 
     async def flush(self) -> None:
+        """See `BusClient.flush`."""
         for producer in list(self._connection.producers.values()):
             await outcome(producer.flush())
 
@@ -390,6 +415,7 @@ class AsyncBusClient(
         on_change: OnChange | None = None,
         payload_references: bool = False,
     ) -> AsyncConsumer | AsyncGroupConsumer:
+        """See `BusClient.consume`."""
         if group is not None:
             require_effects("join a consumer group", self)
         core, first = self._core, start_of(start)
@@ -404,28 +430,35 @@ class AsyncBusClient(
         return AsyncGroupConsumer(self._connection, await outcome(sharing), on_change)
 
     async def submit(self, topic: str, payload: Payload = b"", **options: Unpack[JobOptions]) -> AsyncJobHandle:
+        """See `BusClient.submit`."""
         event = new_event(payload, **options)
         return self.job(await outcome((await self._producer(topic)).submit(child(self, topic, event))))
 
     def job(self, receipt: Receipt) -> AsyncJobHandle:
+        """See `BusClient.job`."""
         core = self._core.job(receipt.topic, receipt.partition, receipt.offset, receipt.time_ms)
         return AsyncJobHandle(core, receipt)
 
     def job_at(self, topic: str, partition: int, offset: int) -> AsyncJobHandle:
+        """See `BusClient.job_at`."""
         return AsyncJobHandle(self._core.job(topic, partition, offset))
 
     async def pause_queue(self, topic: str, group: str | None = None) -> None:
+        """See `BusClient.pause_queue`."""
         require_effects("change a queue", self)
         await outcome(_core.pause_queue(self._core, topic, group, True))
 
     async def resume_queue(self, topic: str, group: str | None = None) -> None:
+        """See `BusClient.resume_queue`."""
         require_effects("change a queue", self)
         await outcome(_core.pause_queue(self._core, topic, group, False))
 
     async def dead_letters(self, topic: str, limit: int | None = None, payload_references: bool = False) -> list[Event]:
+        """See `BusClient.dead_letters`."""
         return await outcome(_core.dead_letters(self._core, topic, limit, payload_references))
 
     async def retry_dead_letters(self, topic: str, letters: Iterable[Event], *, refire: bool = False) -> int:
+        """See `BusClient.retry_dead_letters`."""
         require_effects("retry dead letters", self)
         letters = list(letters)
         if refire:
@@ -433,6 +466,7 @@ class AsyncBusClient(
         return await outcome(_core.handle_dead_letters(self._core, topic, letters, True, refire))
 
     async def drop_dead_letters(self, topic: str, letters: Iterable[Event]) -> int:
+        """See `BusClient.drop_dead_letters`."""
         require_effects("drop dead letters", self)
         return await outcome(_core.handle_dead_letters(self._core, topic, list(letters), False, False))
 
@@ -449,6 +483,7 @@ class AsyncBusClient(
         labels: Sequence[str] = (),
         silence: SilenceHook | None = None,
     ) -> AsyncWorker:
+        """See `BusClient.worker`."""
         require_effects("take jobs", self)
         opened = self._core.worker(
             topic,
@@ -477,6 +512,7 @@ class AsyncBusClient(
         refire: bool = False,
         **options: Unpack[JobOptions],
     ) -> AsyncSweep:
+        """See `BusClient.map`."""
         queue = check_queue(await self.describe_topic(topic))
         producer = await self._producer(topic)
         sweep = AsyncSweep(
@@ -494,9 +530,11 @@ class AsyncBusClient(
         seconds: float | None = None,
         reset: bool = False,
     ) -> Budget:
+        """See `BusClient.budget`."""
         return budget_of(await outcome(guarded(_core.budget(self._core, topic, runs, joules, seconds, reset), self)))
 
     async def acknowledge_pulses(self, topic: str, *, through: int, reason: str) -> Budget:
+        """See `BusClient.acknowledge_pulses`."""
         require_effects("acknowledge pulses", self)
         return budget_of(await outcome(_core.acknowledge_pulses(self._core, topic, through, reason)))
 
@@ -512,6 +550,7 @@ class AsyncBusClient(
         return await outcome(_core.resume_operator(self._core, operator_type))
 
     async def put_artifact(self, jobs_topic: str, content: Content) -> str:
+        """See `BusClient.put_artifact`."""
         return await artifacts.put(self._core, jobs_topic, content, outcome, read_in_thread)
 
     @overload
@@ -520,23 +559,28 @@ class AsyncBusClient(
     async def get_artifact(self, artifact: str, file: str | os.PathLike[str]) -> None: ...
 
     async def get_artifact(self, artifact: str, file: str | os.PathLike[str] | None = None) -> bytes | None:
+        """See `BusClient.get_artifact`."""
         if file is None:
             return await outcome(_core.read_artifact(self._core, artifact))
         await outcome(_core.get_artifact(self._core, artifact, os.fspath(file)))
         return None
 
     async def put_array(self, jobs_topic: str, array: Any) -> str:
+        """See `BusClient.put_array`."""
         return await self.put_artifact(jobs_topic, arrays.to_npy(array))
 
     async def get_array(self, artifact: str) -> Any:
+        """See `BusClient.get_array`."""
         return arrays.from_npy(artifact, await self.get_artifact(artifact))
 
     async def begin_stream(self, topic: str, stream: str, **options: Unpack[StreamOptions]) -> AsyncStreamWriter:
+        """See `BusClient.begin_stream`."""
         require_effects("write a stream", self)
         opened = await outcome(_core.write_stream(self._core, topic, stream, **options))
         return AsyncStreamWriter(self._connection, opened, stream, outcome)
 
     async def resume_stream(self, topic: str, stream: str, **options: Unpack[StreamOptions]) -> AsyncStreamWriter:
+        """See `BusClient.resume_stream`."""
         require_effects("write a stream", self)
         opened = await outcome(_core.write_stream(self._core, topic, stream, resumes=True, **options))
         return AsyncStreamWriter(self._connection, opened, stream, outcome)
@@ -549,13 +593,16 @@ class AsyncBusClient(
         start: str | int | datetime = "earliest",
         stop_at_end: bool = False,
     ) -> AsyncStreamReader:
+        """See `BusClient.read_streams`."""
         opened = _core.read_streams(self._core, topic, start_of(start), stream=stream, stop_at_end=stop_at_end)
         return AsyncStreamReader(self._connection, await outcome(opened))
 
     async def renew_token(self, token: str) -> None:
+        """See `BusClient.renew_token`."""
         await outcome(self._core.renew_token(token))
 
     async def close(self) -> None:
+        """See `BusClient.close`."""
         try:
             await finish_sweeps(self._connection, sys.exception())
         finally:

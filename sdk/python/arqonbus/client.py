@@ -175,6 +175,7 @@ class BusClient(OperatorMixin, JoinMixin, ListingMixin, QueueMixin, ScheduleMixi
         return guarded(pending, self).wait()
 
     def describe_topic(self, topic: str) -> Topic:
+        """Returns a topic's settings. Raises `NotFound` if it does not exist."""
         return self._core.describe_topic(topic).wait()
 
     def offset_at(self, topic: str, partition: int, start: str | datetime) -> int:

@@ -143,6 +143,7 @@ class Config:
 
     @property
     def jobs_topic(self) -> str:
+        """The queue to serve, by default `TYPE.jobs`."""
         return str(self.common.get("jobs_topic", f"{self.operator_type}.jobs"))
 
     def __repr__(self) -> str:

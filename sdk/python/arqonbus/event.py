@@ -54,6 +54,7 @@ else:
 Seconds = float | timedelta
 
 JobOutcome = Literal["succeeded", "failed", "cancelled", "expired", "dead-lettered"]
+"""How a job ended, as its result records."""
 
 JSON_TYPES = (dict, list, tuple, date, time_of_day, timedelta, Mapping, set, frozenset, UUID, PurePath, Decimal, Enum)
 

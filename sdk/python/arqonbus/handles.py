@@ -133,26 +133,32 @@ class AsyncJobHandle(HandleBase):
     """The asyncio version of `JobHandle`."""
 
     async def result(self) -> _core.Event:
+        """See `JobHandle.result`."""
         return result_of(await outcome(self._core.result()))
 
     async def status(self) -> JobState:
+        """See `JobHandle.status`."""
         return JobState(**await outcome(self._core.describe()))
 
     describe = status
 
     async def logs(self, *, follow: bool = False, replay_id: str = "") -> AsyncIterator[JobReport]:
+        """See `JobHandle.logs`."""
         log = await outcome(self._core.log(follow, replay_id))
         while (report := await outcome(log.next())) is not None:
             yield JobReport(*report)
 
     async def cancel(self, reason: str = "") -> bool:
+        """See `JobHandle.cancel`."""
         require_effects("cancel a job")
         return await outcome(self._core.cancel(reason))
 
     async def pipeline(self) -> Pipeline:
+        """See `JobHandle.pipeline`."""
         return pipeline_of(await outcome(self._core.pipeline()))
 
     async def cancel_pipeline(self, reason: str = "") -> CancelledPipeline:
+        """See `JobHandle.cancel_pipeline`."""
         require_effects("cancel a job")
         return cancelled_of(await outcome(self._core.cancel_pipeline(reason)))
 

@@ -211,6 +211,7 @@ class AsyncJoinMixin(JoinBase):
         join_timeout: Seconds | None = None,
         **options: Unpack[JobOptions],
     ) -> Join[AsyncJobHandle]:
+        """See `BusClient.submit_join`."""
         submitting = self._submitting_join(topic, payloads, then, then_payload, join_id, join_timeout, options)
         jobs, follow_up = await outcome(submitting)
         return Join([AsyncJobHandle(job) for job in jobs], AsyncJobHandle(follow_up))
@@ -218,6 +219,7 @@ class AsyncJoinMixin(JoinBase):
     async def joined_jobs(
         self, follow_up: MessageBase | JobBase | _core.Event
     ) -> AsyncIterator[JoinedJob[AsyncJobHandle]]:
+        """See `BusClient.joined_jobs`."""
         outcomes, deadline = self._outcomes(follow_up), deadline_of(follow_up)
         while (joined := await next_joined(outcome, outcomes, deadline)) is not None:
             yield _joined_job(AsyncJobHandle(joined[0]), joined[1])

@@ -133,6 +133,7 @@ class AsyncFailedJobs(FailedJobsBase):
     """The asyncio version of `FailedJobs`."""
 
     async def retry(self, *, live: bool = False) -> int:
+        """See `FailedJobs.retry`."""
         require_effects("retry jobs")
         if not live:
             warn_of_pins(await outcome(self._core.pins()))
@@ -285,6 +286,7 @@ class AsyncListingMixin:
     async def list_jobs(
         self, topic: str, *, limit: int | None = None, **options: Unpack[JobFilter]
     ) -> AsyncIterator[ListedJob]:
+        """See `BusClient.list_jobs`."""
         pager = Pager(topic, limit, options)
         while not pager.is_finished:
             for job in pager.advance(await outcome(pager.request(self._connection.core))).jobs:
@@ -293,18 +295,22 @@ class AsyncListingMixin:
     async def list_jobs_page(
         self, topic: str, *, limit: int = 100, cursor: str | None = None, **options: Unpack[JobFilter]
     ) -> JobPage:
+        """See `BusClient.list_jobs_page`."""
         pager = Pager(topic, limit, options, cursor)
         return pager.advance(await outcome(pager.request(self._connection.core)))
 
     async def job_by_id(self, topic: str, job_id: str) -> AsyncJobHandle:
+        """See `BusClient.job_by_id`."""
         job = await outcome(_core.job_by_id(self._connection.core, topic, job_id))
         return AsyncJobHandle(_found(job, topic, job_id))
 
     async def failed_jobs(self, topic: str, *, refire: bool = False, **options: Unpack[JobFilter]) -> AsyncFailedJobs:
+        """See `BusClient.failed_jobs`."""
         return AsyncFailedJobs(
             await outcome(_core.failed_jobs(self._connection.core, topic, _plain(options), refire)), topic, refire
         )
 
     async def failed_steps(self, job: AsyncJobHandle, *, refire: bool = False) -> AsyncFailedJobs:
+        """See `BusClient.failed_steps`."""
         failed = _core.FailedJobs.of_pipeline(self._connection.core, job._core, refire)
         return AsyncFailedJobs(await outcome(failed), job.location[0], refire)

@@ -119,6 +119,7 @@ class LocalBus:
             raise
 
     def connect(self, *, timeout: float = 30.0) -> BusClient:
+        """Returns a new client with the administrator's token. `timeout` is as in `BusClient.connect`."""
         return BusClient.connect(self.url, token=self.token, timeout=timeout)
 
     @property

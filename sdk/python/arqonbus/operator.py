@@ -675,6 +675,7 @@ class AsyncOperatorMixin(OperatorBase):
     async def register_operator(
         self, operator_id: str, operator_type: str = "generic", **options: Unpack[OperatorOptions]
     ) -> None:
+        """See `BusClient.register_operator`."""
         await self._operator.register(self._wait, (operator_id, operator_type), options)
 
     @overload

@@ -203,6 +203,7 @@ class AsyncPulse(PulseBase):
     """The asyncio version of `Pulse`, for `async with`. `silence` runs in a thread, even if the loop is blocked."""
 
     async def wait(self, seconds: Seconds) -> None:
+        """See `Pulse.wait`."""
         await outcome(self._pulse.interrupted(seconds_of(seconds)))
         self.check()
 

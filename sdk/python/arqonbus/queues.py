@@ -101,6 +101,7 @@ class QueueMixin:
     _connection: Connection
 
     def queue_settings(self, topic: str) -> QueueSettings:
+        """Returns the settings that `configure_queue` changes."""
         return _settings_of(_core.queue_settings(self._connection.core, topic).wait())
 
     def configure_queue(self, topic: str, **change: Unpack[QueueChange]) -> QueueSettings:
@@ -119,11 +120,14 @@ class AsyncQueueMixin:
     _connection: Connection
 
     async def queue_settings(self, topic: str) -> QueueSettings:
+        """See `BusClient.queue_settings`."""
         return _settings_of(await outcome(_core.queue_settings(self._connection.core, topic)))
 
     async def configure_queue(self, topic: str, **change: Unpack[QueueChange]) -> QueueSettings:
+        """See `BusClient.configure_queue`."""
         pending = _core.configure_queue(self._connection.core, topic, _plain(change))
         return _settings_of(await outcome(guarded(pending, self)))
 
     async def resolve_payload(self, event: _core.Event) -> _core.Event:
+        """See `BusClient.resolve_payload`."""
         return await outcome(_core.resolve_payload(self._connection.core, event))

@@ -82,6 +82,7 @@ class ScheduleMixin:
         return _schedule_of(guarded(pending, self).wait())
 
     def resume_schedule(self, name: str) -> Schedule:
+        """Lets a paused schedule submit jobs again."""
         pending = _core.pause_schedule(self._connection.core, name, False)
         return _schedule_of(guarded(pending, self).wait())
 
@@ -108,21 +109,26 @@ class AsyncScheduleMixin:
         catch_up: CatchUp = "latest",
         **options: Unpack[JobOptions],
     ) -> Schedule:
+        """See `BusClient.set_schedule`."""
         core, job = self._connection.core, new_event(payload, **options)
         pending = _core.set_schedule(core, name, topic, job, cron, zone, overlap, catch_up)
         return _schedule_of(await outcome(guarded(pending, self)))
 
     async def schedules(self) -> list[Schedule]:
+        """See `BusClient.schedules`."""
         return [_schedule_of(fields) for fields in await outcome(_core.schedules(self._connection.core))]
 
     async def pause_schedule(self, name: str) -> Schedule:
+        """See `BusClient.pause_schedule`."""
         pending = _core.pause_schedule(self._connection.core, name, True)
         return _schedule_of(await outcome(guarded(pending, self)))
 
     async def resume_schedule(self, name: str) -> Schedule:
+        """See `BusClient.resume_schedule`."""
         pending = _core.pause_schedule(self._connection.core, name, False)
         return _schedule_of(await outcome(guarded(pending, self)))
 
     async def delete_schedule(self, name: str) -> None:
+        """See `BusClient.delete_schedule`."""
         pending = _core.delete_schedule(self._connection.core, name)
         await outcome(guarded(pending, self))

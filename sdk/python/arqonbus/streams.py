@@ -70,6 +70,7 @@ class StreamEnd:
 
 
 StreamItem = StreamStart | StreamChunk | StreamGap | StreamEnd
+"""What a `StreamReader` yields."""
 
 
 KINDS: dict[str, Callable[..., StreamItem]] = {
@@ -101,6 +102,7 @@ class StreamReader(Source[StreamItem]):
         return item_of(item)
 
     def close(self) -> None:
+        """Stops reading, as leaving the `with` block does."""
         self._close_operation().wait()
 
     def _close_operation(self) -> _core.Pending[None]:
@@ -189,21 +191,26 @@ class AsyncStreamWriter(WriterBase):
         self._wait = wait
 
     def write(self, chunk: Payload) -> Awaitable[int]:
+        """See `StreamWriter.write`."""
         require_effects("write a stream")
         return self._wait(self._core.write(encoded(chunk)))
 
     async def skip_to(self, number: int) -> None:
+        """See `StreamWriter.skip_to`."""
         require_effects("write a stream")
         await self._wait(self._core.skip_to(number))
 
     async def flush(self) -> None:
+        """See `StreamWriter.flush`."""
         await self._wait(self._core.flush())
 
     async def end(self) -> None:
+        """See `StreamWriter.end`."""
         require_effects("write a stream")
         await self._wait(self._core.end())
 
     async def abort(self, reason: str) -> None:
+        """See `StreamWriter.abort`."""
         require_effects("write a stream")
         await self._wait(self._core.end(reason))
 
@@ -212,6 +219,7 @@ class AsyncStreamWriter(WriterBase):
         await self.abort(reason)
 
     async def close(self) -> None:
+        """See `StreamWriter.close`."""
         await self._wait(self._core.close())
 
     async def __aenter__(self) -> Self:

@@ -136,15 +136,19 @@ class AsyncSweep(SweepBase):
         return self._iterate(self._known_point)
 
     def as_completed(self) -> AsyncIterator[SweepPoint]:
+        """See `Sweep.as_completed`."""
         return self._iterate(self._known_arrival)
 
     async def rows(self) -> list[dict[str, Any]]:
+        """See `Sweep.rows`."""
         return await self._rows()
 
     async def to_pandas(self) -> Any:
+        """See `Sweep.to_pandas`."""
         return tables.frame_of(await self.rows())
 
     async def cancel(self) -> int:
+        """See `Sweep.cancel`."""
         require_effects("cancel jobs")
         return (await self._cancel()).cancelled
 

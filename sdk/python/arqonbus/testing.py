@@ -32,12 +32,14 @@ File = str | os.PathLike[str]
 
 @pytest.fixture(scope="session")
 def local_bus() -> Iterator[LocalBus]:
+    """A single-node bus that all tests of the session share."""
     with LocalBus() as local:
         yield local
 
 
 @pytest.fixture
 def bus(local_bus: LocalBus) -> Iterator[BusClient]:
+    """A client of `local_bus`, which is closed after the test."""
     with local_bus.connect() as client:
         yield client
 

@@ -44,6 +44,7 @@ class JobBase(Reporting):
 
     @property
     def payload(self) -> bytes:
+        """The job's raw bytes."""
         return self._core.event.payload
 
     @overload
@@ -67,6 +68,7 @@ class JobBase(Reporting):
 
     @property
     def replay(self) -> Replay | None:
+        """The replay that this job belongs to, or `None` for a live job."""
         replay = self._core.replay
         return None if replay is None else Replay(*replay)
 
@@ -93,6 +95,7 @@ class JobBase(Reporting):
 
     @property
     def is_settled(self) -> bool:
+        """Whether this attempt was ended, for example by `complete`, `ack` or `fail`."""
         return self._core.is_settled
 
     def __repr__(self) -> str:

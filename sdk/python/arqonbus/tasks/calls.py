@@ -77,6 +77,7 @@ class TaskHandle(Generic[R_co]):
         return status
 
     def logs(self, *, follow: bool = False) -> Iterator[JobReport]:
+        """Yields this job's log and progress reports; with `follow`, until it ends. Later steps have their own."""
         return self._job.logs(follow=follow)
 
     def cancel(self, reason: str = "") -> bool:
@@ -145,6 +146,7 @@ class Call(Generic[R_co]):
         return TaskHandle(self.task, job)
 
     async def submit_async(self) -> TaskHandle[R_co]:
+        """Like `submit`, without blocking the event loop."""
         return await asyncio.to_thread(self.submit)
 
     def _digest(self) -> str:

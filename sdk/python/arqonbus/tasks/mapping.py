@@ -75,6 +75,7 @@ class TaskMap(Generic[R_co]):
         return map(self._value, self._sweep)
 
     def results(self) -> list[R_co]:
+        """Waits for all values, and returns them in input order. Raises `JobFailed` at a failed job."""
         return list(self)
 
     def as_completed(self) -> Iterator[tuple[int, R_co]]:

@@ -76,6 +76,7 @@ class Task(Generic[P, R_co, Direct_co]):
         return self.call(*args, **kwargs).submit()
 
     async def submit_async(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskHandle[R_co]:
+        """Like `submit`, without blocking the event loop. Await the handle to get the result."""
         return await self.call(*args, **kwargs).submit_async()
 
     def options(self, **options: Unpack[JobOptions]) -> Self:
