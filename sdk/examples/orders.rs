@@ -16,7 +16,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-async fn publish(client: &Client) -> Result<(), arqon_sdk::Error> {
+pub async fn publish(client: &Client) -> Result<(), arqon_sdk::Error> {
     client.create_topic("orders.jobs", TopicOptions::default()).await?;
     let producer = client.producer("orders.jobs", ProducerOptions::default()).await?;
     let receipt = producer.publish(NewEvent::new("two cups").key("ada")).await?;
@@ -24,7 +24,7 @@ async fn publish(client: &Client) -> Result<(), arqon_sdk::Error> {
     Ok(())
 }
 
-async fn work(client: &Client) -> Result<(), arqon_sdk::Error> {
+pub async fn work(client: &Client) -> Result<(), arqon_sdk::Error> {
     let mut worker = client.worker("orders.jobs", WorkerOptions::default()).await?;
     while let Some(job) = worker.next().await? {
         let done = job.event.payload.to_ascii_uppercase();
@@ -33,7 +33,7 @@ async fn work(client: &Client) -> Result<(), arqon_sdk::Error> {
     Ok(())
 }
 
-async fn read(client: &Client) -> Result<(), arqon_sdk::Error> {
+pub async fn read(client: &Client) -> Result<(), arqon_sdk::Error> {
     let mut results = client.consumer("orders.results", ConsumerOptions::default()).await?;
     while let Some(event) = results.next().await? {
         println!("{}: {}", event.offset, String::from_utf8_lossy(&event.payload));

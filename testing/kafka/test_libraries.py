@@ -1,6 +1,7 @@
 """Each library produces a record, reads it in a group, and commits."""
 
 import asyncio
+import re
 from contextlib import closing
 from pathlib import Path
 
@@ -75,3 +76,11 @@ def test_library(brokers, kafka, bus, name, group, tmp_path, exchange):
     assert exchange(brokers, name, group, tmp_path) == "key value a=b\n"
     assert [(it.key, it.payload, it.headers) for it in stored(bus, name)] == [(b"key", b"value", {"a": "b"})]
     assert kafka.committed(name, group) == 1
+
+
+def test_the_first_command_of_the_guide(brokers, bus):
+    guide = (Path(__file__).parents[2] / "docs/guides/kafka.md").read_text()
+    command, count = re.subn(r"-b \S+", f"-b {brokers.bootstrap}", re.search(r"```text\n([^`]*)", guide)[1])
+    assert count == 1
+    output_of("sh", "-c", command, env=brokers.environment)
+    assert [event.payload for event in stored(bus, "greetings")] == [b"hello"]

@@ -4,6 +4,7 @@ mod commands;
 mod configuration;
 mod metrics;
 mod reference;
+mod rust_guide;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -49,6 +49,19 @@ async function open(token: string): Promise<Page> {
   return page;
 }
 
+test("the guide's first example prints its event", options, async () => {
+  const example = /```js\n([^`]*)/.exec(readFileSync("../../docs/guides/browser.md", "utf8"))?.[1] ?? "";
+  await cluster.arqon(["topic", "create", "orders.events"]);
+  const page = await open(cluster.up.token);
+  await page.route("**/token", (route) => route.fulfill({ body: cluster.up.token }));
+  const body = example.replace(/wss:[^"]*/, cluster.up.shield);
+  await page.route("**/dist/guide.js", (route) => route.fulfill({ body, contentType: "text/javascript" }));
+  const printed = page.waitForEvent("console", (message) => message.type() === "log");
+  await page.addScriptTag({ type: "module", url: "/dist/guide.js" });
+  assert.equal((await printed).text(), "ada {cups: 2}");
+  await page.close();
+});
+
 test("events stay ordered and a job completes while a Shield is killed", options, async () => {
   const page = await open(cluster.up.token);
   const status = (state: string): Promise<void> => page.locator(`#status[data-state=${state}]`).waitFor();

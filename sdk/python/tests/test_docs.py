@@ -14,9 +14,16 @@ ROOT = Path(__file__).parents[3]
 FIRST_PAGES = ["README.md", "docs/guides/python.md"]
 """Their first example is `tasks.py`, which a worker runs."""
 PAGES = [
-    f"docs/guides/python-{name}.md"
-    for name in ("celery", "client", "events", "hardware", "history", "jobs", "values", "workflows")
-] + ["docs/guides/streams.md"]
+    "docs/guides/python-celery.md",
+    "docs/guides/python-client.md",
+    "docs/guides/python-events.md",
+    "docs/guides/python-hardware.md",
+    "docs/guides/python-history.md",
+    "docs/guides/python-jobs.md",
+    "docs/guides/python-values.md",
+    "docs/guides/python-workflows.md",
+    "docs/guides/streams.md",
+]
 
 
 def blocks(page: str, kind: str) -> list[str]:
@@ -52,6 +59,9 @@ def test_the_first_task_runs_on_a_worker(tmp_path: Path) -> None:
     with LocalBus() as local, subprocess.Popen(command, cwd=tmp_path, env=local.environment) as worker:
         try:
             assert run(program, local) == ("".join(blocks(FIRST_PAGES[1], "text")), "")
+            [script] = blocks(FIRST_PAGES[1], "sh")
+            path = {"PATH": f"{Path(local.program).parent}:{local.environment['PATH']}"}
+            assert subprocess.check_output(["sh", "-c", script], env=local.environment | path, timeout=120) == b"2\n"
         finally:
             worker.terminate()
     assert worker.returncode == 0
