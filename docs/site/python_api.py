@@ -17,6 +17,17 @@ warnings.filterwarnings("ignore", "Cannot determine where")
 package = importlib.import_module("arqonbus")
 vars(package).update({name: getattr(package, name) for name in package.__all__})
 
+# The types and docstrings of the compiled classes are in their stub, which pdoc does not read for a re-export.
+stub = {"__name__": "arqonbus", "__package__": "arqonbus"}
+# Without its decorator, the last overload defines a method.
+source = Path(package.__path__[0], "_core.pyi").read_text().replace("@overload", "")
+exec(f"from __future__ import annotations\n{source}", stub)  # noqa: S102
+for name in package.__all__:
+    if getattr(package, name).__module__ == "arqonbus._core":
+        setattr(package, name, stub[name])
+
+Module.from_name("arqonbus").submodules = [Module.from_name(name) for name in MODULES[1:]]
+
 # pdoc omits what a class inherits from a base that is not exported. It caches modules, so it renders these objects.
 for name in MODULES:
     for item in Module.from_name(name).members.values():
