@@ -210,7 +210,7 @@ The test suite checks that it works with: {", ".join(path for path in compacted.
 
 ## Large records
 
-[Records above 1 MiB](../operating/operations.md#large-records) are refused for these uses.
+[Records above 1 MiB](../operating/topics.md#large-records) are refused for these uses.
 
 | Use | Reason |
 |---|---|

@@ -92,7 +92,7 @@ pub(crate) fn record_local_halted(router: &Router) {
         for halted in halted_partitions(router).iter().filter(|halted| is_new(halted.group)) {
             tracing::error!(
                 group = halted.group,
-                "{halted}; see \"A partition is stopped\" in docs/operating/operations.md"
+                "{halted}; see \"A partition is stopped\" in docs/operating/recovery.md"
             );
         }
     }

@@ -1,5 +1,5 @@
 //! Rolling rotation of the cluster secret, signing keys, certificates and the CA, as described in
-//! docs/operating/operations.md, while clients publish, consume and work.
+//! docs/operating/certificates.md, while clients publish, consume and work.
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::{

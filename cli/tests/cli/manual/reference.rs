@@ -114,7 +114,7 @@ fn the_limits_reference_is_current() {
     let source = read("proto/src/limits.rs");
     let mut constants = HashMap::new();
     let mut page = "\nThese limits are fixed. See also the [configuration](configuration.md) and a node's\n\
-                    [capacity](../operating/operations.md#capacity). [Expressions](../guides/circuits.md#expressions) and\n\
+                    [capacity](../operating/capacity.md). [Expressions](../guides/circuits.md#expressions) and\n\
                     [JSON Schemas](../guides/schemas.md#what-a-schema-may-contain) have limits of their own.\n\n\
                     | Name | Value | Applies to |\n|---|--:|---|\n"
         .to_owned();
