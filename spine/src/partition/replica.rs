@@ -229,8 +229,8 @@ impl Replica {
     pub(super) fn partition_count_pending(&self) -> Error {
         super::error::overloaded(format_args!(
             "{} has not applied the new partition count yet; retry shortly, and if this lasts, resume the circuits \
-             that write to the topic, check that all partitions have leaders, or run a queue's earlier jobs; see \
-             `arqon topic describe`",
+             that write to the topic, check that all partitions have leaders, run a queue's earlier jobs, or \
+             restart a producer that is older than a restore of the topic; see `arqon topic describe`",
             self.name()
         ))
     }

@@ -82,7 +82,7 @@ pub async fn handle(args: HandleArgs, retry: bool, refire: bool) -> Result<(), F
                 Ok(handled) => done += u64::from(handled.into_inner().count),
                 Err(error) => {
                     return Err(Failure::from(error)
-                        .followed_by(format!(" ({done} of {count} were processed before this error)")));
+                        .followed_by(format!(" (at least {done} of {count} were processed; see `arqon dead list`)")));
                 }
             }
         }

@@ -11,7 +11,7 @@ use arqon_proto::{
     retry_headers,
     wire::{self, DeadLetters, HandleDeadLettersResponse, LeaseClaims, OffsetRange},
 };
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, stream};
 use ring::digest::{Context, SHA256};
 use tokio::sync::Mutex;
 
@@ -33,6 +33,18 @@ use crate::{
 
 /// Maximum number of concurrent job writes.
 const CONCURRENT_COUNT: usize = 16;
+
+/// The outcome of retrying some dead letters.
+#[derive(Default)]
+struct Retried {
+    /// The dead letters that are no longer open.
+    closed: Vec<u64>,
+    /// The offsets of the new jobs.
+    jobs: Vec<u64>,
+    /// How many of the closed ones had another retry already.
+    replaced_count: usize,
+    refusal: Option<Error>,
+}
 
 /// The operations on a partition of a dead-letter topic.
 pub(crate) struct DeadLetterAdmin {
@@ -96,30 +108,40 @@ impl DeadLetterAdmin {
             let shared = replica.machine.lock();
             open.retain(|offset| !shared.state.jobs().handled_dead_letters().contains(*offset));
         }
-        let mut count = open.len();
-        let jobs = match jobs_topic {
-            None => Vec::new(),
-            Some(topic) => {
-                let tried = open.clone().into_iter().map(|offset| self.retry(offset, topic));
-                let jobs: Vec<_> = stream::iter(tried).buffered(CONCURRENT_COUNT).try_collect().await?;
-                // Such a job had another retry already.
-                let is_replaced = |produced: &wire::Produced| !produced.known.is_empty();
-                count -= jobs.iter().flatten().filter(|produced| is_replaced(produced)).count();
-                jobs.iter()
-                    .flatten()
-                    .filter(|produced| !is_replaced(produced))
-                    .map(|produced| produced.base_offset)
-                    .collect()
-            }
+        let Retried { closed, jobs, replaced_count, refusal } = match jobs_topic {
+            None => Retried { closed: open, ..Retried::default() },
+            Some(topic) => self.retry_all(open, topic).await?,
         };
-        if !open.is_empty() {
-            let handled = ranges_of(open.iter().map(|offset| (*offset, 0)));
+        if !closed.is_empty() {
+            let handled = ranges_of(closed.iter().map(|offset| (*offset, 0)));
             let jobs = Some(wire::JobsCommand { handled, ..Default::default() });
             let record = wire::ControlRecord { jobs, ..Default::default() };
             let proposal = self.submissions.try_push_control(term, record).await?;
             proposal.await.map_err(|cause| replica.propose_error(&cause, true))?;
         }
-        Ok(HandleDeadLettersResponse { count: count as u32, jobs })
+        let count = (closed.len() - replaced_count) as u32;
+        refusal.map_or(Ok(HandleDeadLettersResponse { count, jobs }), Err)
+    }
+
+    /// A job that its queue refuses does not hold up the others.
+    async fn retry_all(&self, offsets: Vec<u64>, topic: &str) -> Result<Retried, Error> {
+        let retries = offsets.clone().into_iter().map(|offset| self.retry(offset, topic));
+        let mut outcomes = stream::iter(retries).buffered(CONCURRENT_COUNT).zip(stream::iter(offsets));
+        let mut retried = Retried::default();
+        while let Some((outcome, offset)) = outcomes.next().await {
+            match outcome {
+                Ok(Some(produced)) if produced.known.is_empty() => retried.jobs.push(produced.base_offset),
+                Ok(Some(_)) => retried.replaced_count += 1,
+                Ok(None) => {}
+                Err(cause) if cause.kind == ErrorKind::Invalid => {
+                    retried.refusal.get_or_insert(cause);
+                    continue;
+                }
+                Err(cause) => return Err(cause),
+            }
+            retried.closed.push(offset);
+        }
+        Ok(retried)
     }
 
     fn require_dead_letter_leader(&self) -> Result<arqon_proto::Term, Error> {
