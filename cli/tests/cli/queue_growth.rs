@@ -90,3 +90,21 @@ async fn a_queue_grows_under_a_client_of_a_node() {
 async fn a_queue_grows_under_a_client_of_a_shield() {
     timeout(Duration::from_secs(240), Box::pin(grow_under_a_client("shield"))).await.unwrap();
 }
+
+#[test]
+fn a_dead_letter_whose_ordered_key_has_moved_does_not_hold_up_the_others() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, &folder.path().join("data"));
+    let arqon = |args: &str| cluster.arqon(&Vec::from_iter(args.split(' ')));
+    succeed(&mut arqon("topic create a.jobs --attempts-max 1"), b"");
+    // Of four partitions, "z" belongs to the first and "a" to the last.
+    for key in ["a", "z"] {
+        succeed(&mut arqon(&format!("publish a.jobs --key {key} --in-order")), b"job");
+    }
+    arqon("work a.jobs --until-empty --exec false").output().unwrap();
+    succeed(&mut arqon("topic alter a.jobs --partitions 4"), b"");
+    succeed(&mut arqon("topic alter a.jobs --spread-keys --yes"), b"");
+    assert!(fail(&mut arqon("dead retry a.jobs --yes"), b"", 1).contains("cannot retry job a.jobs/0/0"));
+    let open = succeed(&mut arqon("dead list a.jobs"), b"");
+    assert!(open.contains("a.jobs/0/0") && !open.contains("a.jobs/0/1"), "{open}");
+}
