@@ -101,7 +101,7 @@ fn a_dead_letter_whose_ordered_key_has_moved_does_not_hold_up_the_others() {
     for key in ["a", "z"] {
         succeed(&mut arqon(&format!("publish a.jobs --key {key} --in-order")), b"job");
     }
-    arqon("work a.jobs --until-empty --exec false").output().unwrap();
+    succeed(&mut arqon("work a.jobs --group g --until-empty --exec false"), b"");
     succeed(&mut arqon("topic alter a.jobs --partitions 4"), b"");
     succeed(&mut arqon("topic alter a.jobs --spread-keys --yes"), b"");
     assert!(fail(&mut arqon("dead retry a.jobs --yes"), b"", 1).contains("cannot retry job a.jobs/0/0"));
