@@ -232,10 +232,14 @@ impl Edges {
                 let (boundaries, losses, resumes) = (vec![boundary(cursor)], apply.losses, apply.resumes);
                 let target_layouts = Vec::new();
                 let fenced_from = is_fence_closed(edge_fence(definition)).then_some(cursor);
-                self.edges.insert(
-                    id,
-                    Edge { cursor, boundaries, target_layouts, fenced_from, resumes, losses, stopped: None },
-                );
+                // Nothing held the source's retention between the check of a restored edge and this entry.
+                let stopped = apply.start.filter(|start| *start < log_start).map(|start| wire::EdgeStop {
+                    resumes,
+                    offset: cursor,
+                    reason: format!("the source was trimmed from offset {start} to {log_start}: events may be missing"),
+                });
+                self.edges
+                    .insert(id, Edge { cursor, boundaries, target_layouts, fenced_from, resumes, losses, stopped });
             }
         }
     }
@@ -324,6 +328,18 @@ mod tests {
         assert_eq!(again.get(7), edges.get(7));
         run(&mut edges, 40, Command::End(wire::EdgeEnd {}));
         assert!(edges.get(7).is_none());
+    }
+
+    #[test]
+    fn a_restored_edge_stops_if_its_source_was_trimmed_beyond_its_start() {
+        let is_stopped = |start| {
+            let mut edges = Edges::default();
+            let apply =
+                wire::EdgeApply { definition: Some(definition(1, 1)), start: Some(start), ..Default::default() };
+            run(&mut edges, 10, Command::Apply(apply));
+            edges.get(7).unwrap().stopped().is_some()
+        };
+        assert_eq!([2, 3].map(is_stopped), [true, false]);
     }
 
     #[test]
