@@ -13,7 +13,7 @@ use crate::{
     modem::Profile,
     report::{Report, Stimulus},
     settings::Settings,
-    stream::LiveStream,
+    stream::{LiveStream, OpenStreams},
 };
 
 /// The operator type and hardware profile of this daemon.
@@ -29,6 +29,7 @@ struct Gateway {
     artifacts: Artifacts,
     client: Client,
     streams_topic: String,
+    streams: OpenStreams,
 }
 
 #[derive(Serialize)]
@@ -67,7 +68,11 @@ pub async fn serve(config_file: Option<&Path>, show: bool) -> Result<(), Failure
     let (artifacts, client, topic) = (daemon.artifacts(), daemon.client.clone(), &daemon.queue.topic);
     artifacts.check().await?;
     let streams_topic = format!("{}.streams", topic.strip_suffix(".jobs").unwrap_or(topic));
-    daemon.run(Gateway { device, is_simulator, watts, artifacts, client, streams_topic }).await
+    let streams = OpenStreams::default();
+    let gateway = Gateway { device, is_simulator, watts, artifacts, client, streams_topic, streams: streams.clone() };
+    let outcome = daemon.run(gateway).await;
+    streams.finish().await;
+    outcome
 }
 
 /// Keeps signal processing off the threads that renew the lease.
@@ -89,8 +94,14 @@ impl Rig for Gateway {
         limits.check(worst_case(Some(&sound), length, self.watts))?;
 
         let simulated = !job.has_effects() || !device.is_hardware();
-        let (stream, listener) =
-            LiveStream::start(self.client.clone(), self.streams_topic.clone(), job.event().offset, length, simulated);
+        let (stream, listener) = LiveStream::start(
+            &self.streams,
+            self.client.clone(),
+            self.streams_topic.clone(),
+            job.event().offset,
+            length,
+            simulated,
+        );
         let (mut recordings, cost) =
             fire_and_exchange(job, &device.clone().with_listener(listener), Some(sound), length, self.watts).await?;
         let Recording { sound: capture, mut flags } = recordings.remove(0);

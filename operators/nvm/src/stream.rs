@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use arqon_audio::Sound;
 use arqon_sdk::{Client, Error, JobScope, StreamOptions, wire::ErrorCode};
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{mpsc, oneshot, watch},
     task::JoinHandle,
     time::timeout,
 };
@@ -15,10 +15,23 @@ use tokio::{
 /// Chunks are mono, 32-bit little-endian floats.
 const CHUNK_SCHEMA: &str = "arqonbus.nvm.chunk.v1";
 const CHUNKS_PER_SECOND: usize = 10;
-/// The longest that a stream may delay a result.
+/// The longest that a stream may delay a result, or the daemon's exit.
 const END_TIMEOUT: Duration = Duration::from_secs(3);
 /// A stream times out this long after the planned end of its capture.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Tracks the streams that are still being written. Each holds a receiver.
+#[derive(Clone, Default)]
+pub(crate) struct OpenStreams(watch::Sender<()>);
+
+impl OpenStreams {
+    /// Waits until all have written their end, which their readers wait for.
+    pub(crate) async fn finish(self) {
+        if timeout(END_TIMEOUT, self.0.closed()).await.is_err() {
+            tracing::warn!("a capture's stream is behind, and is left without an end");
+        }
+    }
+}
 
 /// A stream in progress. Dropping it aborts the stream.
 pub(crate) struct LiveStream {
@@ -29,6 +42,7 @@ pub(crate) struct LiveStream {
 impl LiveStream {
     /// Streams what the returned sender gets, if `topic` exists. `offset` is the job's, and `length` the capture's.
     pub(crate) fn start(
+        open: &OpenStreams,
         client: Client,
         topic: String,
         offset: u64,
@@ -40,7 +54,9 @@ impl LiveStream {
         let id = format!("job-{offset}-{time_ms}");
         let ((listener, parts), (has_gap, outcome)) = (mpsc::unbounded_channel(), oneshot::channel());
         let scope = JobScope::current();
+        let open = open.0.subscribe();
         let task = tokio::spawn(async move {
+            let _open = open;
             if scope == JobScope::ReplayWithoutEffects {
                 return None;
             }
