@@ -151,7 +151,7 @@ fn artifacts() {
 fn policies() {
     let reader = Reader::new();
     let policies = root().join("shield/overseer/tests/policies");
-    // These stand in for the output of `opa build`. The guides up to 0.4.0 do not write `pulses.jsonl`.
+    // These files replace the output of `opa build`. The guides up to 0.4.0 do not write `pulses.jsonl`.
     reader.shell(&format!(
         r#"cp {policies:?}/pulse_limits.wasm policy.wasm; tar czf pulse_limits.tar.gz policy.wasm; cp policy.wasm stricter.wasm
         echo '{{"device": "speaker", "volts": 1, "amperes": 0.1, "seconds": 1}}' >pulses.jsonl"#
