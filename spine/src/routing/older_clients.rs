@@ -86,7 +86,7 @@ fn usable_count(cached: &CachedTopic) -> u32 {
     if cached.described_count > 0 { cached.described_count } else { cached.started_count }
 }
 
-/// The merged reports of all reachable nodes, one for each client. The other nodes lead nothing that a client could use.
+/// The merged reports of all reachable nodes, one for each client.
 async fn collect(router: &Router, request: CachesRequest) -> Result<Vec<CachedTopic>, Error> {
     let nodes = Vec::from_iter(router.others().into_iter().filter(|node| router.host.peer_reachable(*node)));
     let node_count = nodes.len();
@@ -112,6 +112,15 @@ async fn collect(router: &Router, request: CachesRequest) -> Result<Vec<CachedTo
 /// partitions. Bars disconnected ones from the jobs of those partitions.
 pub(crate) async fn check_older_clients(router: &Router, queue: &Topic) -> Result<(), Error> {
     let config = &queue.config;
+    // Behind a cut link, a node still serves its clients.
+    if let Some(node) = router.others().into_iter().find(|node| !router.host.peer_reachable(*node)) {
+        let problem = format!(
+            "cannot spread the keys of {:?}: node {} is unreachable, so its clients are unknown; retry when it is back \
+             or removed",
+            config.name, node.0
+        );
+        return Err(invalid("spread_keys", problem));
+    }
     for name in [config.results_topic.clone(), replay_results(&config.name)] {
         let Ok(results) = router.topic_of(&config.tenant, &name) else { continue };
         let request = CachesRequest { topic_id: results.id, ..Default::default() };

@@ -185,6 +185,7 @@ async fn ids_and_keys_keep_their_partitions_through_two_growths_and_a_failover()
     queue.grow(4).await;
     assert_eq!(submit_all(&queue).await, before);
     assert!(queue.sdk.job_by_id(JOBS, "c").await.unwrap().is_some());
+    assert!(queue.spread_keys(true).await.unwrap_err().contains("is unreachable"));
     queue.cluster.shutdown().await;
 }
 
