@@ -71,6 +71,8 @@ async fn grow_under_a_client(address: &str) {
     assert_eq!(submit_ids(&client.producer("b.jobs", Default::default()).await.unwrap()).await, first);
 
     assert!(succeed(&mut arqon("topic describe a.jobs"), b"").contains("cannot be spread yet: job ids"));
+    assert!(fail(&mut arqon("topic alter a.jobs --spread-keys --dry-run"), b"", 1).contains("--forget-job-ids"));
+    succeed(&mut arqon("topic alter a.jobs --spread-keys --forget-job-ids --dry-run"), b"");
     assert!(fail(&mut arqon("topic alter a.jobs --spread-keys"), b"", 2).contains("--yes"));
     assert!(fail(&mut arqon("topic alter a.jobs --spread-keys --yes"), b"", 1).contains("--forget-job-ids"));
     succeed(&mut arqon("topic alter a.jobs --spread-keys --forget-job-ids --yes"), b"");

@@ -34,15 +34,24 @@ pub(super) fn has_switched(topic: &wire::TopicDescription, leader: &wire::Partit
 
 /// What keeps a queue's keys from using all its partitions.
 pub(super) fn blockers(topic: &wire::TopicDescription, leaders: &[wire::PartitionStatus]) -> Vec<String> {
-    let mut blockers = Vec::new();
     if topic.growth.is_none() {
-        return blockers;
+        return Vec::new();
     }
-    if leaders.len() < topic.partitions.len() {
-        blockers
-            .push(format!("no leader responded for {}", counted(topic.partitions.len() - leaders.len(), "partition")));
-    }
+    let mut blockers = Vec::from_iter(leaders_blocker(topic, leaders));
     blockers.extend(job_ids_blocker(topic, leaders));
+    blockers.extend(job_blockers(topic, leaders));
+    blockers
+}
+
+/// Says so if the state of some partitions is unknown.
+pub(super) fn leaders_blocker(topic: &wire::TopicDescription, leaders: &[wire::PartitionStatus]) -> Option<String> {
+    let missing_count = topic.partitions.len().saturating_sub(leaders.len());
+    (missing_count > 0).then(|| format!("no leader responded for {}", counted(missing_count, "partition")))
+}
+
+/// The open and scheduled jobs that must end before their keys move.
+pub(super) fn job_blockers(topic: &wire::TopicDescription, leaders: &[wire::PartitionStatus]) -> Vec<String> {
+    let mut blockers = Vec::new();
     let old = || leaders.iter().filter(|leader| leader.partition < topic.key_partition_count());
     let open = |leader: &wire::PartitionStatus| {
         let groups = leader.queues.iter().filter(|queue| !queue.group.starts_with("replay/"));

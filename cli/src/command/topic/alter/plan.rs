@@ -101,9 +101,12 @@ impl Plan {
             self.lines.push("a job that is submitted again with an earlier id can run a second time".to_owned());
         }
         if is_dry_run {
-            let waived = growth::job_ids_blocker(topic, leaders).filter(|_| change.forget_job_ids);
-            let blockers = growth::blockers(topic, leaders).into_iter().filter(|it| Some(it) != waived.as_ref());
-            self.lines.extend(blockers.map(|blocker| format!("not possible yet: {blocker}")));
+            let job_ids = growth::job_ids_blocker(topic, leaders).filter(|_| !change.forget_job_ids);
+            if let Some(blocker) = growth::leaders_blocker(topic, leaders).or(job_ids) {
+                return Err(Failure::failed(format!("the keys of {name} cannot be spread yet: {blocker}")));
+            }
+            // These jobs may end while producers wait.
+            self.lines.extend(growth::job_blockers(topic, leaders));
         }
         self.question = Some(format!("This spreads the keys of {name}, and cannot be undone."));
         Ok(())
