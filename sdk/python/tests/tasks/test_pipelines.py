@@ -54,6 +54,14 @@ def tree(app, bus):
     return SimpleNamespace(leaf=leaf, total=total, split=split, ran=ran, broken=broken)
 
 
+def test_a_wait_that_ends_at_a_handover_says_so(app, local_bus, tree):
+    app.start(tree.split.name)
+    command = [local_bus.program, "publish", tree.split.topic, "--wait"]
+    jobs = '{"x": 1}\n{"x": 2}\n'
+    ran = subprocess.run(command, env=local_bus.environment, input=jobs, capture_output=True, text=True, check=True)
+    assert ran.stderr.count("pass --pipeline for its final result") == 1
+
+
 def test_listings_histories_and_waits_offer_the_final_outcome(app, bus, local_bus, arqon, tree):
     topic = tree.split.topic
     tree.broken[2] = ValueError("two")
