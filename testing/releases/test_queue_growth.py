@@ -168,13 +168,16 @@ def test_keys_spread_once_a_released_worker_and_waiter_have_had_a_result(old):
 @pytest.mark.parametrize("stop", [LocalBus.close, LocalBus.kill])
 def test_a_released_worker_that_missed_the_spread_stops_and_uses_no_attempt(old, stop):
     worker = old.spawn(WORK)
-    old.run("publish a.jobs --wait")
+    old.run("publish a.jobs")
+    assert "done" in worker.stdout.readline()
     worker.send_signal(signal.SIGSTOP)
     old.current("topic alter a.jobs --partitions 2")
     stop(old.local)
     old.local.start()
     old.current(SPREAD)
-    old.publish_to_added()
+    # A result in partition 0 would tell the worker of the added partition, and it would continue.
+    with old.local.connect() as bus:
+        assert bus.publish("a.jobs", "job", key="a").partition == 1
     worker.send_signal(signal.SIGCONT)
     output, errors = worker.communicate(timeout=TIMEOUT)
     assert "restart or upgrade it" in errors and output.count("1/0 attempt") == 1, (output, errors)
