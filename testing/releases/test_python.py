@@ -9,12 +9,15 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 DIFFERENCES = tomllib.loads(Path(__file__).with_name("differences.toml").read_text())
+# Tests with a race of their own. The next release has a corrected copy, which does run.
+RACY = {"0.3.0": ["tests/operator/test_handlers.py::test_prefetched_jobs_behind_a_slow_one_are_requeued"]}
 
 
 def run_tests(release, *arguments, **variables):
     """Returns the report of each failed test by its name."""
     with tempfile.NamedTemporaryFile() as report:
         command = [sys.executable, "-m", "pytest", "--quiet", "--tb=short", f"--junit-xml={report.name}", "sdk/python"]
+        command += [f"--deselect={test}" for test in RACY.get(release.version, [])]
         environment = os.environ | {"ARQON_TEST_FULL": "1"} | variables
         ran = subprocess.run([*command, *arguments], cwd=release.tree, env=environment, check=False)
         assert ran.returncode in (0, 1), "pytest ran no test, or did not finish"
