@@ -72,7 +72,8 @@ async fn grow_under_a_client(address: &str) {
 
     assert!(succeed(&mut arqon("topic describe a.jobs"), b"").contains("cannot be spread yet: job ids"));
     assert!(fail(&mut arqon("topic alter a.jobs --spread-keys --dry-run"), b"", 1).contains("--forget-job-ids"));
-    succeed(&mut arqon("topic alter a.jobs --spread-keys --forget-job-ids --dry-run"), b"");
+    let plan = succeed(&mut arqon("topic alter a.jobs --spread-keys --forget-job-ids --dry-run"), b"");
+    assert!(plan.contains("not checked: an unreachable node"), "{plan}");
     assert!(fail(&mut arqon("topic alter a.jobs --spread-keys"), b"", 2).contains("--yes"));
     assert!(fail(&mut arqon("topic alter a.jobs --spread-keys --yes"), b"", 1).contains("--forget-job-ids"));
     succeed(&mut arqon("topic alter a.jobs --spread-keys --forget-job-ids --yes"), b"");

@@ -107,6 +107,7 @@ impl Plan {
             }
             // These jobs may end while producers wait.
             self.lines.extend(growth::job_blockers(topic, leaders));
+            self.lines.push("not checked: an unreachable node or an idle older client also blocks this".to_owned());
         }
         self.question = Some(format!("This spreads the keys of {name}, and cannot be undone."));
         Ok(())
