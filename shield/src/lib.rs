@@ -37,6 +37,7 @@ mod permission;
 mod policies;
 mod process;
 mod rates;
+mod rejections;
 mod requests;
 mod server;
 mod session;

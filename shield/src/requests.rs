@@ -18,7 +18,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc, oneshot},
-    task::{JoinSet, yield_now},
+    task::JoinSet,
     time::timeout,
 };
 use wire::{ErrorCode, frame::Body};
@@ -357,8 +357,7 @@ impl Responder {
 
     async fn reject(&self, request_id: u64, rejection: wire::Error) -> bool {
         self.shared.metrics.error_response(rejection.code());
-        // Yield after each rejection, so that thousands of them do not starve other tasks.
-        yield_now().await;
+        self.shared.rejections.wait().await;
         self.send(request_id, Body::Error(rejection)).await
     }
 

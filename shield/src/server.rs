@@ -31,6 +31,7 @@ use crate::{
     policies::{self, Policies},
     process,
     rates::Rates,
+    rejections::RejectionQueue,
     session,
     tenants::Tenants,
     tls::Certificates,
@@ -78,6 +79,7 @@ pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) metrics: Metrics,
     pub(crate) rates: Rates,
+    pub(crate) rejections: RejectionQueue,
     pub(crate) memory: Memory,
     pub(crate) tenants: Arc<Tenants>,
     /// Number of sessions that have seen the shutdown signal.
@@ -115,7 +117,20 @@ impl Shield {
             let tenants = Tenants::new(config.limits.tenant_connections);
             let policies = Policies::default();
             let (metrics, stopped) = (Metrics::new(), AtomicU64::default());
-            let shared = Shared { config, metrics, rates, memory, tenants, stopped, brokers, tls, verifier, policies };
+            let rejections = RejectionQueue::new();
+            let shared = Shared {
+                config,
+                metrics,
+                rates,
+                rejections,
+                memory,
+                tenants,
+                stopped,
+                brokers,
+                tls,
+                verifier,
+                policies,
+            };
             let shared = Arc::new(shared);
             let (stop, stopping) = watch::channel(false);
             let (reloader, until) = (shared.clone(), stopping.clone());

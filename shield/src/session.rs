@@ -188,11 +188,15 @@ impl Reader {
             let Some(body) = frame.body else {
                 let rejection =
                     error(ErrorCode::ValidationError, "the request is empty or newer than this Shield", "body");
+                self.shared.rejections.wait().await;
                 self.send(frame.request_id, Body::Error(rejection)).await?;
                 continue;
             };
             if let Body::Hello(hello) = body {
                 let renewed = requests.renew(hello.token).await.map(|session| self.welcome(session, version));
+                if renewed.is_err() {
+                    self.shared.rejections.wait().await;
+                }
                 self.send(frame.request_id, renewed.map_or_else(Body::Error, Body::Welcome)).await?;
                 continue;
             }
