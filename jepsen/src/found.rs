@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     child::{self, RunSpec},
@@ -22,6 +22,8 @@ use crate::{
 const LIST: &str = include_str!("../found.jsonl");
 /// The seeds of the simulation.
 const SIMULATED: &str = include_str!("../../testing/sim/found.jsonl");
+/// The failures of `edge`, which has no seeds.
+const EDGE: &str = include_str!("../found-edge.jsonl");
 /// Marks the part of a cause that is a bug in this harness, not in ArqonBus.
 const HARNESS_PREFIX: &str = "test harness: ";
 /// Run length for a line without `time`.
@@ -233,8 +235,26 @@ struct Simulated {
     fixed: String,
 }
 
-/// The recorded cause of the anomalies of the fault test with this seed, and the commit with the fix.
-pub fn cause(seed: u64) -> Option<(String, Option<String>)> {
+/// A bug that a part of `edge` found on a commit.
+#[derive(Deserialize)]
+struct EdgeFailure {
+    part: String,
+    commit: String,
+    what: String,
+    fixed: String,
+}
+
+fn parse_lines<T: DeserializeOwned>(list: &str) -> Vec<T> {
+    list.lines().map(|line| serde_json::from_str(line).expect("a test checks that the list parses")).collect()
+}
+
+/// The recorded cause of a run's anomalies, and the commit with the fix.
+pub fn cause(run: &Entry) -> Option<(String, Option<String>)> {
+    let Some(seed) = run.seed else {
+        let mut failures = parse_lines::<EdgeFailure>(EDGE).into_iter();
+        let found = failures.find(|found| found.part == run.faults_asked && found.commit == run.commit)?;
+        return Some((found.what, Some(found.fixed)));
+    };
     let listed = read(LIST).expect("a test checks that the list parses");
     let found = listed.into_iter().find(|found| found.by == Finder::Runs && found.seed == seed)?;
     Some((found.what, found.fixed))
@@ -244,25 +264,28 @@ pub fn cause(seed: u64) -> Option<(String, Option<String>)> {
 /// Anomalies in `entries` that have no recorded cause come first.
 pub fn bug_tables(entries: &[Entry]) -> String {
     let listed = read(LIST).expect("a test checks that the list parses");
-    let simulated: Vec<Simulated> =
-        SIMULATED.lines().map(|line| serde_json::from_str(line).expect("a test checks that the list parses")).collect();
-    let is_listed = |entry: &Entry| listed.iter().any(|found| Some(found.seed) == entry.seed);
+    let simulated: Vec<Simulated> = parse_lines(SIMULATED);
+    let edge: Vec<EdgeFailure> = parse_lines(EDGE);
     let (mut product, mut harness) = (Vec::new(), Vec::new());
-    for entry in entries.iter().filter(|entry| !entry.anomaly_counts.is_empty() && !is_listed(entry)) {
+    for entry in entries.iter().filter(|entry| !entry.anomaly_counts.is_empty() && cause(entry).is_none()) {
         let found = entry.anomaly_counts.keys();
-        product.push(Bug::new(entry.seed.unwrap_or_default(), &entry.faults_asked, found, "cause unknown", "open"));
+        product.push(Bug::new(entry.seed, &entry.faults_asked, found, "cause unknown", "open"));
     }
     for found in listed.iter().filter(|found| found.by == Finder::Runs) {
         let fixed = found.fixed.as_deref().unwrap_or("old version only");
         let (in_product, in_harness) = found.what.split_once(HARNESS_PREFIX).unwrap_or((&found.what, ""));
         for (what, rows) in [(in_product.trim_end_matches("; "), &mut product), (in_harness, &mut harness)] {
             if !what.is_empty() {
-                Bug::new(found.seed, &found.faults, found.found.iter(), what, fixed).merge_into(rows);
+                Bug::new(Some(found.seed), &found.faults, found.found.iter(), what, fixed).merge_into(rows);
             }
         }
     }
+    for found in &edge {
+        product.push(Bug::new(None, "edge", std::iter::once(&found.part), &found.what, &found.fixed));
+    }
     for found in &simulated {
-        Bug::new(found.seed, "simulation", found.found.iter(), &found.what, &found.fixed).merge_into(&mut product);
+        Bug::new(Some(found.seed), "simulation", found.found.iter(), &found.what, &found.fixed)
+            .merge_into(&mut product);
     }
     format!("### In ArqonBus\n\n{}\n### In the test harness\n\n{}", bug_table(product), bug_table(harness))
 }
@@ -289,8 +312,14 @@ struct Bug<'a> {
 }
 
 impl<'a> Bug<'a> {
-    fn new(seed: u64, by: &'a str, found: impl Iterator<Item = &'a String>, what: &'a str, fixed: &'a str) -> Self {
-        Self { seeds: vec![seed], by, found: found.map(String::as_str).collect(), what, fixed }
+    fn new(
+        seed: Option<u64>,
+        by: &'a str,
+        found: impl Iterator<Item = &'a String>,
+        what: &'a str,
+        fixed: &'a str,
+    ) -> Self {
+        Self { seeds: seed.into_iter().collect(), by, found: found.map(String::as_str).collect(), what, fixed }
     }
 
     /// Merges this into the row for the same bug, or appends it as a new row.
@@ -366,11 +395,7 @@ mod tests {
         let ledger: Vec<Entry> =
             include_str!("../ledger.jsonl").lines().map(|line| serde_json::from_str(line).unwrap()).collect();
         for entry in ledger.iter().filter(|entry| !entry.anomaly_counts.is_empty()) {
-            let seed = entry.seed.unwrap();
-            assert!(
-                all.iter().any(|found| found.seed == seed),
-                "seed {seed} has anomalies in the ledger but is not in found.jsonl"
-            );
+            assert!(cause(entry).is_some(), "neither found.jsonl nor found-edge.jsonl has the cause of {entry:?}");
         }
     }
 
@@ -380,6 +405,14 @@ mod tests {
         let run = Entry { seed: Some(1), faults_asked: "kill".into(), anomaly_counts, ..Entry::default() };
         assert!(bug_tables(&[run]).contains("| cause unknown | 1 | kill | open | lost-write |"));
         assert!(!bug_tables(&[]).contains("cause unknown"));
+    }
+
+    #[test]
+    fn cause_of_an_edge_failure_applies_only_to_its_commit() {
+        let run =
+            |commit: &str| Entry { commit: commit.into(), faults_asked: "edge-frames".into(), ..Entry::default() };
+        assert!(cause(&run("89bb679edc9d")).is_some());
+        assert!(cause(&run("another")).is_none());
     }
 
     #[test]

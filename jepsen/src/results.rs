@@ -152,7 +152,7 @@ fn explain(run: &Entry) -> String {
         return format!("{name} was inconclusive: {}.", run.not_counted.join("; "));
     }
     let anomalies: Vec<String> = run.anomaly_counts.keys().map(|kind| format!("`{kind}`")).collect();
-    let cause = match run.seed.and_then(found::cause) {
+    let cause = match found::cause(run) {
         Some((cause, Some(commit))) => format!("Cause: {cause}. Fixed in `{commit}`."),
         Some((cause, None)) => format!("Cause: {cause}."),
         None => "The cause is unknown.".to_owned(),
