@@ -153,7 +153,8 @@ def bus(tmp_path_factory, collector, worker):
     with LocalNodes(folder / "data", 3, f'\n[tracing]\nendpoint = "{collector.url}"\n') as bus:
         bus.start(*bus.numbers)
         bus.run("topic", "create", "a.jobs", "--partitions", "1", "--attempts-max", "2")
-        for topic in ["raw.events", "clean.events", "done.events"]:
+        # The queue and its results share a leader. The next topic gets another, so that a trace crosses nodes.
+        for topic in ["done.events", "raw.events", "clean.events"]:
             bus.run("topic", "create", topic, "--partitions", "1")
         bus.run("circuit", "apply", "-f", "-", stdin=CIRCUIT)
         shim = {
