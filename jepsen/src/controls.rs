@@ -83,7 +83,10 @@ const CONTROLS: &[Control] = &[
     bug(
         "cut-at-damage",
         "recovery mistakes corruption for the end of the log",
-        &[runs("bit-flip,file-damage", &["append"]), Attempt::Simulation(&[])],
+        &[
+            Attempt::Simulation(&["--faults", "CorruptSwap", "--nodes", "3", "--basic", "--length", "20s"]),
+            runs("bit-flip,file-damage", &["append"]),
+        ],
     ),
     bug(
         "vote-not-saved",

@@ -67,10 +67,12 @@ pub enum Kind {
     Hole,
     /// A node joins the cluster, or is drained and removed.
     Members,
+    /// A node loses entries that an isolated minority lacks, and then forms the only majority with that minority.
+    CorruptSwap,
 }
 
 /// All kinds.
-pub const KINDS: [Kind; 19] = [
+pub const KINDS: [Kind; 20] = [
     Kind::Kill,
     Kind::KillOfMany,
     Kind::Restart,
@@ -90,6 +92,7 @@ pub const KINDS: [Kind; 19] = [
     Kind::Files,
     Kind::Hole,
     Kind::Members,
+    Kind::CorruptSwap,
 ];
 
 const SECOND_NS: u64 = 1_000_000_000;
@@ -116,6 +119,8 @@ enum Step {
     /// The second phase of a majority swap.
     Swap(Swap),
     CrashInSwap(usize),
+    /// The second phase of a swap in which the victim's logs are corrupted.
+    CorruptSwap(Swap),
     HealLinks,
     HealDisk(usize),
 }
@@ -255,6 +260,7 @@ impl Faults {
                     }
                 }
                 Step::Swap(swap) => self.swap(&swap, world, cluster),
+                Step::CorruptSwap(swap) => self.corrupt_swap(&swap, world, cluster),
                 Step::CrashInSwap(victim) => self.crash_in_swap(victim, cluster),
                 Step::HealLinks => {
                     trace::event("the network is healed");
@@ -278,6 +284,7 @@ impl Faults {
             Kind::PowerOfAll if !self.cut_power_of_all(world, cluster) => return,
             Kind::KillOfMany | Kind::PowerOfAll => {}
             Kind::MajoritySwap => return self.begin_swap(world, cluster),
+            Kind::CorruptSwap => return self.begin_corrupt_swap(cluster),
             Kind::Restart if is_up => return self.restart(index, world, cluster),
             Kind::Members => return self.change_members(world, cluster),
             Kind::Partition => self.partition(index, cluster),
@@ -373,6 +380,8 @@ impl Faults {
 /// Draws one to four fault kinds.
 fn draw(random: &mut Random) -> Vec<Kind> {
     let mut kinds = KINDS.to_vec();
+    // It runs only on request, so that the seeds that found bugs keep their faults.
+    kinds.retain(|kind| *kind != Kind::CorruptSwap);
     let wanted = random.range(1..5) as usize;
     while kinds.len() > wanted {
         kinds.remove(random.range(0..kinds.len() as u64) as usize);

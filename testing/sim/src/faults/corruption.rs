@@ -1,5 +1,7 @@
 //! Disk corruption.
 
+use std::collections::BTreeMap;
+
 use arqon_storage::Disk as _;
 
 use super::{Faults, Kind, SECOND_NS, Step};
@@ -7,7 +9,7 @@ use crate::{cluster::Cluster, trace, world::World};
 
 impl Faults {
     /// Picks a member whose disk may be corrupted.
-    fn pick_corruptible(&mut self, cluster: &Cluster) -> Option<usize> {
+    pub(super) fn pick_corruptible(&mut self, cluster: &Cluster) -> Option<usize> {
         let candidates: Vec<usize> = self.corruptible.intersection(&cluster.members).copied().collect();
         (!candidates.is_empty()).then(|| *self.random.pick(&candidates))
     }
@@ -125,6 +127,29 @@ impl Faults {
             self.injected.push(Kind::Hole);
         }
     }
+}
+
+/// Zeroes the entries in the newest segment of each partition on a node that is down. Returns whether any bytes changed.
+///
+/// The metadata log stays intact: without it, the node would open no partition until the isolation ends.
+pub(super) fn zero_newest_entries(index: usize, cluster: &Cluster) -> bool {
+    let disk = cluster.machines[index].memory();
+    let mut segments = files(disk);
+    segments.retain(|path| path.contains("logs/") && !path.contains("logs/0-") && path.ends_with(".seg"));
+    segments.sort();
+    let newest_by_log: BTreeMap<&str, &String> =
+        segments.iter().filter_map(|path| Some((path.rsplit_once('/')?.0, path))).collect();
+    let mut has_changed = false;
+    for path in newest_by_log.into_values() {
+        let Ok(mut bytes) = disk.bytes(path) else { continue };
+        let end = used_end(&bytes);
+        if end > BATCHES_AT {
+            bytes[BATCHES_AT as usize..].fill(0);
+            trace::event(&format!("node {}: {path} is zeroed from {BATCHES_AT} to its end at {end}", index + 1));
+            has_changed |= disk.set_bytes(path, &bytes).is_ok();
+        }
+    }
+    has_changed
 }
 
 /// Returns the position after the last non-zero byte.

@@ -7,11 +7,14 @@
 //! That is tested only if the victim crashes during a write, and the leader resends nothing newer. So in a run without
 //! other faults, each swap starts on a recovered cluster, the victim's writes pile up, and the clients' requests are then
 //! held back.
+//!
+//! In a corrupt swap, the victim loses acknowledged entries to corruption instead, and must not help to elect a leader
+//! that lacks them. Corruption alone does not test this, because a leader that has the entries sends them again.
 
 use std::time::Duration;
 
 use super::{
-    Faults, Kind, SECOND_NS, Step,
+    Faults, Kind, SECOND_NS, Step, corruption,
     crashes::{CrashKind, NEXT_OPERATIONS},
 };
 use crate::{
@@ -30,13 +33,15 @@ const SLOW: Duration = Duration::from_secs(8);
 /// In a run without other faults: the longest second phase, and the time for the load to resume after it.
 const SECOND_PHASE_NS_MAX: u64 = 4 * SECOND_NS;
 const RECOVERY_NS: u64 = 2 * SECOND_NS;
+/// The second phase of a corrupt swap, which leaves time for elections.
+const CORRUPT_PHASE_NS: std::ops::Range<u64> = 5 * SECOND_NS..8 * SECOND_NS;
 /// How long the victim's writes pile up before its crash.
 const PILE_UP_NS: u64 = SECOND_NS / 10;
 
 /// The roles in a swap.
 #[derive(Clone, Debug)]
 pub(super) struct Swap {
-    /// Crashes mid-write, restarts, and loses power.
+    /// The only node that is in the majorities of both phases.
     victim: usize,
     /// The nodes that are isolated in the second phase.
     last: Vec<usize>,
@@ -122,6 +127,33 @@ impl Faults {
         self.later(SECOND_NS / 20..VICTIM_DOWNTIME_NS_MAX, Step::Boot(swap.victim));
         self.later(3 * SECOND_NS..SECOND_PHASE_NS_MAX, Step::HealLinks);
         self.next_swap_ns = now_ns() + SECOND_PHASE_NS_MAX + RECOVERY_NS;
+    }
+
+    /// Isolates a minority, so that commits depend on a node whose disk may be corrupted.
+    pub(super) fn begin_corrupt_swap(&mut self, cluster: &Cluster) {
+        if self.swapping.is_some() || now_ns() < self.next_swap_ns {
+            return;
+        }
+        let Some(victim) = self.pick_corruptible(cluster) else { return };
+        let mut last: Vec<usize> = cluster.members.iter().copied().filter(|index| *index != victim).collect();
+        let away = last.split_off(last.len() / 2);
+        isolate(&away, cluster);
+        self.next_swap_ns = u64::MAX;
+        self.later(2 * SECOND_NS..4 * SECOND_NS, Step::CorruptSwap(Swap { victim, last }));
+    }
+
+    /// Second phase: the victim restarts without its newest entries, and the nodes that have them are isolated.
+    pub(super) fn corrupt_swap(&mut self, swap: &Swap, world: &mut World, cluster: &mut Cluster) {
+        self.crash_now(swap.victim, CrashKind::Process, world, cluster);
+        if corruption::zero_newest_entries(swap.victim, cluster) {
+            self.corrupted.insert(swap.victim);
+            self.injected.push(Kind::CorruptSwap);
+        }
+        system::with_network(|network| network.links.heal());
+        isolate(&swap.last, cluster);
+        self.later(SECOND_NS / 20..VICTIM_DOWNTIME_NS_MAX, Step::Boot(swap.victim));
+        self.later(CORRUPT_PHASE_NS, Step::HealLinks);
+        self.next_swap_ns = now_ns() + CORRUPT_PHASE_NS.end + RECOVERY_NS;
     }
 }
 
