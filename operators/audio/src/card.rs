@@ -3,6 +3,7 @@
 //! cpal's calls can block forever when a sound server hangs or a device disappears. So a thread of its own opens and closes
 //! the streams, while the caller only watches the [`Session`] that it shares with the callbacks.
 
+mod claim;
 mod session;
 mod timeline;
 
@@ -22,7 +23,10 @@ use cpal::{
     traits::{DeviceTrait, HostTrait, StreamTrait},
 };
 
-use self::session::Session;
+use self::{
+    claim::Claim,
+    session::{Purpose, Session},
+};
 use crate::{DeviceError, DeviceInfo, Recording, Sound, Wiring, device::Sink, sound::sample_count, wiring::BUFFER_MS};
 
 /// PulseAudio drops what exceeds one period, so a short one loses samples on a busy machine.
@@ -91,8 +95,8 @@ impl Card {
 
     /// Returns once no sound of an interrupted or abandoned pulse is left.
     ///
-    /// A card plays only what a process keeps writing, and no gateway writes without its lease. What remains is the sound
-    /// queued in the server and the card. That has left when silence, written after it, has been played.
+    /// A card plays only what a process keeps writing. Once no pulse has the output open, what remains is the sound queued
+    /// in the server and the card. That has left when silence, written after it, has been played.
     pub(crate) fn silence(self: &Arc<Self>, wiring: &Wiring, will_play: bool) -> Result<(), DeviceError> {
         // An exchange that is in progress sees the interruption itself.
         let is_exchanging = matches!(self.is_drained.try_lock(), Err(TryLockError::WouldBlock));
@@ -101,7 +105,8 @@ impl Card {
         }
         let (rate, length) = (*Sound::RATES.start(), Duration::from_millis(BUFFER_MS.end() + wiring.buffer_ms));
         let zeros = will_play.then(|| Sound { rate, samples: vec![0.0; sample_count(length, rate)] });
-        self.exchange(wiring, zeros.as_ref(), length, Box::new(|| false), &|_, _| ()).map(drop)
+        let session = Session::new(Purpose::Silence, wiring.clone(), Box::new(|| false));
+        self.run(session, zeros.as_ref(), length, &|_, _| ()).map(drop)
     }
 
     pub(crate) fn exchange(
@@ -112,9 +117,20 @@ impl Card {
         should_stop: ShouldStop,
         sink: Sink<'_>,
     ) -> Result<Vec<Recording>, DeviceError> {
+        self.run(Session::new(Purpose::Pulse, wiring.clone(), should_stop), play, length, sink)
+    }
+
+    fn run(
+        self: &Arc<Self>,
+        session: Session,
+        play: Option<&Sound>,
+        length: Duration,
+        sink: Sink<'_>,
+    ) -> Result<Vec<Recording>, DeviceError> {
+        let session = Arc::new(session);
+        let wiring = &session.wiring;
         let (mut is_drained, will_play) = (lock(&self.is_drained), play.is_some());
         let length = if will_play { length + wiring.latency() } else { length };
-        let session = Arc::new(Session::new(wiring.clone(), should_stop));
         let ((close, closing), (closed_sender, closed)) = (mpsc::channel::<()>(), mpsc::channel::<()>());
         let (card, shared, play) = (self.clone(), session.clone(), play.cloned());
         std::thread::spawn(move || {
@@ -126,6 +142,8 @@ impl Card {
         drop(close);
         let is_closed = closed.recv_timeout(CLOSE_TIMEOUT) != Err(RecvTimeoutError::Timeout);
         *is_drained = is_closed;
+        // Also after a timeout: cpal never finishes closing a stream that the server has removed.
+        session.release_claim();
         match recordings {
             Err(error @ (DeviceError::Failed(_) | DeviceError::Interrupted)) if will_play => {
                 // Sound that has left the stream, for example over Bluetooth, still plays.
@@ -150,6 +168,13 @@ impl Card {
         let rate = input.config.sample_rate();
         let play = output.as_ref().zip(play).map(|(output, play)| play.resample(output.config.sample_rate()));
         session.prepare(play, rate, length, host.id() != HostId::PulseAudio);
+        let sink = output.as_ref().filter(|_| host.id() == HostId::PulseAudio).map(|output| name(&output.device));
+        let channel = session.wiring.output_channel;
+        match (sink, session.purpose) {
+            (Some(sink), Purpose::Pulse) => session.keep_claim(Claim::new(&sink, channel)?),
+            (Some(sink), Purpose::Silence) => claim::check_unclaimed(&sink, channel)?,
+            (None, _) => {}
+        }
         // The output comes first, so that it is also closed first.
         let ports: Vec<Port> = output.into_iter().chain([input]).collect();
         let mut streams = ports.iter().map(|port| port.start(session)).collect::<Result<Vec<_>, _>>()?;

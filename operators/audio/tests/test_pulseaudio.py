@@ -265,15 +265,14 @@ def test_a_gap_and_clipping_are_flagged(bus, jobs, pulse, start):
     assert "clipping" in bus.submit(jobs, tone(1)).result(TIMEOUT).json()["flags"]
 
 
-@pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP])
-def test_a_successor_closes_an_open_pulse_once_the_card_plays(arqon, bus, jobs, pulse, start, fault):
+def test_a_successor_closes_an_open_pulse_once_the_card_plays(arqon, bus, jobs, pulse, start):
     arqon("queue", "set", jobs, "--require-silence")
     pulse.plug_in()
     first = start()
     with Monitor(pulse) as monitor:
         bus.submit(jobs, tone(TONE_SECONDS))
         wait_until(lambda: monitor.loud_seconds > 0.3)
-        first.send_signal(fault)
+        first.kill()
         wait_until(lambda: bus.budget(jobs).open_pulses and monitor.silent_seconds > 0.5)
         loud_seconds = monitor.loud_seconds
         pulse.pactl("suspend-sink", "lab", "1")
@@ -282,10 +281,33 @@ def test_a_successor_closes_an_open_pulse_once_the_card_plays(arqon, bus, jobs, 
         assert bus.budget(jobs).open_pulses
         pulse.pactl("suspend-sink", "lab", "0")
         wait_until(lambda: not bus.budget(jobs).open_pulses)
-        first.send_signal(signal.SIGCONT)
         silent_seconds = monitor.silent_seconds
         wait_until(lambda: monitor.silent_seconds > silent_seconds + 1)
         assert monitor.loud_seconds == loud_seconds
+    assert_decoded(send(bus, jobs))
+
+
+@pytest.mark.parametrize("remedy", [signal.SIGCONT, signal.SIGKILL])
+def test_a_pulse_stays_open_while_a_frozen_gateway_can_finish_a_write(arqon, bus, jobs, pulse, start, remedy):
+    arqon("queue", "set", jobs, "--require-silence")
+    pulse.plug_in()
+    first = start()
+    with Monitor(pulse) as monitor:
+        bus.submit(jobs, tone(TONE_SECONDS))
+        wait_until(lambda: monitor.loud_seconds > 0.3)
+        first.send_signal(signal.SIGSTOP)
+        try:
+            wait_until(lambda: bus.budget(jobs).open_pulses and monitor.silent_seconds > 0.5)
+            loud_seconds = monitor.loud_seconds
+            start(wait=False)
+            wait_until(lambda: 'still has the output "lab" open' in (bus.budget(jobs).silence_error or ""))
+            assert bus.budget(jobs).open_pulses
+        finally:
+            first.send_signal(remedy)
+        wait_until(lambda: not bus.budget(jobs).open_pulses)
+        assert pulse.pactl("list", "clients").count("ArqonBus pulse") == 0
+        wait_until(lambda: monitor.silent_seconds > 1)
+        assert monitor.loud_seconds - loud_seconds < 0.4, "it played more than the write that it had begun"
     assert_decoded(send(bus, jobs))
 
 

@@ -10,7 +10,9 @@ use std::{
 use cpal::{FromSample, SizedSample};
 
 use super::{
-    START_TIMEOUT, ShouldStop, lock,
+    START_TIMEOUT, ShouldStop,
+    claim::Claim,
+    lock,
     timeline::{FOLLOW_UP_SECONDS, Timeline},
 };
 use crate::{
@@ -22,8 +24,16 @@ use crate::{
 
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
+#[derive(Clone, Copy)]
+pub(super) enum Purpose {
+    Pulse,
+    /// Plays zeros, to confirm that earlier pulses have ended.
+    Silence,
+}
+
 /// One exchange.
 pub(super) struct Session {
+    pub(super) purpose: Purpose,
     pub(super) wiring: Wiring,
     should_stop: ShouldStop,
     start: Instant,
@@ -55,6 +65,7 @@ struct State {
     is_listening: bool,
     /// Playback and recording have begun.
     has_started: bool,
+    claim: Option<Claim>,
     /// Once set, the output is silent.
     end: Option<Result<(), DeviceError>>,
 }
@@ -88,8 +99,8 @@ impl State {
 }
 
 impl Session {
-    pub(super) fn new(wiring: Wiring, should_stop: ShouldStop) -> Self {
-        Self { wiring, should_stop, start: Instant::now(), state: Mutex::default() }
+    pub(super) fn new(purpose: Purpose, wiring: Wiring, should_stop: ShouldStop) -> Self {
+        Self { purpose, wiring, should_stop, start: Instant::now(), state: Mutex::default() }
     }
 
     /// Call it before the streams start. `play` has the rate of the output, and `rate` is that of the input.
@@ -98,6 +109,16 @@ impl Session {
         (state.play, state.rate, state.capture_count, state.reports_xruns) = (play, rate, count, reports_xruns);
         let track = |_| Track { samples: Vec::with_capacity(count), is_clipped: false };
         state.tracks = self.wiring.input_channels.iter().map(track).collect();
+    }
+
+    /// Keeps `claim` until [`Self::release_claim`], unless the exchange has already ended.
+    pub(super) fn keep_claim(&self, claim: Claim) {
+        let state = &mut *lock(&self.state);
+        state.claim = state.end.is_none().then_some(claim);
+    }
+
+    pub(super) fn release_claim(&self) {
+        lock(&self.state).claim = None;
     }
 
     pub(super) fn set_open(&self) {
@@ -135,7 +156,7 @@ impl Session {
         }
     }
 
-    /// The output callback. It checks for a stop itself, so a process that wakes from a freeze plays nothing more.
+    /// The output callback. It checks for a stop itself, so a process that wakes from a freeze fills no more periods.
     pub(super) fn fill<T: SizedSample + FromSample<f32>>(&self, buffer: &mut [T], channels: usize) {
         buffer.fill(T::EQUILIBRIUM);
         let state = &mut *lock(&self.state);
