@@ -179,6 +179,12 @@ impl Replica {
         confirmed.map_err(|_| self.not_leader())
     }
 
+    /// Call it before reporting that `offset` does not exist: a new or deposed leader may not have applied it.
+    pub(super) async fn confirm_leader_if_missing(&self, offset: u64) -> Result<(), Error> {
+        let end = self.group.readable().borrow().next_offset.0;
+        if offset < end { Ok(()) } else { self.confirm_leader().await }
+    }
+
     /// First offset of the retained data entries. Segments are deleted shortly after the trim entry is applied, at different times on each
     /// replica, but this value never decreases across leader changes.
     pub(super) fn log_start(&self) -> Offset {

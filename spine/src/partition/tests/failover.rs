@@ -161,6 +161,24 @@ async fn a_deposed_leader_does_not_report_an_offset_as_out_of_range() {
     assert_eq!(code(timeout(TIMEOUT, leader.list_offsets(earliest())).await.unwrap()), ErrorCode::NotLeader);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deposed_leader_does_not_report_a_job_as_missing() {
+    let cluster = Cluster::start(3).await;
+    let leader = cluster.leader(JOBS).await;
+    let describe = wire::DescribeJob { offset: 7, ..Default::default() };
+    let cancel = wire::CancelJob { offset: 7, ..Default::default() };
+    let codes = async || {
+        let (described, cancelled) = tokio::join!(leader.describe_job(&describe), leader.cancel_job(&cancel));
+        [code(described), code(cancelled)]
+    };
+    assert_eq!(codes().await, [ErrorCode::OffsetOutOfRange; 2]);
+    let own = leader.group().status().leader.unwrap();
+    for (_, host) in (1..).zip(&cluster.hosts).filter(|(node, _)| NodeId(*node) != own) {
+        host.shutdown().await;
+    }
+    assert_eq!(timeout(TIMEOUT, codes()).await.unwrap(), [ErrorCode::NotLeader; 2]);
+}
+
 /// Regression: a producer whose batch was stored on the new leader asked the deposed one, got OUT_OF_ORDER, and wrote
 /// the batch a second time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

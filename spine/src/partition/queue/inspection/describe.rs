@@ -16,6 +16,7 @@ use crate::{
 
 /// Describes the job that was published at `first`.
 pub(crate) async fn describe(replica: &Replica, first: u64) -> Result<JobDescription, Error> {
+    replica.confirm_leader_if_missing(first).await?;
     let end = replica.group.readable().borrow().next_offset.0;
     if first >= end {
         let message = format_args!("no such job: {} ends at offset {end}", replica.name());
