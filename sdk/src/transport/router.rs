@@ -83,6 +83,8 @@ pub(crate) struct Router {
     connections: Arc<Connections>,
     failures: Mutex<HashMap<Address, Failure>>,
     topics: Mutex<HashMap<String, Arc<TopicSlot>>>,
+    /// The most partitions that any server has reported, by topic id. It outlasts the entries of `topics`.
+    partition_counts: Mutex<HashMap<bytes::Bytes, usize>>,
     preferred: AtomicUsize,
     tenant: Mutex<Arc<str>>,
     /// When access to an artifact was last denied, and the error.
@@ -141,6 +143,7 @@ impl Router {
             connections: Arc::default(),
             failures: Mutex::default(),
             topics: Mutex::default(),
+            partition_counts: Mutex::default(),
             preferred,
             tenant: Mutex::new("".into()),
             artifact_denial: Mutex::default(),

@@ -164,3 +164,24 @@ async fn a_running_worker_takes_the_jobs_of_partitions_that_are_added() {
     }
     assert_eq!(partitions.into_iter().collect::<Vec<_>>(), [0, 1, 2]);
 }
+
+#[tokio::test]
+async fn an_added_partition_is_retried_while_only_stale_nodes_respond() {
+    let (bus, client) = bus_with(0).await;
+    bus.state().grow("x.jobs", 2);
+    let producer = client.producer("x.jobs", ProducerOptions::default()).await.unwrap();
+    let mut worker = worker(&client).await;
+    for key in 0..12 {
+        producer.publish(NewEvent::new("job").key(key.to_string())).await.unwrap();
+        let job = tokio::time::timeout(TIMEOUT, worker.next()).await.expect("a job in time").unwrap().unwrap();
+        if job.event.partition == 1 {
+            bus.state().stale_description_count = 20;
+            assert_eq!(client.describe_topic("x.jobs").await.unwrap().partitions.len(), 1);
+            job.ack().await.unwrap();
+            assert_eq!(bus.state().stale_description_count, 0);
+            return;
+        }
+        job.ack().await.unwrap();
+    }
+    panic!("no job went to the added partition");
+}

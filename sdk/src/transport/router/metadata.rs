@@ -126,7 +126,8 @@ impl Router {
         let mut others = self.seeds.iter();
         let (mut next, mut best, mut rejection) = (Some(first), None, None);
         while let Some(connection) = next.take() {
-            match describe_at(&connection, &body, Instant::now() + attempt_timeout).await {
+            let described = describe_at(&connection, &body, Instant::now() + attempt_timeout).await;
+            match described.inspect(|description| self.record_partition_count(description)) {
                 Ok(description) if self.is_websocket() || leaderless_count(&description) == 0 => {
                     return Ok(Arc::new(description));
                 }
@@ -156,6 +157,20 @@ impl Router {
             }
         }
         best.map(Arc::new).ok_or_else(|| rejection.unwrap_or_else(|| unreachable(Vec::new())))
+    }
+
+    fn record_partition_count(&self, description: &wire::TopicDescription) {
+        let id = &description.topic_id;
+        let mut counts = lock(&self.partition_counts);
+        if let Some(count) = counts.get_mut(id) {
+            *count = description.partitions.len().max(*count);
+        } else if !id.is_empty() {
+            if counts.len() >= limits::TOPIC_COUNT_MAX {
+                counts.clear();
+            }
+            // A clone would keep the whole response in memory.
+            counts.insert(bytes::Bytes::copy_from_slice(id), description.partitions.len());
+        }
     }
 
     /// Connects to `address` with a short timeout, because other servers can be asked instead. Skips a suspect server.
@@ -221,8 +236,13 @@ impl Router {
             self.preferred.fetch_add(1, Ordering::Relaxed);
             description = Box::pin(self.refresh_topic(topic)).await?;
         }
+        let count = lock(&self.partition_counts).get(&description.topic_id).copied().unwrap_or_default();
         match description.partitions.iter().find(|known| known.partition == partition) {
             Some(known) => Ok(known.clone()),
+            None if (partition as usize) < count => Err(Error::Unreachable {
+                servers: format!("the replicas of {topic}/{partition}"),
+                reason: "the servers that respond do not know this partition yet".to_owned(),
+            }),
             None => Err(wire::Error {
                 code: ErrorCode::TargetNotFound.into(),
                 message: format!("topic {topic} has no partition {partition}"),

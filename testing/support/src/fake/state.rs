@@ -25,6 +25,8 @@ pub struct State {
     pub frozen: BTreeSet<usize>,
     /// Nodes that the others do not hear from. They consider themselves isolated.
     pub silent: BTreeSet<usize>,
+    /// How many more descriptions have only the first partition, as from nodes that have missed a growth.
+    pub stale_description_count: u32,
     /// Tokens that are rejected.
     pub expired_tokens: BTreeSet<String>,
     /// Nodes that reject every client, as if they lacked the token's signing key.
@@ -287,7 +289,9 @@ impl State {
         let found = self.topics.get(topic).ok_or(unknown)?;
         let nodes: Vec<u64> = (1..=self.addresses.len() as u64).collect();
         let believed = node.and_then(|node| self.partitioned.get(&node));
-        let partitions = found.leaders.iter().enumerate().map(|(partition, leader)| {
+        let known_count = if self.stale_description_count > 0 { 1 } else { found.leaders.len() };
+        self.stale_description_count = self.stale_description_count.saturating_sub(1);
+        let partitions = found.leaders.iter().take(known_count).enumerate().map(|(partition, leader)| {
             let leader = believed.copied().unwrap_or(Some(*leader));
             wire::PartitionDescription {
                 partition: partition as u32,
