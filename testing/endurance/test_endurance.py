@@ -15,8 +15,8 @@ from clients import stored
 from load import RETENTION, Load
 
 MINUTES = int(os.environ.get("ARQON_ENDURANCE_MINUTES", "1"))
-# Retention needs a quarter of this time to reach its steady state.
-LEAK_CHECK_MINUTES_MIN = 60
+# Retention and the caches need a quarter of this time to reach their steady state.
+LEAK_CHECK_MINUTES_MIN = 120
 
 
 def repeat(step, interval, stopped):
