@@ -13,6 +13,7 @@
 //! If this replica needs entries that a quorum has purged, repair is impossible, so the replica is abandoned and
 //! replaced by a fresh copy. This cannot affect a quorum at once: every abandoned replica has a log start below that
 //! of a quorum, and if they formed a quorum themselves, that could not hold for the one with the highest log start.
+//! A range can be verified only as a whole, so the same holds if a quorum has purged its start and still retains its end.
 //! A replica is also abandoned if it needs entries that only it had and that a later leader overwrote. A quorum has
 //! all committed entries without it.
 
@@ -85,11 +86,12 @@ async fn attempt(shared: &Shared, registered: Arc<RegisteredLog>) {
 
 /// One attempt to repair all damaged ranges of a log.
 async fn repair_log(shared: &Shared, registered: &RegisteredLog) {
-    let (mut problem, mut abandon_reason) = (None, None);
+    let mut problem = None;
+    let mut abandon_reason = None;
     for damage in registered.log.damaged() {
-        let mut purged_on = BTreeSet::new();
+        let mut log_starts = BTreeMap::new();
         let mut is_overwritten = false;
-        let result = match fetch(&shared.peers, &registered.log, &damage, &mut purged_on).await {
+        let result = match fetch(&shared.peers, &registered.log, &damage, &mut log_starts).await {
             Ok(batches) => registered.log.repair(&damage, batches).await.map_err(|error| {
                 is_overwritten = error.kind() == io::ErrorKind::InvalidData && !is_committed(&registered.log, &damage);
                 error.to_string()
@@ -104,7 +106,10 @@ async fn repair_log(shared: &Shared, registered: &RegisteredLog) {
             Err(error) => {
                 let text = format!("entries {} to {}: {error}", damage.first, damage.last);
                 let is_needed = registered.state().attempts.is_needed(span(&damage));
-                if is_needed && is_quorum(&shared.groups, registered, &purged_on) {
+                let is_purged = is_quorum(&shared.groups, registered, &log_starts.keys().copied().collect());
+                // Retained entries need their copy back even if no reader waits for them.
+                let is_end_retained = log_starts.values().all(|start| *start <= damage.last);
+                if is_purged && (is_needed || is_end_retained) {
                     abandon_reason = Some(format!("it needs damaged entries that a quorum has purged: {text}"));
                 } else if is_needed && is_overwritten {
                     abandon_reason = Some(format!("it needs damaged entries that a later leader overwrote: {text}"));
@@ -225,12 +230,13 @@ async fn transfer_leadership(shared: &Shared, registered: &RegisteredLog, reason
     }
 }
 
-/// The entries of `damage`, each from any peer that has it; adds the peers that have purged some to `purged_on`.
+/// The entries of `damage`, each from any peer that has it. Records the first index of each peer that has purged some
+/// in `log_starts`.
 async fn fetch(
     peers: &PeerTable,
     log: &Log,
     damage: &Damage,
-    purged_on: &mut BTreeSet<NodeId>,
+    log_starts: &mut BTreeMap<NodeId, RaftIndex>,
 ) -> Result<Vec<Batch>, String> {
     let (mut batches, mut size, mut next) = (Vec::new(), 0, damage.first);
     let mut reasons: BTreeMap<u64, String> = BTreeMap::new();
@@ -243,7 +249,7 @@ async fn fetch(
                     break;
                 }
                 Ok(Fetched { log_first, .. }) if log_first > next => {
-                    purged_on.insert(node);
+                    log_starts.insert(node, log_first);
                     let reason = format!("node {node} has purged entry {next}, its log begins with entry {log_first}");
                     reasons.insert(node.0, reason);
                 }

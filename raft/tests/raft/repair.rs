@@ -8,7 +8,7 @@ use std::{
 use arqon_proto::{NodeId, Offset, RaftIndex};
 use arqon_raft::{MembersStep, OpenError, ProposeError, WantedMembers};
 use arqon_storage::{
-    Disk, DiskSpace, FaultyDisk, Identity, MemoryDisk, Operation, Options, ReadError, SpaceState, Store,
+    Disk, DiskSpace, FaultyDisk, Identity, LogPosition, MemoryDisk, Operation, Options, ReadError, SpaceState, Store,
 };
 use bytes::Bytes;
 use tokio::{net::TcpListener, time::timeout};
@@ -702,6 +702,33 @@ async fn replica_that_needs_entries_purged_by_a_quorum_is_abandoned() {
     cluster.stop(&[at]).await;
     cluster.publish(COUNT + 1..COUNT + 3).await;
     cluster.stop(&[second, third]).await;
+}
+
+/// One range is lost, and the other replicas have purged its start. Its end is retained, but cannot be verified alone.
+/// Nothing waits for the range, so only a replacement restores the third copy.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replica_that_lost_a_range_across_the_log_start_of_a_quorum_is_abandoned() {
+    let mut cluster = Cluster::start().await;
+    cluster.publish(0..COUNT).await;
+    let at = (cluster.leader().await + 1) % 3;
+    let others = [(at + 1) % 3, (at + 2) % 3];
+    let purged = cluster.node(at).group.log().read_data(Offset(5), RaftIndex(COUNT as u64), 1).unwrap().remove(0);
+    let through = LogPosition { term: purged.header.term, index: purged.header.index };
+    for other in others {
+        let group = &cluster.node(other).group;
+        group.trim(through).await.unwrap();
+        timeout(TIMEOUT, group.trimmed(through)).await.expect("trimmed");
+    }
+    cluster.zero(at, 3, 8);
+    assert!(matches!(read(cluster.node(at), 3), Err(ReadError::Damaged { first: Offset(3), last: Offset(8), .. })));
+    let reason = abandoned(cluster.node(at)).await;
+    assert!(reason.contains("a quorum has purged"), "{reason}");
+    cluster.stop(&[at]).await;
+    cluster.publish(COUNT..COUNT + 2).await;
+    for other in others {
+        assert_eq!(read(cluster.node(other), 7).unwrap(), payload(7));
+    }
+    cluster.stop(&others).await;
 }
 
 /// An isolated leader wrote an entry that no other replica received. A later leader overwrote it, and then the original
