@@ -74,7 +74,9 @@ fn queues_return_paused_with_their_results_and_ids_and_no_rig_fires_again() {
     let other = text(&bus, "token --tenant other --subject ada --key token.pem --permission admin:*", "");
     let error = fail(bus.arqon("topic undelete a.jobs --yes").env("ARQON_TOKEN", other.trim()), b"", 1);
     assert!(error.contains("TARGET_NOT_FOUND"), "{error}");
-    assert_eq!(one(&bus, "topic undelete a.jobs --dry-run")["partitions"], 3);
+    let plan = one(&bus, "topic undelete a.jobs --dry-run");
+    assert_eq!(plan["partitions"], 3);
+    assert!(plan["warnings"].to_string().contains("the partition count (1) of the backup"), "{plan}");
     assert_eq!(one(&bus, "topic undelete a.jobs --yes")["state"], "restored");
     assert_eq!(["a.jobs", "a.results"].map(|topic| bus.events(topic)), events);
     assert_eq!(one(&bus, "schedule list")["schedules"][0]["paused"], true);

@@ -96,6 +96,13 @@ impl TopicBackup {
                  the lost jobs in other queues"
             ));
         }
+        let topic = &self.topics[0];
+        warnings.push(format!(
+            "{} returns with the settings and the partition count ({}) of the backup; repeat any later `arqon topic \
+             alter`, and restart its clients",
+            topic.config.name,
+            topic.partitions.len()
+        ));
         let is_used =
             |edge: &wire::CircuitEdge| self.topics.iter().any(|it| [edge.from_topic, edge.to_topic].contains(&it.id));
         let is_known = |id| live.removals_of(self.tenant()).flat_map(|it| &it.edges).any(|edge| continues(edge, id));
