@@ -320,6 +320,7 @@ impl Replicas {
                     topic: topic.config.clone(),
                     topic_id: if topic.is_identified { topic.uuid() } else { Bytes::new() },
                     partition_count: topic.partitions.len() as u32,
+                    first_partition_count: topic.first_partition_count.max(1),
                     growth: topic.growth,
                     recoveries: placement.recoveries,
                     keeps_unworked: topic.keeps_unworked,

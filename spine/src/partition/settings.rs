@@ -17,6 +17,8 @@ pub struct PartitionSpec {
     pub topic_id: Bytes,
     /// Partitions that the topic has.
     pub partition_count: u32,
+    /// Partitions that the topic was created with; 1 if that is not known.
+    pub first_partition_count: u32,
     /// Jobs topics only: how it uses the partitions that it got while in use.
     pub growth: Option<wire::QueueGrowth>,
     /// How many times this partition has permanently lost its quorum.
@@ -95,6 +97,7 @@ pub(crate) struct Settings {
     pub archive_id: u64,
     pub attempts_max: u32,
     pub partition_count: u32,
+    pub first_partition_count: u32,
     /// The count that producers hash by, and that the log records. A queue that has grown may have more partitions.
     pub key_partition_count: u32,
     pub growth: Option<wire::QueueGrowth>,
@@ -135,6 +138,7 @@ impl From<&PartitionSpec> for Settings {
             archive_id: facts.archive_id,
             attempts_max,
             partition_count: facts.partition_count,
+            first_partition_count: facts.first_partition_count,
             key_partition_count: facts.growth.map_or(facts.partition_count, |growth| growth.key_partitions),
             growth: facts.growth,
             recoveries: facts.recoveries,

@@ -19,7 +19,7 @@ use crate::{
     metadata::Topic,
     state::{
         REPLAY_GROUP,
-        layouts::{mark_above, partition_count_at},
+        layouts::{earlier_partition_count, mark_above, partition_count_at},
     },
 };
 
@@ -190,8 +190,7 @@ impl Switch {
     /// Whether the partitions of all earlier counts are done with the keys that move here.
     fn is_safe(&self, leaders: &[wire::PartitionStatus]) -> bool {
         let Self { partition, first_count, logged, count, may_have_jobs } = *self;
-        let counts = leaders.iter().flat_map(|leader| &leader.layouts).map(|layout| layout.partition_count);
-        let older_count = counts.filter(|earlier| *earlier < count).fold(first_count.max(logged), u32::max);
+        let older_count = earlier_partition_count(leaders, first_count.max(logged), count);
         let is_added = logged <= partition;
         let waits_for_jobs = may_have_jobs && (is_added || !count.is_multiple_of(logged));
         let is_done = |leader: &wire::PartitionStatus| {

@@ -91,13 +91,15 @@ impl PartitionStatuses {
         by_group
     }
 
-    /// If a jobs topic has several worker groups, adds each to the partitions in which it has not had a job yet.
+    /// If a jobs topic has several worker groups, adds each to the partitions in which it has not had a job yet. So too if
+    /// keys have moved: ordered jobs then wait for the group to pass the earlier jobs, even if all have expired.
     pub(crate) async fn spread_groups(&self, topic: &Topic) {
         let statuses = self.leader_statuses(topic).await;
         let names = statuses.iter().flat_map(|status| &status.queues).map(|queue| &queue.group);
         let groups: BTreeSet<_> = names.filter(|group| !group.starts_with(REPLAY_GROUP)).collect();
         let mut calls = Vec::new();
-        for (partition, placement) in (0..).zip(&topic.partitions).filter(|_| groups.len() > 1) {
+        let has_moved_keys = (1..topic.key_partition_count()).contains(&topic.first_partition_count);
+        for (partition, placement) in (0..).zip(&topic.partitions).filter(|_| groups.len() > 1 || has_moved_keys) {
             let known = statuses.iter().find(|status| status.partition == partition).map_or(&[][..], |it| &it.queues);
             for name in groups.iter().filter(|name| known.iter().all(|queue| queue.group != ***name)) {
                 let request = wire::AddGroupRequest { group: placement.group, name: (*name).clone() };

@@ -7,7 +7,7 @@
 //!   partition 1                           0 [ count 2: "deleted" ...     waits until partition 0 is read up to 40
 //! ```
 
-use arqon_proto::wire::Layout;
+use arqon_proto::wire::{Layout, PartitionStatus};
 
 /// The partition count with which the event at `offset` was written, or 0 if none is known. The first layout applies
 /// from the start.
@@ -20,6 +20,12 @@ pub fn partition_count_at(layouts: &[Layout], offset: u64) -> u32 {
 pub fn mark_above(layouts: &[Layout], count: u32) -> Option<u64> {
     let index = layouts.iter().position(|layout| layout.partition_count > count)?;
     Some(if index == 0 { 0 } else { layouts[index].offset })
+}
+
+/// The partition count before the change to `count`: the highest that these leaders have logged, or `known_count`.
+pub fn earlier_partition_count(leaders: &[PartitionStatus], known_count: u32, count: u32) -> u32 {
+    let counts = leaders.iter().flat_map(|leader| &leader.layouts).map(|layout| layout.partition_count);
+    counts.filter(|earlier| *earlier < count).fold(known_count, u32::max)
 }
 
 /// How many of `count` partitions a consumer group may read. Those from `first_ordered` on wait until all lower ones

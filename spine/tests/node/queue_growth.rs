@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use arqon_proto::{
-    BatchBuilder, Compression, JOB_ID_HEADER, Record, is_fence_closed,
+    BatchBuilder, Compression, IN_ORDER_HEADER, JOB_ID_HEADER, Record, is_fence_closed,
     provenance::PARENT_HEADER,
     wire::{self, ErrorCode, frame::Body, list_offsets::At},
 };
@@ -228,6 +228,31 @@ async fn keys_spread_only_after_the_earlier_jobs_and_their_ids() {
     }
     let described = queue.cluster.connect(0, &queue.cluster.admin()).await.describe(JOBS).await.unwrap();
     assert_eq!((described.partitions.len(), described.growth), (3, None));
+    queue.cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_that_starts_after_the_spread_runs_the_jobs_of_a_moved_key_in_order() {
+    let queue = Queue::start(1, 1).await;
+    // Of four partitions, this key belongs to the last.
+    let ordered = || NewEvent::new("").key("a").in_order();
+    queue.submit(ordered()).await;
+    queue.grow(4).await;
+    queue.ack(queue.lease(0, "g").await).await;
+    queue.spread_keys(false).await.unwrap();
+    assert_eq!(queue.submit(ordered()).await, (3, 0));
+    assert_eq!(queue.lease(3, "g").await.leases.len(), 1, "this group has run the earlier job");
+
+    let earlier = queue.lease(0, "late").await;
+    assert_eq!(queue.lease(3, "late").await.leases, []);
+    // The earlier job could be waiting for either of these.
+    let headers = vec![(PARENT_HEADER.to_owned(), PARENT.to_owned()), (IN_ORDER_HEADER.to_owned(), "key".to_owned())];
+    queue.write(1, 0, Record { headers, ..keyed() }).await.unwrap();
+    queue.write(1, 0, Record::default()).await.unwrap();
+    assert_eq!(queue.lease(1, "late").await.leases.len(), 2);
+
+    queue.ack(earlier).await;
+    assert_eq!(queue.lease(3, "late").await.leases.len(), 1);
     queue.cluster.shutdown().await;
 }
 

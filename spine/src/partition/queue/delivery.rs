@@ -5,7 +5,8 @@
 //!   known_workers.rs   all workers of this term         candidates.rs  the next jobs of a group
 //!   polling_groups.rs  warns of additional groups       job_batch.rs   batches read for grants
 //!   schema_routing.rs  matches schemas to workers       parked.rs      skips undeliverable offsets
-//!   wakeups.rs         paces the wake-ups of watches
+//!   wakeups.rs         paces the wake-ups of watches    withholding.rs returns jobs that may not start yet
+//!   spread_gate.rs     key order after a spread
 //! ```
 
 pub(super) mod candidates;
@@ -16,5 +17,7 @@ pub(super) mod known_workers;
 pub(super) mod parked;
 pub(super) mod polling_groups;
 pub(super) mod schema_routing;
+pub(super) mod spread_gate;
 pub(super) mod waiting;
 mod wakeups;
+pub(super) mod withholding;

@@ -16,6 +16,7 @@ use tokio::{
 use super::{
     JobQuery,
     composition::{joins::Joins, step_gate, step_holds::StepHolds},
+    delivery::{spread_gate::SpreadGate, withholding::Unsent},
     ending::notices::Recipient,
     inspection::{
         describe::{describe, unfired},
@@ -76,13 +77,14 @@ pub(crate) struct QueueHandle {
     requests: mpsc::Sender<Request>,
     joins: Arc<Joins>,
     holds: Arc<StepHolds>,
+    spread_gate: Arc<SpreadGate>,
 }
 
 impl QueueHandle {
     /// Creates the handle, and the receiver for the queue task.
     pub(crate) fn new(replica: Arc<Replica>, joins: Arc<Joins>) -> (Self, mpsc::Receiver<Request>) {
         let (requests, receiver) = mpsc::channel(REQUEST_COUNT_MAX);
-        (Self { replica, requests, joins, holds: Arc::default() }, receiver)
+        (Self { replica, requests, joins, holds: Arc::default(), spread_gate: Arc::default() }, receiver)
     }
 
     /// Leases jobs to a worker, waiting up to `wait_ms` for some. The returned batches may also contain other jobs.
@@ -160,10 +162,19 @@ impl QueueHandle {
             leased = response => leased.unwrap_or_else(|_| Err(self.replica.not_leader())),
             () = self.replica.quorum_lost() => Err(self.replica.not_leader()),
         }?;
-        if let Some(granted) = receipt.with_steps() {
-            Box::pin(step_gate::filter(&self.replica, self, granted, &mut leased.leases, &mut batches)).await?;
+        if let Some(granted) = receipt.to_check() {
+            let leases = &mut leased.leases;
+            let unsent = Unsent { replica: &self.replica, queue: self, granted, leases, batches: &mut batches };
+            Box::pin(self.withhold_early_jobs(unsent)).await?;
         }
         Ok((leased, batches, receipt))
+    }
+
+    async fn withhold_early_jobs(&self, mut unsent: Unsent<'_>) -> Result<(), Error> {
+        if !unsent.granted.steps.is_empty() {
+            step_gate::filter(&mut unsent).await?;
+        }
+        self.spread_gate.filter(&mut unsent).await
     }
 
     /// See [`wire::FindStepsRequest`].

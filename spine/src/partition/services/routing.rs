@@ -63,7 +63,7 @@ pub trait RoutingServices {
         request: wire::FindResultsRequest,
     ) -> BoxFuture<'static, Result<wire::FoundResults, Error>>;
 
-    /// Gives all partitions of a jobs topic the same worker groups if it has several, in the background.
+    /// Gives all partitions of a jobs topic the same worker groups where that matters, in the background.
     fn spread_groups(&self, _jobs: &wire::TopicConfig) {}
 
     /// Upload time of the oldest artifact in a topic that is still referenced, if there is one.

@@ -464,6 +464,7 @@ pub fn facts(topic: wire::TopicConfig) -> PartitionSpec {
         topic: Arc::new(topic),
         topic_id: Bytes::from_static(b"0123456789abcdef"),
         partition_count: 1,
+        first_partition_count: 1,
         growth: None,
         recoveries: 0,
         keeps_unworked: false,

@@ -23,7 +23,10 @@ use crate::{
     error::{Error, ErrorKind, error},
     partition::{
         JobsPartition, Replica,
-        queue::{delivery::job_batch::GrantStamp, handle::QueueHandle, leases::receipts::GrantedLeases},
+        queue::{
+            delivery::{job_batch::GrantStamp, withholding::Unsent},
+            leases::receipts::GrantedLeases,
+        },
     },
 };
 
@@ -32,10 +35,6 @@ const CHECK_TIME_MAX: Duration = Duration::from_secs(2);
 /// A grant waits for open parents until its steps are this old, and only briefly if it has other jobs to deliver.
 const WAIT_MS_MAX: u64 = 1_000;
 const BRIEF_WAIT: Duration = Duration::from_millis(20);
-/// A step then returns to the queue for a quarter of its age, within these limits. Redeliveries come first, so a fixed
-/// delay would let many waiting steps starve other jobs.
-const DELAY_MS_MIN: u64 = 20;
-const DELAY_MS_MAX: u64 = 60_000;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Parent {
@@ -65,52 +64,23 @@ type Steps = BTreeMap<u64, Step>;
 ///
 /// # Errors
 /// None of the grant may be delivered.
-pub(crate) async fn filter(
-    replica: &Replica,
-    queue: &QueueHandle,
-    granted: &GrantedLeases,
-    leases: &mut Vec<wire::Lease>,
-    batches: &mut Vec<Batch>,
-) -> Result<(), Error> {
-    let lease_ms = leases.first().map_or(0, |lease| lease.lease_ms);
+pub(crate) async fn filter(unsent: &mut Unsent<'_>) -> Result<(), Error> {
+    let Unsent { replica, queue, granted, .. } = *unsent;
     let started_at = Instant::now();
-    let deadline = started_at + CHECK_TIME_MAX.min(Duration::from_millis(u64::from(lease_ms / 3)));
-    let mut steps = steps_in(granted, batches).map_err(|cause| error(ErrorKind::Internal, cause))?;
+    let deadline = started_at + CHECK_TIME_MAX.min(Duration::from_millis(u64::from(unsent.lease_ms() / 3)));
+    let mut steps = steps_in(granted, unsent.batches).map_err(|cause| error(ErrorKind::Internal, cause))?;
     let age_ms = loop {
         check_parents(replica, &mut steps, deadline).await;
         let newest_ms = steps.values().filter(|step| step.decision == Decision::Wait).map(|step| step.time_ms).max();
         let age_ms = newest_ms.map_or(u64::MAX, |time_ms| replica.services.now_ms().saturating_sub(time_ms));
-        let delays_others = steps.len() < leases.len() && started_at.elapsed() >= BRIEF_WAIT;
+        let delays_others = steps.len() < unsent.leases.len() && started_at.elapsed() >= BRIEF_WAIT;
         if age_ms >= WAIT_MS_MAX || delays_others || Instant::now() >= deadline {
             break age_ms;
         }
         sleep((started_at.elapsed() / 4).max(Duration::from_millis(1))).await;
     };
-    queue.require_queue()?;
-    let withheld: Vec<_> = {
-        let shared = replica.machine.lock();
-        let state = shared.state.queue(&granted.group);
-        // A job may have been cancelled meanwhile. The nack frees its key and its slot.
-        let is_withheld = |lease: &mut wire::Lease| {
-            steps.contains_key(&lease.offset) || !state.is_some_and(|it| it.is_leased(lease.offset, lease.attempt))
-        };
-        leases.extract_if(.., is_withheld).map(|it| wire::LeaseRef { offset: it.offset, attempt: it.attempt }).collect()
-    };
-    let Some(delivery_count) = withheld.iter().map(|lease| lease.attempt).min() else { return Ok(()) };
-    // An old step may only have met an election in its parent's partition.
-    let backoff_ms = 250_u64 << delivery_count.min(8);
-    batches.retain(|batch| {
-        leases.iter().any(|lease| (batch.header.base_offset.0..batch.header.next_offset().0).contains(&lease.offset))
-    });
-    let nack = wire::Nack {
-        group: granted.group.clone(),
-        queue_id: granted.queue_id,
-        leases: withheld,
-        delay_ms: (age_ms / 4).min(backoff_ms).clamp(DELAY_MS_MIN, DELAY_MS_MAX) as u32,
-        unstarted: true,
-        ..Default::default()
-    };
-    queue.nack(nack).await?;
+    // A step returns to the queue for up to a quarter of its age.
+    unsent.withhold(|offset| steps.contains_key(&offset), age_ms / 4).await?;
     let mut cancellations = Vec::new();
     for (offset, step) in steps.iter().filter(|(_, step)| step.decision == Decision::Cancel) {
         let reason = "the job that handed over was cancelled".to_owned();

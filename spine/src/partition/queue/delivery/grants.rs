@@ -69,6 +69,8 @@ pub(crate) struct Granted {
     unmarked: bool,
     /// The live jobs among them that wait for their parents, by current offset, ascending.
     pub steps: Vec<(u64, GrantStamp)>,
+    /// The offsets of the live ordered jobs among them, if keys may have moved between partitions.
+    pub in_order: Vec<u64>,
     /// The replay that the jobs belong to; `None` for live jobs.
     pub replay: Option<wire::ReplayLease>,
 }

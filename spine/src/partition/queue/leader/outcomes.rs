@@ -144,7 +144,9 @@ impl QueueLeader<'_> {
                 self.spans.on_granted(&group, &waiting.owner, &mut granted);
                 let queue_id = granted.queue_id;
                 let ranges = without(&granted.ranges, &lost);
-                let receipt = self.undelivered.receipt(GrantedLeases { group, queue_id, ranges, steps: granted.steps });
+                let leases =
+                    GrantedLeases { group, queue_id, ranges, steps: granted.steps, in_order: granted.in_order };
+                let receipt = self.undelivered.receipt(leases);
                 let mut leased = leased(self.replica, granted.leases, queue_id);
                 if granted.replay.is_none() {
                     leased.default_schema = default_schema(self.replica, &waiting.labels).unwrap_or_default();

@@ -13,6 +13,8 @@ pub(crate) struct GrantedLeases {
     pub ranges: Vec<wire::OffsetRange>,
     /// Those that wait for their parents, by current offset, ascending.
     pub steps: Vec<(u64, GrantStamp)>,
+    /// The ordered jobs among them, if keys may have moved between partitions.
+    pub in_order: Vec<u64>,
 }
 
 /// Accompanies a response with jobs. Dropping it before [`Self::confirm`] requeues them.
@@ -24,9 +26,10 @@ impl Receipt {
         Self(None)
     }
 
-    /// The grant, if it has steps whose parents must be checked before it is delivered.
-    pub(crate) fn with_steps(&self) -> Option<&GrantedLeases> {
-        self.0.as_ref().map(|(_, granted)| granted).filter(|granted| !granted.steps.is_empty())
+    /// The grant, if some of its jobs may have to wait for jobs in other partitions.
+    pub(crate) fn to_check(&self) -> Option<&GrantedLeases> {
+        let (_, granted) = self.0.as_ref()?;
+        (!granted.steps.is_empty() || !granted.in_order.is_empty()).then_some(granted)
     }
 
     /// Confirms that the jobs have reached the worker, or may have.

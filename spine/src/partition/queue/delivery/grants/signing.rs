@@ -45,11 +45,17 @@ impl Grants<'_> {
         }
         // All tokens of a grant lie in one buffer.
         let mut tokens = BytesMut::with_capacity(jobs.len() * (key.token_size(&claims) + OFFSET_GROWTH));
-        let format = self.replica.machine.lock().state.format();
+        let shared = self.replica.machine.lock();
+        let format = shared.state.format();
+        let partition_count = shared.state.partition_count();
+        drop(shared);
         let reports_started = format >= Feature::DeliveryHistory.format();
         let unmarked = !waiting.marks_steps && format >= Feature::Pipelines.format();
         let steps = jobs.iter().filter(|(_, stamp)| stamp.is_step && replay.is_none());
         let steps = steps.map(|(job, stamp)| (job.offset, *stamp)).collect();
+        let has_grown = partition_count > self.replica.settings().first_partition_count;
+        let in_order = jobs.iter().filter(|(_, stamp)| stamp.order > 0 && has_grown && replay.is_none());
+        let in_order = in_order.map(|(job, _)| job.offset).collect();
         let lease =
             |&(Candidate { offset, attempt, started, is_suspect, .. }, grant_stamp): &(Candidate, GrantStamp)| {
                 (claims.hops, claims.first) = (grant_stamp.hops, grant_stamp.first);
@@ -76,7 +82,7 @@ impl Grants<'_> {
             results_topic: replay.spec().results.clone(),
             effects: replay.spec().effects,
         });
-        Granted { leases, batches, ranges, ordered, queue_id, start, any_order, unmarked, steps, replay }
+        Granted { leases, batches, ranges, ordered, queue_id, start, any_order, unmarked, steps, in_order, replay }
     }
 
     /// The claims that all tokens of a grant share.
