@@ -153,6 +153,8 @@ async fn show(args: &TenantArgs) -> Result<(), Failure> {
 pub(super) struct Tenant {
     pub(super) quota: wire::Quota,
     pub(super) usage: wire::TenantUsage,
+    /// The nodes whose part of the use is missing.
+    silent_nodes: Vec<u64>,
 }
 
 impl Tenant {
@@ -160,7 +162,11 @@ impl Tenant {
         let entry = |kind: QuotaKind| {
             (kind.name().to_owned(), json!({ "used": kind.used(&self.usage), "limit": kind.limit(&self.quota) }))
         };
-        json!({ "tenant": self.quota.tenant, "quotas": Map::from_iter(QuotaKind::ALL.map(entry)) })
+        let mut document = json!({ "tenant": self.quota.tenant, "quotas": Map::from_iter(QuotaKind::ALL.map(entry)) });
+        if !self.silent_nodes.is_empty() {
+            document["silent_nodes"] = json!(self.silent_nodes);
+        }
+        document
     }
 }
 
@@ -171,12 +177,13 @@ pub(super) async fn fetch(connect: &ConnectControl, request: wire::ListTenantsRe
     let response = control.client().list_tenants(request).await?;
     warn_if_stale(&response);
     let wire::ListTenantsResponse { tenants, silent_nodes } = response.into_inner();
-    for node in silent_nodes {
+    for node in &silent_nodes {
         eprintln!("arqon: warning: node {node} did not report, so its part of the use is missing");
     }
     let tenant = |status: wire::TenantStatus| Tenant {
         quota: status.quota.unwrap_or_default(),
         usage: status.usage.unwrap_or_default(),
+        silent_nodes: silent_nodes.clone(),
     };
     Ok(tenants.into_iter().map(tenant).collect())
 }
