@@ -6,6 +6,7 @@ mod jobs;
 pub(crate) mod joins;
 mod pipelines;
 mod queues;
+mod refusals;
 pub(crate) mod retries;
 mod rigs;
 pub(crate) mod schedules;

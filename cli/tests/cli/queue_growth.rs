@@ -111,3 +111,20 @@ fn a_dead_letter_whose_ordered_key_has_moved_does_not_hold_up_the_others() {
     let open = succeed(&mut arqon("dead list a.jobs"), b"");
     assert!(open.contains("a.jobs/0/0") && !open.contains("a.jobs/0/1"), "{open}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_job_whose_ordered_key_has_moved_does_not_hold_up_the_others() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, &folder.path().join("data"));
+    let arqon = |args: &str| cluster.arqon(&Vec::from_iter(args.split(' ')));
+    succeed(&mut arqon("topic create a.jobs --attempts-max 1"), b"");
+    // Of four partitions, "z" belongs to the first and "a" to the last.
+    for options in ["--key a --in-order", "--key z --in-order", "--key a"] {
+        succeed(&mut arqon(&format!("publish a.jobs {options}")), b"job");
+    }
+    succeed(&mut arqon("work a.jobs --group g --until-empty --retry-on 75 --exec false"), b"");
+    succeed(&mut arqon("topic alter a.jobs --partitions 4"), b"");
+    succeed(&mut arqon("topic alter a.jobs --spread-keys --yes"), b"");
+    assert!(fail(&mut arqon("job retry a.jobs --yes"), b"", 1).contains("cannot retry job a.jobs/0/0"));
+    assert_eq!(documents(&mut arqon("topic describe a.jobs --json"), b"")[0]["leaders"][0]["log_end"], 5);
+}

@@ -7,7 +7,7 @@ use arqon_proto::{
     wire::{self, frame::Body},
 };
 
-use super::Client;
+use super::{Client, refusals::Tally};
 use crate::{
     error::{Error, invalid_name},
     event::Event,
@@ -167,17 +167,18 @@ impl Client {
         by_partition: &BTreeMap<u32, Vec<u64>>,
         retry: bool,
     ) -> Result<u64, Error> {
-        let mut count = 0;
+        let mut tally = Tally::default();
         for (&partition, offsets) in by_partition {
             for offsets in offsets.chunks(arqon_proto::limits::DEAD_LETTER_COUNT_MAX).map(<[u64]>::to_vec) {
                 let request = wire::HandleDeadLettersRequest { topic: topic.into(), partition, offsets, retry };
-                match self.admin_request(topic, Body::HandleDeadLetters(request)).await? {
-                    Body::DeadLettersHandled(handled) => count += u64::from(handled.count),
-                    _ => return Err(Error::unexpected(topic)),
-                }
+                tally.add(match self.admin_request(topic, Body::HandleDeadLetters(request)).await {
+                    Ok(Body::DeadLettersHandled(handled)) => Ok(handled.count.into()),
+                    Ok(_) => Err(Error::unexpected(topic)),
+                    Err(error) => Err(error),
+                })?;
             }
         }
-        Ok(count)
+        tally.finish()
     }
 
     /// Sends an idempotent admin request to any node, which forwards it to the leaders.

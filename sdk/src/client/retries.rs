@@ -11,7 +11,10 @@ use arqon_proto::{
 };
 use wire::{ErrorCode, frame::Body};
 
-use super::Client;
+use super::{
+    Client,
+    refusals::{RetryKind, Tally},
+};
 use crate::{
     error::Error,
     event::{Event, NewEvent, TOMBSTONE_HEADER},
@@ -404,17 +407,18 @@ impl FailedJobs {
     /// Each run is retried only once; see [`NewEvent::retry_of`].
     ///
     /// # Errors
-    /// No permission to read and publish to the topic, the errors of [`Client::retry_dead_letters`], or a timeout. Safe to
-    /// call again.
+    /// No permission to read and publish to the topic, the errors of [`Client::retry_dead_letters`], or a timeout. If the
+    /// queue refuses a job, for example because its key has moved, the others are retried first. Safe to call again.
     pub async fn retry(&self) -> Result<u64, Error> {
-        let mut count = 0;
+        let mut tally = Tally::default();
         for phase in self.selected() {
             let topic = phase.topic.as_str();
             let producer = self.client.producer(topic, ProducerOptions::default()).await?;
+            let queue = self.client.describe_topic(topic).await?;
             if self.live && !phase.dead_pins.is_empty() {
-                count += self.resubmit_pinned_letters(&producer, phase).await?;
+                self.resubmit_pinned_letters(&producer, &queue, phase, &mut tally).await?;
             }
-            count += self.client.handle_dead_letters_at(topic, &phase.dead_letters, true).await?;
+            tally.add(self.client.handle_dead_letters_at(topic, &phase.dead_letters, true).await)?;
             for (partition, offsets) in &phase.failed {
                 let mut next = 0;
                 while let Some((first, _)) = offsets.range(next..).next() {
@@ -424,11 +428,11 @@ impl FailedJobs {
                         .into_iter()
                         .map(|(offset, job)| ((phase.topic.clone(), *partition, offsets[&offset]), job))
                         .collect();
-                    count += self.resubmit(&producer, jobs).await?;
+                    self.resubmit(&producer, &queue, jobs, &mut tally).await?;
                 }
             }
         }
-        Ok(count)
+        tally.finish()
     }
 
     /// The wanted jobs in one fetch from `offset` with their offsets, and the offset at which to continue.
@@ -465,8 +469,13 @@ impl FailedJobs {
     }
 
     /// The broker's own retry would keep their pins. It then finds them retried, and only closes them.
-    async fn resubmit_pinned_letters(&self, producer: &Producer, phase: &Phase) -> Result<u64, Error> {
-        let mut count = 0;
+    async fn resubmit_pinned_letters(
+        &self,
+        producer: &Producer,
+        queue: &wire::TopicDescription,
+        phase: &Phase,
+        tally: &mut Tally,
+    ) -> Result<(), Error> {
         let mut pinned = BTreeMap::<_, BTreeMap<u64, u64>>::new();
         let mut letters = self.client.dead_letters(&phase.topic).await?.with_payload_references();
         while let Some(Event { topic, partition, offset, headers, .. }) = letters.next().await? {
@@ -486,13 +495,35 @@ impl FailedJobs {
                     let run = phase.dead_runs[&(*partition, offset)];
                     jobs.push(((phase.topic.clone(), run.0, run.1), job));
                 }
-                count += self.resubmit(producer, jobs).await?;
+                self.resubmit(producer, queue, jobs, tally).await?;
             }
         }
-        Ok(count)
+        Ok(())
     }
 
-    async fn resubmit(&self, producer: &Producer, jobs: Vec<(Location, NewEvent)>) -> Result<u64, Error> {
+    async fn resubmit(
+        &self,
+        producer: &Producer,
+        queue: &wire::TopicDescription,
+        jobs: Vec<(Location, NewEvent)>,
+        tally: &mut Tally,
+    ) -> Result<(), Error> {
+        let mut by_kind = BTreeMap::<RetryKind, Vec<_>>::new();
+        for (run, job) in jobs {
+            by_kind.entry(RetryKind::of(&job, run.1, queue)).or_default().push((run, job));
+        }
+        for jobs in by_kind.into_values() {
+            self.send_retries(producer, jobs, tally).await?;
+        }
+        Ok(())
+    }
+
+    async fn send_retries(
+        &self,
+        producer: &Producer,
+        jobs: Vec<(Location, NewEvent)>,
+        tally: &mut Tally,
+    ) -> Result<(), Error> {
         let mut deliveries = Vec::new();
         for (run, mut job) in jobs {
             job.headers.retain(|(name, _)| !self.live || name != APP_VERSION_HEADER);
@@ -505,11 +536,10 @@ impl FailedJobs {
             }
             deliveries.push(producer.send(again).await?);
         }
-        let mut count = 0;
         for delivery in deliveries {
-            count += u64::from(!delivery.await?.is_duplicate());
+            tally.add(delivery.await.map(|receipt| u64::from(!receipt.is_duplicate())))?;
         }
-        Ok(count)
+        Ok(())
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use arqon_proto::{limits::DEAD_LETTER_COUNT_MAX, wire};
 use serde_json::json;
+use tonic::Code;
 
 use super::{Selection, entry};
 use crate::connect::ConnectControl;
@@ -69,7 +70,8 @@ pub async fn handle(args: HandleArgs, retry: bool, refire: bool) -> Result<(), F
         confirm::confirm(&format!("{what} {counted} of {}?", args.topic)).map_err(|error| error.at(&counted))?;
     }
     let mut done = 0;
-    for (partition, offsets) in selected {
+    let mut failure = None;
+    'partitions: for (partition, offsets) in selected {
         for offsets in offsets.chunks(DEAD_LETTER_COUNT_MAX) {
             let request = wire::HandleDeadLettersRequest {
                 topic: args.topic.clone(),
@@ -80,12 +82,18 @@ pub async fn handle(args: HandleArgs, retry: bool, refire: bool) -> Result<(), F
             let request = control.request(request);
             match control.client().handle_dead_letters(request).await {
                 Ok(handled) => done += u64::from(handled.into_inner().count),
+                // A job that its queue refuses does not hold up the others.
+                Err(error) if error.code() == Code::InvalidArgument => _ = failure.get_or_insert(error),
                 Err(error) => {
-                    return Err(Failure::from(error)
-                        .followed_by(format!(" (at least {done} of {count} were processed; see `arqon dead list`)")));
+                    failure = Some(error);
+                    break 'partitions;
                 }
             }
         }
+    }
+    if let Some(error) = failure {
+        let progress = format!(" (at least {done} of {count} were processed; see `arqon dead list`)");
+        return Err(Failure::from(error).followed_by(progress));
     }
     if args.json {
         let mut document =
