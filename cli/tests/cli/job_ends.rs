@@ -161,3 +161,15 @@ fn a_schedule_waits_for_the_quota() {
     eventually("the schedule fires", TIMEOUT, || !listed(&cluster, "b.jobs").is_empty());
     cluster.stop();
 }
+
+#[test]
+fn cancelling_a_job_that_only_one_of_two_groups_has_run_is_a_change() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, &folder.path().join("data"));
+    text(&cluster, "topic create a.jobs --partitions 1", "");
+    text(&cluster, "publish a.jobs", "first\nsecond\n");
+    work(&cluster, "a.jobs", "main", 2, "cat");
+    work(&cluster, "a.jobs", "slow", 1, "cat");
+    assert_eq!(json_of(&cluster, "job cancel a.jobs/0/1", "")["changed"], true);
+    assert_eq!(json_of(&cluster, "job cancel a.jobs/0/1", "")["changed"], false);
+}

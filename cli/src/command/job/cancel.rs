@@ -1,6 +1,6 @@
 //! `arqon job cancel`.
 
-use arqon_sdk::wire::{JobState, PipelineState};
+use arqon_sdk::wire::{JobProgress, JobState, PipelineState};
 use arqon_sdk::{CancelledPipeline, JobHandle};
 use serde_json::json;
 
@@ -36,7 +36,10 @@ pub async fn cancel(args: CancelArgs) -> Result<(), Failure> {
         return cancel_pipeline(&job, &args).await;
     }
     let position = position(&job);
-    let had_ended = matches!(job.describe().await?.state(), JobState::Ending | JobState::Done | JobState::Gone);
+    let before = job.describe().await?;
+    // A job ends at its first result, but other groups may still have to run it.
+    let mut states = before.groups.iter().map(JobProgress::state).chain([before.state()]);
+    let had_ended = states.all(|state| matches!(state, JobState::Ending | JobState::Done | JobState::Gone));
     let cancelled = job.cancel(args.reason).await?;
     if args.json {
         change::json(json!({ "job": position.to_string(), "cancelled": cancelled }), Some(cancelled && !had_ended))?;
