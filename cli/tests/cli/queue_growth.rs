@@ -128,3 +128,26 @@ async fn a_failed_job_whose_ordered_key_has_moved_does_not_hold_up_the_others() 
     assert!(fail(&mut arqon("job retry a.jobs --yes"), b"", 1).contains("cannot retry job a.jobs/0/0"));
     assert_eq!(documents(&mut arqon("topic describe a.jobs --json"), b"")[0]["leaders"][0]["log_end"], 5);
 }
+
+/// Each new job overtakes the old one of its key, so the two partitions would deadlock if they waited for each other.
+#[test]
+fn a_group_that_starts_after_a_spread_runs_all_jobs_whatever_their_priority() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, &folder.path().join("data"));
+    let arqon = |args: &str| cluster.arqon(&Vec::from_iter(args.split(' ')));
+    // These keys stay in partitions 1 and 0.
+    let publish = |priority: &str| {
+        for key in ["a", "e"] {
+            succeed(&mut arqon(&format!("publish a.jobs --key {key} --in-order --priority {priority}")), b"job");
+        }
+    };
+    succeed(&mut arqon("topic create a.jobs --partitions 2"), b"");
+    publish("0");
+    succeed(&mut arqon("work a.jobs --group old --until-empty --exec cat"), b"");
+    succeed(&mut arqon("topic alter a.jobs --partitions 3"), b"");
+    let plan = succeed(&mut arqon("topic alter a.jobs --spread-keys --dry-run"), b"");
+    assert!(plan.contains("a multiple of 2 partitions"), "{plan}");
+    succeed(&mut arqon("topic alter a.jobs --spread-keys --yes"), b"");
+    publish("high");
+    assert_eq!(documents(&mut arqon("work a.jobs --group new --until-empty --exec cat --json"), b"").len(), 4);
+}

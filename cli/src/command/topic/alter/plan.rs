@@ -94,9 +94,13 @@ impl Plan {
             "producers wait a few seconds for the open jobs; if those do not end, nothing changes".to_owned(),
             "retry failed jobs first: afterwards, one with key order or key limits must be submitted as a new job"
                 .to_owned(),
-            "a group that is created later gets new ordered jobs only when it has run the jobs from before the change"
-                .to_owned(),
         ]);
+        if !topic.partitions.len().is_multiple_of(old as usize) {
+            self.lines.push(format!(
+                "a group that is created later can run a key's jobs from before and after the change out of order; to \
+                 prevent that, first grow the queue to a multiple of {old} partitions"
+            ));
+        }
         if change.forget_job_ids {
             self.lines.push("a job that is submitted again with an earlier id can run a second time".to_owned());
         }

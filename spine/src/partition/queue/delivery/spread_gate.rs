@@ -1,7 +1,10 @@
 //! Keeps key order for a group that starts after a queue has spread its keys (ADR 50).
 //!
 //! Such a group gets the retained jobs from before the change, and a key's later jobs may be in another partition.
-//! Ordered jobs therefore wait until the group has settled the jobs from before the change in the other partitions.
+//! Ordered jobs therefore wait until the group has settled the jobs from before the change in the lower partitions.
+//!
+//! Higher partitions are left out, so that the waits form no cycle: a withheld job holds its key and uses rate limits, which
+//! can block the earlier jobs of its own partition. If the count was multiplied, no key moves to a lower partition.
 
 use std::{
     collections::BTreeMap,
@@ -119,7 +122,7 @@ struct Progress {
 }
 
 impl Progress {
-    /// Whether the group has settled the jobs that the other partitions got before the change to `count` partitions.
+    /// Whether the group has settled the jobs that the lower partitions got before the change to `count` partitions.
     fn has_reached(&self, leaders: &[wire::PartitionStatus], count: u32) -> bool {
         let is_done = |leader: &wire::PartitionStatus| {
             let floor = leader.queues.iter().find(|queue| queue.group == self.group).map_or(0, |queue| queue.floor);
@@ -129,8 +132,8 @@ impl Progress {
                 .is_some_and(|mark| floor.max(leader.log_start) >= mark)
         };
         let earlier_count = earlier_partition_count(leaders, self.first_count, count);
-        let mut others = (0..earlier_count).filter(|other| *other != self.partition);
-        others.all(|other| leaders.iter().any(|leader| leader.partition == other && is_done(leader)))
+        let mut lower = 0..earlier_count.min(self.partition);
+        lower.all(|other| leaders.iter().any(|leader| leader.partition == other && is_done(leader)))
     }
 }
 
@@ -150,25 +153,30 @@ mod tests {
     }
 
     #[test]
-    fn a_group_needs_evidence_from_every_other_earlier_partition() {
+    fn a_group_needs_evidence_from_every_lower_earlier_partition() {
         assert!(has_reached(2, &[leader(0, "late", 10), leader(1, "late", 10)]));
         assert!(!has_reached(2, &[leader(0, "late", 10), leader(1, "late", 9)]));
         assert!(!has_reached(2, &[leader(0, "late", 10), leader(1, "other", 20)]), "it has not started there");
         assert!(!has_reached(2, &[leader(0, "late", 10)]), "partition 1 is silent");
-        assert!(has_reached(0, &[leader(0, "late", 0), leader(1, "late", 10)]), "its own jobs are in log order");
+    }
+
+    #[test]
+    fn two_partitions_never_wait_for_each_other() {
+        let leaders = [leader(0, "late", 0), leader(1, "late", 0)];
+        assert_eq!([has_reached(0, &leaders), has_reached(1, &leaders)], [true, false]);
     }
 
     #[test]
     fn trimmed_jobs_hold_nothing_back() {
-        assert!(has_reached(0, &[wire::PartitionStatus { log_start: 10, ..leader(1, "other", 20) }]));
+        assert!(has_reached(1, &[wire::PartitionStatus { log_start: 10, ..leader(0, "other", 20) }]));
     }
 
     #[test]
     fn a_partition_without_a_mark_needs_a_fence_and_no_open_job() {
         let unmarked = |floor, partition_count_min| {
-            let mut leader = wire::PartitionStatus { partition_count_min, ..leader(1, "late", floor) };
+            let mut leader = wire::PartitionStatus { partition_count_min, ..leader(0, "late", floor) };
             leader.layouts.truncate(1);
-            has_reached(0, &[leader])
+            has_reached(1, &[leader])
         };
         assert_eq!([unmarked(20, 3), unmarked(19, 3), unmarked(20, 2)], [true, false, false]);
     }

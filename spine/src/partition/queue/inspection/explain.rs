@@ -53,6 +53,14 @@ fn is_hidden_from_workers(replica: &Replica) -> bool {
     replica.settings().growth.is_some_and(|growth| growth.older_workers && replica.partition.0 >= growth.key_partitions)
 }
 
+/// Whether the job is ordered, has never started, and is in a partition that keys may have moved to.
+fn may_wait_for_spread(replica: &Replica, state: &PartitionState, group: &str, offset: u64) -> bool {
+    let Some(queue) = state.queue(group) else { return false };
+    state.partition_count() > replica.settings().first_partition_count
+        && queue.order().is_ordered(offset)
+        && queue.pending().get(&offset).is_some_and(|pending| pending.started() == 0)
+}
+
 /// Why a group is not running a job that it has yet to finish.
 pub(crate) fn explain(replica: &Replica, state: &PartitionState, group: &GroupFacts<'_>, job: &WaitingJob) -> JobWait {
     let (now, limits, queue) = (Instant::now(), Limits::of(replica), state.queue(group.name));
@@ -75,7 +83,11 @@ pub(crate) fn explain(replica: &Replica, state: &PartitionState, group: &GroupFa
         (WaitReason::Paused, format!("the budget is spent: {refusal}"))
     } else if let Some(due) = group.timers.and_then(|timers| timers.delays.get(job.offset)) {
         let seconds = due.saturating_duration_since(now).as_secs_f64();
-        (WaitReason::RetryDelay, format!("its next attempt is due in {seconds:.1} s"))
+        let mut message = format!("its next attempt is due in {seconds:.1} s");
+        if may_wait_for_spread(replica, state, group.name, job.offset) {
+            message += "; if its group started after `--spread-keys`, it first runs the jobs from before that change";
+        }
+        (WaitReason::RetryDelay, message)
     } else if queue.is_some_and(|queue| queue.order().is_held(job.offset) && !queue.order().is_free(job.offset)) {
         (WaitReason::KeyOrder, "an earlier job with the same key has not ended".to_owned())
     } else if let Some(target) = pinned.filter(|target| matches!(target.side, Side::Draining(_))) {
