@@ -94,6 +94,8 @@ impl Plan {
             "producers wait a few seconds for the open jobs; if those do not end, nothing changes".to_owned(),
             "retry failed jobs first: afterwards, one with key order or key limits must be submitted as a new job"
                 .to_owned(),
+            "in a group that is created later, a child of this queue's jobs can overtake earlier jobs of its key"
+                .to_owned(),
         ]);
         if !topic.partitions.len().is_multiple_of(old as usize) {
             self.lines.push(format!(
