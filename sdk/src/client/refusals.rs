@@ -25,6 +25,21 @@ impl Tally {
         Ok(())
     }
 
+    pub(super) fn has_refusal(&self) -> bool {
+        self.refusal.is_some()
+    }
+
+    /// Adds to the refusal, if there is one, what became of the other jobs.
+    pub(super) fn describe_progress(&mut self, selected_count: u64, skipped_follow_up_count: u64) {
+        let Some(Error::Server { message, .. }) = &mut self.refusal else { return };
+        let skipped = match skipped_follow_up_count {
+            0 => String::new(),
+            count => format!("; follow-ups left out because they may depend on it: {count}"),
+        };
+        // A request for dead letters that is partly refused returns no count.
+        *message = format!("{message} (at least {} of {selected_count} jobs were retried{skipped})", self.count);
+    }
+
     /// # Errors
     /// The first refusal.
     pub(super) fn finish(self) -> Result<u64, Error> {

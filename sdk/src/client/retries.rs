@@ -49,6 +49,7 @@ pub struct FailedJobs {
 #[derive(Clone, Debug, Default)]
 struct Phase {
     topic: String,
+    has_follow_ups: bool,
     may_have_fired: bool,
     /// Whether its jobs are joins of members that may have fired.
     needs_refire: bool,
@@ -163,8 +164,10 @@ impl Client {
     async fn phases_of(&self, topic: &str, runs: FailedRuns) -> Result<[Phase; 4], Error> {
         let jobs = self.describe_topic(topic).await?;
         let fired = self.fired_among(&jobs, runs.values().map(|run| run.current_offset).collect()).await?;
-        let mut phases = [false, true, false, true].map(|may_have_fired| Phase {
+        let kinds = [(false, false), (false, true), (true, false), (true, true)];
+        let mut phases = kinds.map(|(has_follow_ups, may_have_fired)| Phase {
             topic: topic.to_owned(),
+            has_follow_ups,
             may_have_fired,
             ..Default::default()
         });
@@ -408,10 +411,17 @@ impl FailedJobs {
     ///
     /// # Errors
     /// No permission to read and publish to the topic, the errors of [`Client::retry_dead_letters`], or a timeout. If the
-    /// queue refuses a job, for example because its key has moved, the others are retried first. Safe to call again.
+    /// queue refuses a job, for example because its key has moved, the others are retried first, except the follow-ups
+    /// of joins. Safe to call again.
     pub async fn retry(&self) -> Result<u64, Error> {
         let mut tally = Tally::default();
+        let mut skipped_count = 0;
         for phase in self.selected() {
+            // A follow-up would run again with the failure of a refused member.
+            if phase.has_follow_ups && tally.has_refusal() {
+                skipped_count += phase.count();
+                continue;
+            }
             let topic = phase.topic.as_str();
             let producer = self.client.producer(topic, ProducerOptions::default()).await?;
             let queue = self.client.describe_topic(topic).await?;
@@ -432,6 +442,7 @@ impl FailedJobs {
                 }
             }
         }
+        tally.describe_progress(self.count(), skipped_count);
         tally.finish()
     }
 
