@@ -8,6 +8,17 @@ pub fn is_fence_closed(fence: u64) -> bool {
     fence % 2 == 1
 }
 
+/// Says so if a queue's keys cannot spread from `key_count` to `count` partitions. Unless the count is multiplied, some
+/// would move to a lower partition, where a later group's jobs cannot wait for the earlier ones.
+#[must_use]
+pub fn spread_count_blocker(key_count: u32, count: u32) -> Option<String> {
+    let multiple = count.checked_next_multiple_of(key_count).filter(|multiple| *multiple != count)?;
+    Some(format!(
+        "keys keep their order only if their {key_count} partitions are multiplied; grow the queue from {count} to \
+         {multiple} partitions first"
+    ))
+}
+
 impl TopicDescription {
     /// The number of partitions that keys and job ids are hashed to.
     #[must_use]

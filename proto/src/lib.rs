@@ -119,7 +119,7 @@ pub use format::{FORMAT_NEWEST, Feature, aliases::*};
 pub use frame::{decode_frame, encode_frame, encode_frame_of, frame_client, frame_size};
 pub use frame_buffer::FrameBuffer;
 pub use gather::Gather;
-pub use growth::is_fence_closed;
+pub use growth::{is_fence_closed, spread_count_blocker};
 pub use ids::{GroupId, NodeId, Offset, PartitionId, RaftIndex, ReplicaId, Term, partition_of};
 pub use job::{
     AFTER_HEADER, AFTER_TIMEOUT_HEADER, APP_VERSION_HEADER, BadJobHeader, DEAD_SCHEMA, DELAY_HEADER, DUE_HEADER,

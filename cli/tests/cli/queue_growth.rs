@@ -125,7 +125,8 @@ async fn a_failed_job_whose_ordered_key_has_moved_does_not_hold_up_the_others() 
     succeed(&mut arqon("work a.jobs --group g --until-empty --retry-on 75 --exec false"), b"");
     succeed(&mut arqon("topic alter a.jobs --partitions 4"), b"");
     succeed(&mut arqon("topic alter a.jobs --spread-keys --yes"), b"");
-    assert!(fail(&mut arqon("job retry a.jobs --yes"), b"", 1).contains("cannot retry job a.jobs/0/0"));
+    let error = fail(&mut arqon("job retry a.jobs --yes"), b"", 1);
+    assert!(error.contains("cannot retry job a.jobs/0/0") && error.contains("at least 2 of 3"), "{error}");
     assert_eq!(documents(&mut arqon("topic describe a.jobs --json"), b"")[0]["leaders"][0]["log_end"], 5);
 }
 
@@ -137,17 +138,52 @@ fn a_group_that_starts_after_a_spread_runs_all_jobs_whatever_their_priority() {
     let arqon = |args: &str| cluster.arqon(&Vec::from_iter(args.split(' ')));
     // These keys stay in partitions 1 and 0.
     let publish = |priority: &str| {
-        for key in ["a", "e"] {
+        for key in ["j", "e"] {
             succeed(&mut arqon(&format!("publish a.jobs --key {key} --in-order --priority {priority}")), b"job");
         }
     };
     succeed(&mut arqon("topic create a.jobs --partitions 2"), b"");
     publish("0");
     succeed(&mut arqon("work a.jobs --group old --until-empty --exec cat"), b"");
-    succeed(&mut arqon("topic alter a.jobs --partitions 3"), b"");
-    let plan = succeed(&mut arqon("topic alter a.jobs --spread-keys --dry-run"), b"");
-    assert!(plan.contains("a multiple of 2 partitions"), "{plan}");
+    succeed(&mut arqon("topic alter a.jobs --partitions 4"), b"");
     succeed(&mut arqon("topic alter a.jobs --spread-keys --yes"), b"");
     publish("high");
     assert_eq!(documents(&mut arqon("work a.jobs --group new --until-empty --exec cat --json"), b"").len(), 4);
+}
+
+#[test]
+fn keys_spread_only_over_a_multiple_of_their_partitions() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, &folder.path().join("data"));
+    let arqon = |args: &str| cluster.arqon(&Vec::from_iter(args.split(' ')));
+    let remedy = "from 3 to 4 partitions first";
+    succeed(&mut arqon("topic create a.jobs --partitions 2"), b"");
+    succeed(&mut arqon("publish a.jobs"), b"job");
+    assert!(succeed(&mut arqon("topic alter a.jobs --partitions 3 --dry-run"), b"").contains(remedy));
+    succeed(&mut arqon("topic alter a.jobs --partitions 3"), b"");
+    assert!(succeed(&mut arqon("topic describe a.jobs"), b"").contains(remedy));
+    for option in ["--dry-run", "--yes"] {
+        assert!(fail(&mut arqon(&format!("topic alter a.jobs --spread-keys {option}")), b"", 1).contains(remedy));
+    }
+}
+
+#[test]
+fn a_follow_up_is_not_retried_after_its_member_was_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, &folder.path().join("data"));
+    let arqon = |args: &str| cluster.arqon(&Vec::from_iter(args.split(' ')));
+    for queue in ["a.jobs", "b.jobs"] {
+        succeed(&mut arqon(&format!("topic create {queue} --attempts-max 1")), b"");
+    }
+    succeed(&mut arqon("publish a.jobs --key a --in-order --then b.jobs"), b"job");
+    for queue in ["a.jobs", "b.jobs"] {
+        succeed(&mut arqon(&format!("work {queue} --group g --limit 1 --retry-on 75 --exec false")), b"");
+    }
+    succeed(&mut arqon("topic alter a.jobs --partitions 4"), b"");
+    succeed(&mut arqon("topic alter a.jobs --spread-keys --forget-job-ids --yes"), b"");
+    let log_end = || documents(&mut arqon("topic describe b.jobs --json"), b"")[0]["leaders"][0]["log_end"].as_u64();
+    let before = log_end().unwrap();
+    let error = fail(&mut arqon("job retry b.jobs --pipeline --yes"), b"", 1);
+    assert!(error.contains("cannot retry job a.jobs/0/0") && error.contains("may depend on it: 1"), "{error}");
+    assert_eq!(log_end(), Some(before));
 }

@@ -1,6 +1,6 @@
 //! What adding partitions means for a topic's consumer groups and producers.
 
-use arqon_proto::{TopicClass, wire};
+use arqon_proto::{TopicClass, spread_count_blocker, wire};
 
 use crate::Control;
 
@@ -49,6 +49,9 @@ pub fn queue_growth_notes(queue: &str, key_count: u32, count: u32, has_limits: b
             "until then, jobs with a key or an id get {key_count}/{count} of the queue's concurrency and rate"
         ));
     }
+    notes.extend(
+        spread_count_blocker(key_count, count).map(|blocker| format!("--spread-keys will be refused: {blocker}")),
+    );
     notes
 }
 

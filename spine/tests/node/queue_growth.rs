@@ -217,17 +217,19 @@ async fn keys_spread_only_after_the_earlier_jobs_and_their_ids() {
     let queue = Queue::start(1, 2).await;
     let (partition, _) = queue.submit(NewEvent::new("").job_id("a")).await;
     queue.grow(3).await;
-    assert_eq!(queue.write(2, 3, keyed()).await, Err(ErrorCode::Overloaded));
+    assert!(queue.spread_keys(true).await.unwrap_err().contains("from 3 to 4 partitions first"));
+    queue.grow(4).await;
+    assert_eq!(queue.write(2, 4, keyed()).await, Err(ErrorCode::Overloaded));
     assert!(queue.spread_keys(false).await.unwrap_err().contains("--forget-job-ids"));
     assert!(queue.spread_keys(true).await.unwrap_err().contains("has not ended"));
     queue.ack(queue.lease(partition, "g").await).await;
     queue.spread_keys(true).await.unwrap();
-    for partition in 0..3 {
-        until("the new count is accepted", async || queue.write(partition, 3, keyed()).await.is_ok()).await;
+    for partition in 0..4 {
+        until("the new count is accepted", async || queue.write(partition, 4, keyed()).await.is_ok()).await;
         assert_eq!(queue.write(partition, 2, keyed()).await, Err(ErrorCode::PartitionsAdded));
     }
     let described = queue.cluster.connect(0, &queue.cluster.admin()).await.describe(JOBS).await.unwrap();
-    assert_eq!((described.partitions.len(), described.growth), (3, None));
+    assert_eq!((described.partitions.len(), described.growth), (4, None));
     queue.cluster.shutdown().await;
 }
 

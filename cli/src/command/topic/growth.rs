@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use arqon_proto::wire;
+use arqon_proto::{spread_count_blocker, wire};
 
 use crate::output::counted;
 use crate::time::format_duration;
@@ -37,10 +37,16 @@ pub(super) fn blockers(topic: &wire::TopicDescription, leaders: &[wire::Partitio
     if topic.growth.is_none() {
         return Vec::new();
     }
-    let mut blockers = Vec::from_iter(leaders_blocker(topic, leaders));
+    let mut blockers = Vec::from_iter(count_blocker(topic));
+    blockers.extend(leaders_blocker(topic, leaders));
     blockers.extend(job_ids_blocker(topic, leaders));
     blockers.extend(job_blockers(topic, leaders));
     blockers
+}
+
+/// Says so if the queue needs more partitions first.
+pub(super) fn count_blocker(topic: &wire::TopicDescription) -> Option<String> {
+    spread_count_blocker(topic.key_partition_count(), topic.partitions.len() as u32)
 }
 
 /// Says so if the state of some partitions is unknown.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use arqon_proto::{
-    is_fence_closed,
+    is_fence_closed, spread_count_blocker,
     wire::{self, metadata_command::Command},
 };
 use tokio::time::{Instant, sleep};
@@ -60,6 +60,9 @@ pub(crate) async fn check_switched(
 
 /// Refuses an attempt that would block producers in vain. Only [`spread_blocker`] proves that the keys can move.
 async fn check_spread(statuses: &PartitionStatuses, queue: &Topic, forget_job_ids: bool) -> Result<(), Error> {
+    if let Some(problem) = spread_count_blocker(queue.key_partition_count(), queue.config.partitions) {
+        return Err(refusal(queue, &problem));
+    }
     check_older_clients(&statuses.router, queue).await?;
     let mut old = check_switched(statuses, queue).await?;
     old.truncate(queue.key_partition_count() as usize);
@@ -122,6 +125,10 @@ fn refusal(queue: &Topic, problem: &str) -> Error {
 ///
 /// Behind the write fence, `None` rests on committed entries, so it also holds if a former leader has responded.
 pub(crate) async fn spread_blocker(statuses: &PartitionStatuses, queue: &Topic) -> Option<String> {
+    // The queue may have grown again during the attempt.
+    if let Some(problem) = spread_count_blocker(queue.key_partition_count(), queue.config.partitions) {
+        return Some(problem);
+    }
     let growth = queue.growth.unwrap_or_default();
     let is_draining = !is_fence_closed(growth.write_fence);
     if is_draining && let Some(problem) = edges_blocker(statuses, queue, growth.edge_fence).await {

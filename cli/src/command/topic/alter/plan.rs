@@ -88,6 +88,10 @@ impl Plan {
         if topic.growth.is_none() {
             return Ok(());
         }
+        let refusal = |blocker| Failure::failed(format!("the keys of {name} cannot be spread yet: {blocker}"));
+        if let Some(blocker) = growth::count_blocker(topic) {
+            return Err(refusal(blocker));
+        }
         let old = topic.key_partition_count();
         self.lines.extend([
             format!("{name}: keys and job ids move from {old} to {} partitions", topic.partitions.len()),
@@ -97,19 +101,13 @@ impl Plan {
             "in a group that is created later, a child of this queue's jobs can overtake earlier jobs of its key"
                 .to_owned(),
         ]);
-        if !topic.partitions.len().is_multiple_of(old as usize) {
-            self.lines.push(format!(
-                "a group that is created later can run a key's jobs from before and after the change out of order; to \
-                 prevent that, first grow the queue to a multiple of {old} partitions"
-            ));
-        }
         if change.forget_job_ids {
             self.lines.push("a job that is submitted again with an earlier id can run a second time".to_owned());
         }
         if is_dry_run {
             let job_ids = growth::job_ids_blocker(topic, leaders).filter(|_| !change.forget_job_ids);
             if let Some(blocker) = growth::leaders_blocker(topic, leaders).or(job_ids) {
-                return Err(Failure::failed(format!("the keys of {name} cannot be spread yet: {blocker}")));
+                return Err(refusal(blocker));
             }
             // These jobs may end while producers wait.
             self.lines.extend(growth::job_blockers(topic, leaders));

@@ -4,7 +4,7 @@
 //! Ordered jobs therefore wait until the group has settled the jobs from before the change in the lower partitions.
 //!
 //! Higher partitions are left out, so that the waits form no cycle: a withheld job holds its key and uses rate limits, which
-//! can block the earlier jobs of its own partition. If the count was multiplied, no key moves to a lower partition.
+//! can block the earlier jobs of its own partition. A spread multiplies the count, so no key moves to a lower partition.
 
 use std::{
     collections::BTreeMap,
