@@ -168,11 +168,11 @@ impl Card {
         let rate = input.config.sample_rate();
         let play = output.as_ref().zip(play).map(|(output, play)| play.resample(output.config.sample_rate()));
         session.prepare(play, rate, length, host.id() != HostId::PulseAudio);
-        let sink = output.as_ref().filter(|_| host.id() == HostId::PulseAudio).map(|output| name(&output.device));
+        let sink = output.as_ref().map(|output| name(&output.device));
         let channel = session.wiring.output_channel;
         match (sink, session.purpose) {
-            (Some(sink), Purpose::Pulse) => session.keep_claim(Claim::new(&sink, channel)?),
-            (Some(sink), Purpose::Silence) => claim::check_unclaimed(&sink, channel)?,
+            (Some(sink), Purpose::Pulse) => session.keep_claim(Claim::new(host.id(), &sink, channel)?),
+            (Some(sink), Purpose::Silence) => claim::check_unclaimed(host.id(), &sink, channel)?,
             (None, _) => {}
         }
         // The output comes first, so that it is also closed first.

@@ -122,11 +122,30 @@ def jobs(bus, prefix):
 
 @pytest.fixture
 def start(pulse, daemon, jobs, programs):
-    def start(device="cpal:lab|lab.monitor", wait=True):
+    def start(device="cpal:lab|lab.monitor", wait=True, env=None):
         config = f'jobs_topic = "{jobs}"\nlease_ms = 3000\n[settings]\ndevice = "{device}"\n{BUFFER}latency_ms = 700'
-        return daemon([programs / "nvm-operator"], config, env=pulse.env, wait=wait)
+        return daemon([programs / "nvm-operator"], config, env=pulse.env | (env or {}), wait=wait)
 
     return start
+
+
+@pytest.fixture
+def shared_alsa_device(pulse, prefix):
+    """Arguments of `start` for an ALSA device that several processes can open, as with dmix. It plays on `lab`."""
+    plugin = f'type pulse server "unix:{pulse.socket}"'
+    Path(pulse.env["HOME"], ".asoundrc").write_text(f"""
+        pcm.{prefix} {{
+            type asym
+            playback.pcm {{ {plugin} device "lab" }}
+            capture.pcm {{ {plugin} device "lab.monitor" }}
+            hint.description "Shared"
+        }}
+    """)
+    # cpal uses ALSA only if it finds no PulseAudio.
+    hidden = {"PULSE_SERVER": f"unix:{pulse.socket}-missing", "PULSE_RUNTIME_PATH": f"{pulse.socket}-missing"}
+    yield {"device": f"cpal:{prefix}", "env": hidden}
+    for lock_file in Path("/dev/shm").glob(f"ArqonBus-pulse-on-{prefix},*"):
+        lock_file.unlink()
 
 
 def assert_decoded(job):
@@ -288,10 +307,14 @@ def test_a_successor_closes_an_open_pulse_once_the_card_plays(arqon, bus, jobs, 
 
 
 @pytest.mark.parametrize("remedy", [signal.SIGCONT, signal.SIGKILL])
-def test_a_pulse_stays_open_while_a_frozen_gateway_can_finish_a_write(arqon, bus, jobs, pulse, start, remedy):
+@pytest.mark.parametrize("system", ["pulseaudio", "alsa"])
+def test_a_pulse_stays_open_while_a_frozen_gateway_can_finish_a_write(
+    arqon, bus, jobs, pulse, shared_alsa_device, start, remedy, system
+):
     arqon("queue", "set", jobs, "--require-silence")
     pulse.plug_in()
-    first = start()
+    device = shared_alsa_device if system == "alsa" else {}
+    first = start(**device)
     with Monitor(pulse) as monitor:
         bus.submit(jobs, tone(TONE_SECONDS))
         wait_until(lambda: monitor.loud_seconds > 0.3)
@@ -299,8 +322,8 @@ def test_a_pulse_stays_open_while_a_frozen_gateway_can_finish_a_write(arqon, bus
         try:
             wait_until(lambda: bus.budget(jobs).open_pulses and monitor.silent_seconds > 0.5)
             loud_seconds = monitor.loud_seconds
-            start(wait=False)
-            wait_until(lambda: 'still has the output "lab" open' in (bus.budget(jobs).silence_error or ""))
+            start(wait=False, **device)
+            wait_until(lambda: "still has the output" in (bus.budget(jobs).silence_error or ""))
             assert bus.budget(jobs).open_pulses
         finally:
             first.send_signal(remedy)
