@@ -76,6 +76,16 @@ class SweepJob:
     """Whether its pipeline continues at a later step, so that the job is not retried. `None` until that was tried."""
 
 
+class HeldRetry(NamedTuple):
+    """The retry of an ordered job, and the outcome that its point keeps if it is not retried after all."""
+
+    ended: _core.Event | str
+    is_rerun: bool
+    run: tuple[int, int]
+    error: BusError | None
+    version: str | None
+
+
 class CancelCounts(NamedTuple):
     """Job counts after a sweep is cancelled."""
 
@@ -137,6 +147,9 @@ class SweepBase(ABC):
         self._waiting: dict[int, SweepJob] = {}
         self._to_resume: list[tuple[SweepJob, tuple[int, int]]] = []
         """Waiting jobs whose earlier run has failed at a later step."""
+        self._held_retries: dict[int, HeldRetry] = {}
+        """By the numbers of waiting jobs. The outcomes of earlier runs arrive in any order."""
+        self._outdated_ids: set[str] | None = None
         self._occurrences: Counter[str] = Counter()
         self._client, self._listing = core, Pager(topic, None, {})
         self._listed: dict[str, tuple[int, int]] = {}
@@ -213,6 +226,9 @@ class SweepBase(ABC):
     def _event(self, job: SweepJob, options: JobOptions) -> _core.NewEvent:
         return new_event(cast(Parameters, job.payload), **options)
 
+    def _is_ordered(self, job: SweepJob) -> bool:
+        return bool(self._options.get("in_order"))
+
     def _job_id(self, name: str, job: SweepJob) -> str:
         """Returns an id that is stable across sweeps with this name. Repeated parameter sets get distinct ids."""
         text = json.dumps(json.loads(self._event(job, {}).payload), sort_keys=True)
@@ -265,6 +281,10 @@ class SweepBase(ABC):
                     job.has_outcome = False
                     self._waiting[job.number] = job
                     self._to_resume.append((job, earlier_run))
+                elif self._is_ordered(job) and await self._list_back_to(f"{job.job_id}/0"):
+                    job.has_outcome = False
+                    self._waiting[job.number] = job
+                    self._held_retries[job.number] = HeldRetry(ended, is_rerun, earlier_run, error, version)
                 else:
                     await self._retry(job, ended, is_rerun, *earlier_run)
         finally:
@@ -288,6 +308,30 @@ class SweepBase(ABC):
             job.is_resumed = job.has_outcome = (self.topic, *run) not in own
             self._await(job, run)
         self._to_resume.clear()
+
+    async def _release_retries(self) -> bool:
+        """Submits the held retries in input order. Returns `False` while the outcome of an outdated run is missing."""
+        if self._outdated_ids is None:
+            try:
+                self._outdated_ids = await self._retry_candidates()
+            except BusError as problem:
+                if not problem.retryable:
+                    raise
+            return True
+        for job in self._waiting.values():
+            if not job.has_outcome and job.number not in self._held_retries and f"{job.job_id}/0" in self._outdated_ids:
+                return False
+        for number in sorted(self._held_retries):
+            # Another waiter may have taken it.
+            if held := self._held_retries.pop(number, None):
+                job = self._waiting.pop(number)
+                job.has_outcome = True
+                try:
+                    await self._retry(job, held.ended, held.is_rerun, *held.run)
+                finally:
+                    if number not in self._waiting:
+                        self._end(job, None if isinstance(held.ended, str) else held.ended, held.error, held.version)
+        return True
 
     async def _retry(
         self, job: SweepJob, ended: _core.Event | str, is_rerun: bool, partition: int, offset: int
@@ -398,6 +442,8 @@ class SweepBase(ABC):
                 self._bar = None
             return False
         self._line.refresh()
+        if self._held_retries and await self._release_retries():
+            return True
         while not self._ready and not self._to_resume:
             self._ready.extend(self._mailbox.take())
             if not self._ready:

@@ -47,6 +47,9 @@ class EagerSweep(Sweep):
         headers = {**own.get("headers", {}), **options.get("headers", {}), **headers}
         return new_event(call.payload, **own | options | {"headers": headers})
 
+    def _is_ordered(self, job: SweepJob) -> bool:
+        return bool(self.calls[job.number].task._job_options.get("in_order"))
+
     async def _retry_candidates(self) -> set[str]:
         """Uses the listing by name if it has every earlier run, because a listing by outcome scans all results."""
         outdated = {job_id: self._listed_outdated.get(run) for job_id, run in self._listed.items()}

@@ -43,3 +43,21 @@ def test_attach_seeks_past_the_jobs_of_other_maps(app, monkeypatch):
     app.start()
     assert double.attach(name).results() == [2, 4, 6, 8]
     assert double.attach(other.name).results() == list(range(0, 20, 2))
+
+
+def test_a_repeated_map_retries_the_jobs_of_a_key_in_order(app):
+    runs = []
+
+    @app.task
+    def step(number: int) -> int:
+        runs.append(number)
+        if runs.count(number) < 4:
+            raise ValueError("not yet")
+        return number
+
+    app.start()
+    calls = [step.options(key="k", in_order=True).call(number) for number in range(12)]
+    for _ in range(3):
+        assert all(row["error"] for row in step.map(calls, name="ordered").rows())
+    assert step.map(calls, name="ordered").results() == list(range(12))
+    assert runs == 4 * list(range(12))
