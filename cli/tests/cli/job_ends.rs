@@ -173,3 +173,38 @@ fn cancelling_a_job_that_only_one_of_two_groups_has_run_is_a_change() {
     assert_eq!(json_of(&cluster, "job cancel a.jobs/0/1", "")["changed"], true);
     assert_eq!(json_of(&cluster, "job cancel a.jobs/0/1", "")["changed"], false);
 }
+
+#[test]
+fn retries_keep_the_order_of_a_key_whether_its_jobs_failed_or_were_dead_lettered() {
+    let (cluster, folder) = queues();
+    let numbers = Vec::from_iter((1..=24).map(|number| number.to_string())).join("\n") + "\n";
+    text(&cluster, "publish a.jobs --key k --in-order", &numbers);
+    work(&cluster, "a.jobs", "g", 24, &format!("[ $(($(cat) % 10)) = 1 ] && {FAIL}"));
+    assert_eq!(listed(&cluster, "a.jobs --state failed").len(), 3);
+    assert_eq!(retry(&cluster, "a.jobs"), 24);
+    let runs = folder.path().join("runs");
+    work(&cluster, "a.jobs", "g", 24, &format!("echo $(cat) >>'{}'", runs.display()));
+    assert_eq!(std::fs::read_to_string(runs).unwrap(), numbers);
+    cluster.stop();
+}
+
+#[test]
+fn a_job_that_a_schema_refuses_is_named_and_the_others_are_retried() {
+    let (cluster, folder) = queues();
+    let schema = folder.path().join("schema.json");
+    std::fs::write(&schema, r#"{"required": ["n"]}"#).unwrap();
+    for (topic, script) in [("failed.jobs", FAIL), ("dead.jobs", "exit 1")] {
+        text(&cluster, &format!("topic create {topic} --attempts-max 1"), "");
+        text(&cluster, &format!("publish {topic} --key k --in-order"), "{\"n\":1}\n{}\n{\"n\":3}\n");
+        work(&cluster, topic, "g", 3, script);
+        succeed(cluster.arqon(&["schema", "add", topic, "test.count.job.v1"]).arg(&schema), b"");
+    }
+    for (command, topic, name) in [("job", "failed.jobs", "failed.jobs/0/1"), ("dead", "dead.jobs", "dead letter 0/1")]
+    {
+        let error = fail(&mut cluster.arqon(&[command, "retry", topic, "--yes"]), b"", 1);
+        assert!(error.contains(name), "{error}");
+        assert_eq!(listed(&cluster, &format!("{topic} --state open")).len(), 2);
+    }
+    assert_eq!(json_of(&cluster, "dead drop dead.jobs --yes", "")["count"], 1);
+    cluster.stop();
+}

@@ -17,7 +17,11 @@ impl Tally {
     pub(super) fn add(&mut self, outcome: Result<u64, Error>) -> Result<(), Error> {
         match outcome {
             Ok(count) => self.count += count,
-            Err(error @ Error::Server { code: wire::ErrorCode::ValidationError, .. }) => {
+            Err(
+                error @ Error::Server {
+                    code: wire::ErrorCode::ValidationError | wire::ErrorCode::PolicyBlocked, ..
+                },
+            ) => {
                 self.refusal.get_or_insert(error);
             }
             Err(error) => return Err(error),

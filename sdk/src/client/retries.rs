@@ -1,35 +1,33 @@
 //! Retries the failed jobs that match a filter.
 
+mod resubmission;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::{Duration, UNIX_EPOCH},
 };
 
 use arqon_proto::{
-    APP_VERSION_HEADER, DELAY_HEADER, DUE_HEADER, DecodeError, EXPIRES_HEADER, EventType, Outcome, RecordRef, limits,
-    parse_retry_id, previous_sweep_id, records, wire,
+    APP_VERSION_HEADER, DecodeError, EventType, IN_ORDER_HEADER, Outcome, RecordRef, limits, parse_retry_id,
+    previous_sweep_id, records, wire,
 };
 use wire::{ErrorCode, frame::Body};
 
-use super::{
-    Client,
-    refusals::{RetryKind, Tally},
-};
+use self::resubmission::Resubmission;
+use super::{Client, refusals::Tally};
 use crate::{
     error::Error,
-    event::{Event, NewEvent, TOMBSTONE_HEADER},
+    event::{NewEvent, TOMBSTONE_HEADER},
     jobs::listing,
     jobs::listing::JobFilter,
     jobs::pipeline::{Location, Skipped, location_of},
-    large_payload,
-    producer::{Producer, ProducerOptions},
 };
 
 const OUTCOMES: [Outcome; 2] = [Outcome::Failed, Outcome::DeadLettered];
 /// Jobs that one selection may have.
 const JOB_COUNT_MAX: usize = 10_000_000;
 const FETCH_SIZE: u32 = 256 << 10;
-const DEAD_REASON_HEADER: &str = "arqonbus-dead-reason";
 
 /// Failed jobs that are selected for a retry. Created by [`Client::failed_jobs`], [`Client::failed_pipelines`] and
 /// [`Client::failed_steps`].
@@ -55,17 +53,26 @@ struct Phase {
     needs_refire: bool,
     /// By partition and current offset: the original offsets of the runs with a failed result.
     failed: BTreeMap<u32, BTreeMap<u64, u64>>,
-    /// By partition of the dead-letter topic: the offsets of open dead letters.
-    dead_letters: BTreeMap<u32, Vec<u64>>,
-    /// By partition and offset of those dead letters: the partition and original offset of their runs.
-    dead_runs: BTreeMap<(u32, u64), (u32, u64)>,
+    dead_topic: Arc<str>,
+    dead_letters: Vec<DeadLetter>,
     /// How many of those are pinned to each app version.
     dead_pins: BTreeMap<String, u64>,
 }
 
+/// An open dead letter.
+#[derive(Clone, Copy, Debug)]
+struct DeadLetter {
+    partition: u32,
+    offset: u64,
+    /// The partition and original offset of its run.
+    run: (u32, u64),
+    is_pinned: bool,
+    is_ordered: bool,
+}
+
 impl Phase {
     fn runs(&self) -> Vec<Location> {
-        let mut runs = Vec::from_iter(self.dead_runs.values().copied());
+        let mut runs = Vec::from_iter(self.dead_letters.iter().map(|letter| letter.run));
         for (partition, offsets) in &self.failed {
             runs.extend(offsets.values().map(|offset| (*partition, *offset)));
         }
@@ -77,7 +84,7 @@ impl Phase {
     }
 
     fn count(&self) -> u64 {
-        self.failed.values().map(BTreeMap::len).chain(self.dead_letters.values().map(Vec::len)).sum::<usize>() as u64
+        (self.failed.values().map(BTreeMap::len).sum::<usize>() + self.dead_letters.len()) as u64
     }
 }
 
@@ -186,8 +193,14 @@ impl Client {
                 let cause = letter.cause.filter(|cause| jobs.is_named_by(&cause.topic, &cause.topic_id));
                 if let Some(&(phase, run)) = cause.and_then(|cause| dead.get(&(cause.partition, cause.offset))) {
                     let phase = &mut phases[phase];
-                    phase.dead_letters.entry(letter.partition).or_default().push(letter.offset);
-                    phase.dead_runs.insert((letter.partition, letter.offset), run);
+                    phase.dead_topic = letter.topic;
+                    phase.dead_letters.push(DeadLetter {
+                        partition: letter.partition,
+                        offset: letter.offset,
+                        run,
+                        is_pinned: letter.headers.contains_key(APP_VERSION_HEADER),
+                        is_ordered: letter.headers.contains_key(IN_ORDER_HEADER),
+                    });
                     if let Some(pin) = letter.headers.get(APP_VERSION_HEADER) {
                         *phase.dead_pins.entry(pin.clone()).or_default() += 1;
                     }
@@ -422,37 +435,19 @@ impl FailedJobs {
                 skipped_count += phase.count();
                 continue;
             }
-            let topic = phase.topic.as_str();
-            let producer = self.client.producer(topic, ProducerOptions::default()).await?;
-            let queue = self.client.describe_topic(topic).await?;
-            if self.live && !phase.dead_pins.is_empty() {
-                self.resubmit_pinned_letters(&producer, &queue, phase, &mut tally).await?;
-            }
-            tally.add(self.client.handle_dead_letters_at(topic, &phase.dead_letters, true).await)?;
-            for (partition, offsets) in &phase.failed {
-                let mut next = 0;
-                while let Some((first, _)) = offsets.range(next..).next() {
-                    let jobs;
-                    (jobs, next) = self.read(topic, *partition, *first, offsets).await?;
-                    let jobs = jobs
-                        .into_iter()
-                        .map(|(offset, job)| ((phase.topic.clone(), *partition, offsets[&offset]), job))
-                        .collect();
-                    self.resubmit(&producer, &queue, jobs, &mut tally).await?;
-                }
-            }
+            Resubmission::new(self, phase, &mut tally).await?.run().await?;
         }
         tally.describe_progress(self.count(), skipped_count);
         tally.finish()
     }
 
     /// The wanted jobs in one fetch from `offset` with their offsets, and the offset at which to continue.
-    async fn read(
+    async fn read<T>(
         &self,
         topic: &str,
         partition: u32,
         offset: u64,
-        wanted: &BTreeMap<u64, u64>,
+        wanted: &BTreeMap<u64, T>,
     ) -> Result<(Vec<(u64, NewEvent)>, u64), Error> {
         let fetch =
             wire::Fetch { topic: topic.to_owned(), partition, offset, bytes_max: FETCH_SIZE, ..Default::default() };
@@ -478,83 +473,9 @@ impl FailedJobs {
         let last = batches.last().ok_or_else(|| Error::unexpected(topic))?;
         Ok((jobs, last.header.next_offset().0))
     }
-
-    /// The broker's own retry would keep their pins. It then finds them retried, and only closes them.
-    async fn resubmit_pinned_letters(
-        &self,
-        producer: &Producer,
-        queue: &wire::TopicDescription,
-        phase: &Phase,
-        tally: &mut Tally,
-    ) -> Result<(), Error> {
-        let mut pinned = BTreeMap::<_, BTreeMap<u64, u64>>::new();
-        let mut letters = self.client.dead_letters(&phase.topic).await?.with_payload_references();
-        while let Some(Event { topic, partition, offset, headers, .. }) = letters.next().await? {
-            if headers.contains_key(APP_VERSION_HEADER) && phase.dead_runs.contains_key(&(partition, offset)) {
-                pinned.entry((topic, partition)).or_default().insert(offset, offset);
-            }
-        }
-        // They are read again as records, which keep repeated headers.
-        for ((topic, partition), offsets) in &pinned {
-            let mut next = 0;
-            while let Some((first, _)) = offsets.range(next..).next() {
-                let letters;
-                (letters, next) = self.read(topic, *partition, *first, offsets).await?;
-                let mut jobs = Vec::new();
-                for (offset, mut job) in letters {
-                    job.headers.retain(|(name, _)| name != DEAD_REASON_HEADER);
-                    let run = phase.dead_runs[&(*partition, offset)];
-                    jobs.push(((phase.topic.clone(), run.0, run.1), job));
-                }
-                self.resubmit(producer, queue, jobs, tally).await?;
-            }
-        }
-        Ok(())
-    }
-
-    async fn resubmit(
-        &self,
-        producer: &Producer,
-        queue: &wire::TopicDescription,
-        jobs: Vec<(Location, NewEvent)>,
-        tally: &mut Tally,
-    ) -> Result<(), Error> {
-        let mut by_kind = BTreeMap::<RetryKind, Vec<_>>::new();
-        for (run, job) in jobs {
-            by_kind.entry(RetryKind::of(&job, run.1, queue)).or_default().push((run, job));
-        }
-        for jobs in by_kind.into_values() {
-            self.send_retries(producer, jobs, tally).await?;
-        }
-        Ok(())
-    }
-
-    async fn send_retries(
-        &self,
-        producer: &Producer,
-        jobs: Vec<(Location, NewEvent)>,
-        tally: &mut Tally,
-    ) -> Result<(), Error> {
-        let mut deliveries = Vec::new();
-        for (run, mut job) in jobs {
-            job.headers.retain(|(name, _)| !self.live || name != APP_VERSION_HEADER);
-            let time_headers = [DELAY_HEADER, DUE_HEADER, EXPIRES_HEADER];
-            let times: Vec<_> = job.headers.extract_if(.., |(name, _)| time_headers.contains(&name.as_str())).collect();
-            let again = large_payload::renew_artifacts(&self.client.session, &run.0, job).await?;
-            let mut again = again.retry_of((run.0.as_str(), run.1, run.2));
-            if self.timed.contains(&run) {
-                again.headers.extend(times);
-            }
-            deliveries.push(producer.send(again).await?);
-        }
-        for delivery in deliveries {
-            tally.add(delivery.await.map(|receipt| u64::from(!receipt.is_duplicate())))?;
-        }
-        Ok(())
-    }
 }
 
-/// Unlike an [`Event`], it keeps repeated headers and their order.
+/// Unlike an [`Event`](crate::Event), it keeps repeated headers and their order.
 fn copy_of(record: &RecordRef<'_>) -> NewEvent {
     let stored = record.to_record();
     let event_type = EventType::try_from(i32::from(stored.event_type)).unwrap_or_default();

@@ -83,7 +83,9 @@ pub async fn handle(args: HandleArgs, retry: bool, refire: bool) -> Result<(), F
             match control.client().handle_dead_letters(request).await {
                 Ok(handled) => done += u64::from(handled.into_inner().count),
                 // A job that its queue refuses does not hold up the others.
-                Err(error) if error.code() == Code::InvalidArgument => _ = failure.get_or_insert(error),
+                Err(error) if matches!(error.code(), Code::InvalidArgument | Code::FailedPrecondition) => {
+                    failure.get_or_insert(error);
+                }
                 Err(error) => {
                     failure = Some(error);
                     break 'partitions;

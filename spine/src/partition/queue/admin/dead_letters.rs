@@ -6,12 +6,12 @@
 use std::sync::Arc;
 
 use arqon_proto::{
-    Feature, Record, TopicClass, decode_stamps, is_kept_by_retries,
+    Feature, IN_ORDER_HEADER, Record, TopicClass, decode_stamps, is_kept_by_retries,
     limits::DEAD_LETTER_COUNT_MAX,
     retry_headers,
     wire::{self, DeadLetters, HandleDeadLettersResponse, LeaseClaims, OffsetRange},
 };
-use futures_util::{StreamExt, stream};
+use futures_util::future::join_all;
 use ring::digest::{Context, SHA256};
 use tokio::sync::Mutex;
 
@@ -123,17 +123,40 @@ impl DeadLetterAdmin {
         refusal.map_or(Ok(HandleDeadLettersResponse { count, jobs }), Err)
     }
 
-    /// A job that its queue refuses does not hold up the others.
+    /// An ordered job is written only after the earlier ones of its key.
     async fn retry_all(&self, offsets: Vec<u64>, topic: &str) -> Result<Retried, Error> {
-        let retries = offsets.clone().into_iter().map(|offset| self.retry(offset, topic));
-        let mut outcomes = stream::iter(retries).buffered(CONCURRENT_COUNT).zip(stream::iter(offsets));
         let mut retried = Retried::default();
-        while let Some((outcome, offset)) = outcomes.next().await {
+        let mut pending: Vec<(u64, Record)> = Vec::new();
+        for offset in offsets {
+            let dead_letter = read_record(&self.replica, offset).await?;
+            let is_ordered = dead_letter.headers.iter().any(|(name, _)| name == IN_ORDER_HEADER);
+            let must_wait = is_ordered && pending.iter().any(|(_, earlier)| earlier.key == dead_letter.key);
+            if must_wait || pending.len() == CONCURRENT_COUNT {
+                self.retry_concurrently(std::mem::take(&mut pending), topic, &mut retried).await?;
+            }
+            pending.push((offset, dead_letter));
+        }
+        self.retry_concurrently(pending, topic, &mut retried).await?;
+        Ok(retried)
+    }
+
+    /// A job that its queue, a schema or a policy refuses does not hold up the others.
+    async fn retry_concurrently(
+        &self,
+        dead_letters: Vec<(u64, Record)>,
+        topic: &str,
+        retried: &mut Retried,
+    ) -> Result<(), Error> {
+        let retries = dead_letters
+            .into_iter()
+            .map(|(offset, dead_letter)| async move { (offset, self.retry(offset, dead_letter, topic).await) });
+        for (offset, outcome) in join_all(retries).await {
             match outcome {
                 Ok(Some(produced)) if produced.known.is_empty() => retried.jobs.push(produced.base_offset),
                 Ok(Some(_)) => retried.replaced_count += 1,
                 Ok(None) => {}
-                Err(cause) if cause.kind == ErrorKind::Invalid => {
+                Err(mut cause) if matches!(cause.kind, ErrorKind::Invalid | ErrorKind::Blocked(_)) => {
+                    cause.message = format!("dead letter {}/{offset}: {}", self.replica.partition.0, cause.message);
                     retried.refusal.get_or_insert(cause);
                     continue;
                 }
@@ -141,7 +164,7 @@ impl DeadLetterAdmin {
             }
             retried.closed.push(offset);
         }
-        Ok(retried)
+        Ok(())
     }
 
     fn require_dead_letter_leader(&self) -> Result<arqon_proto::Term, Error> {
@@ -152,13 +175,12 @@ impl DeadLetterAdmin {
     }
 
     /// Creates a job from a dead letter. Returns `None` if an earlier request has done that.
-    async fn retry(&self, offset: u64, topic: &str) -> Result<Option<wire::Produced>, Error> {
+    async fn retry(&self, offset: u64, dead_letter: Record, topic: &str) -> Result<Option<wire::Produced>, Error> {
         let batch = read_batch_containing(&self.replica, offset).await?;
         let stamps = decode_stamps(&batch.stamps, batch.header.record_count)
             .map_err(|cause| error(ErrorKind::Internal, cause))?;
         let stamp = stamps.as_ref().and_then(|stamps| stamps.at(offset - batch.header.base_offset.0));
         let (partition, hops) = stamp.map_or((0, 0), |stamp| (stamp.source.partition, stamp.source.hops));
-        let dead_letter = read_record(&self.replica, offset).await?;
         let mut record = Record { id: self.retry_id(offset), ..dead_letter };
         record.headers.retain(|(name, _)| name != REASON_HEADER && is_kept_by_retries(name));
         let (tenant, services) = (&self.replica.topic.tenant, &self.replica.services);
