@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::pin::pin;
 
 use arqon_proto::wire::ErrorCode;
-use arqon_proto::{Compression, JOB_ID_HEADER, TopicClass, check_schema};
+use arqon_proto::{Compression, JOB_ID_HEADER, TopicClass, check_schema, quantity::parse_size};
 use arqon_sdk::{Artifact, Client, Delivery, Durability, Error, NewEvent, Producer, ProducerOptions, Receipt};
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -73,6 +73,9 @@ pub struct PublishArgs {
     /// Compression of the batches: none, lz4 or zstd [default: the topic's]
     #[arg(long, value_name = "CODEC")]
     compression: Option<Compression>,
+    /// Largest batch before compression; lower it if a policy takes too long for a batch [default: 1MiB]
+    #[arg(long, value_name = "SIZE", value_parser = parse_batch_size, conflicts_with = "then")]
+    batch_size: Option<usize>,
     #[command(flatten)]
     connect: Connect,
     /// Print one JSON document per event
@@ -82,6 +85,12 @@ pub struct PublishArgs {
     job_options: JobOptions,
     #[command(flatten)]
     join: join::JoinOptions,
+}
+
+fn parse_batch_size(text: &str) -> Result<usize, String> {
+    let size_max = ProducerOptions::default().batch_size;
+    let size = usize::try_from(parse_size(text)?).ok().filter(|size| (1..=size_max).contains(size));
+    size.ok_or_else(|| format!("must be 1 to {size_max} bytes"))
 }
 
 /// Publishes until the input ends.
@@ -139,7 +148,9 @@ pub async fn publish(args: PublishArgs) -> Result<(), Failure> {
             () = signals.wait() => Err(stopped()),
         };
     }
-    let producer = client.producer(&args.topic, ProducerOptions::default()).await?;
+    let defaults = ProducerOptions::default();
+    let options = ProducerOptions { batch_size: args.batch_size.unwrap_or(defaults.batch_size), ..defaults };
+    let producer = client.producer(&args.topic, options).await?;
     let results = args.job_options.wait.then(|| PendingResults::new(client, &args.job_options, args.json));
     let mut run = Run {
         producer,

@@ -52,12 +52,18 @@ fn a_bound_policy_blocks_events_and_can_be_backtested() {
     succeed(&mut cluster.arqon(&["overseer", "add", STORAGE]), b"");
     let mut lines = vec![small; 20_000];
     (lines[1], lines[18_999]) = (large, large);
-    let error = String::from_utf8(run(&mut cluster.arqon(&["publish", "files"]), &lines.join(&b'\n')).stderr).unwrap();
+    let mut publish = cluster.arqon(&["publish", "files", "--batch-size", "16KiB"]);
+    let error = String::from_utf8(run(&mut publish, &lines.join(&b'\n')).stderr).unwrap();
     for reported in
         ["line 2: POLICY_BLOCKED", "line 19000: POLICY_BLOCKED", "notes may hold 10 bytes", "19998 published"]
     {
         assert!(error.contains(reported), "{error}");
     }
+    // A policy has 5 s for a batch, which a busy machine exceeds at the default size.
+    let mut consume = cluster.arqon(&["consume", "overseer.verdicts", "--from", "earliest", "--limit", "10"]);
+    let counts = documents(&mut consume, b"").into_iter().map(|verdict| verdict["events"].as_u64().unwrap());
+    assert!((100..1_000).contains(&counts.max().unwrap()));
+    assert!(fail(&mut cluster.arqon(&["publish", "files", "--batch-size", "2MiB"]), b"", 2).contains("--batch-size"));
 
     let error = fail(&mut cluster.arqon(&["topic", "delete", "overseer.quarantine", "--yes"]), b"", 1);
     assert!(error.contains("unbind"), "{error}");
