@@ -63,7 +63,8 @@ fn a_bound_policy_blocks_events_and_can_be_backtested() {
     let mut consume = cluster.arqon(&["consume", "overseer.verdicts", "--from", "earliest", "--limit", "10"]);
     let counts = documents(&mut consume, b"").into_iter().map(|verdict| verdict["events"].as_u64().unwrap());
     assert!((100..1_000).contains(&counts.max().unwrap()));
-    assert!(fail(&mut cluster.arqon(&["publish", "files", "--batch-size", "2MiB"]), b"", 2).contains("--batch-size"));
+    let too_large = run(&mut cluster.arqon(&["publish", "files", "--batch-size", "2MiB"]), b"");
+    assert!(String::from_utf8(too_large.stderr).unwrap().contains("must be 1 to 1048576 bytes"));
 
     let error = fail(&mut cluster.arqon(&["topic", "delete", "overseer.quarantine", "--yes"]), b"", 1);
     assert!(error.contains("unbind"), "{error}");
