@@ -11,7 +11,8 @@ use crate::outcomes::{one, text};
 use crate::permissions::token;
 use crate::running::{Cluster, Role, arqon, eventually, fail, run, succeed};
 
-const POLICY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../shield/overseer/tests/policies/storage.tar.gz");
+/// Blocks every event. A restored node compiles it during the first write, which must end within the request timeout.
+const POLICY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../shield/overseer/tests/policies/minimal.wasm");
 /// Flags of a topic whose objects are read only on request. With an age limit, the leader may download the oldest object
 /// to plan its expiry, which caches it or reports its loss.
 const NO_AGE_LIMIT: &str = "--retention 0s --retention-bytes 1GiB";
@@ -82,13 +83,13 @@ fn a_restore_keeps_settings_and_pauses_what_has_side_effects() {
     drop(live);
     let candidate = replay(&cluster, "r", 1);
     succeed(command(&cluster, "schedule set yearly --topic a.jobs --cron").arg("0 0 1 1 *"), b"");
-    succeed(command(&cluster, "overseer add --input payload").arg(POLICY), b"");
+    succeed(command(&cluster, "overseer add").arg(POLICY), b"");
     text(&cluster, "publish rig.jobs", "fired\nopen\n");
     for line in [
         "work rig.jobs --group g --limit 1 --timeout 1s --exec cat",
         "queue budget rig.jobs --runs 10",
         "replay promote r --retire 1 --min-jobs 1",
-        "overseer bind storage files",
+        "overseer bind minimal files",
         "quota set --partitions 99",
         "operator stop laser --reason smoke",
         "token revoke --subject ada",
@@ -99,6 +100,7 @@ fn a_restore_keeps_settings_and_pauses_what_has_side_effects() {
     let settings = |cluster: &Cluster| {
         [
             ("replay list", "/promotions/0"),
+            ("overseer list", "/policies/0"),
             ("quota show", "/quotas/partitions/limit"),
             ("operator list", "/stops/0/reason"),
             ("queue budget rig.jobs", "/runs"),
@@ -116,9 +118,8 @@ fn a_restore_keeps_settings_and_pauses_what_has_side_effects() {
     let cluster = Cluster::start(1, &new);
     assert_eq!(settings(&cluster), original);
     assert_eq!(one(&cluster, "schedule list")["schedules"][0]["paused"], true);
-    text(&cluster, "publish files", r#"{"bucket":"notes","size":1}"#);
-    let error = fail(&mut command(&cluster, "publish files"), br#"{"bucket":"notes","size":99}"#, 1);
-    assert!(error.contains("POLICY_BLOCKED"), "{error}");
+    let error = String::from_utf8(run(&mut command(&cluster, "publish files"), b"{}").stderr).unwrap();
+    assert!(error.contains("POLICY_BLOCKED") && error.contains("exited before requesting the next record"), "{error}");
     let error = fail(command(&cluster, "topic list").env("ARQON_TOKEN", revoked), b"", 1);
     assert!(error.contains("revoked"), "{error}");
 
