@@ -1,7 +1,7 @@
 //! What `arqon work` does with its commands' processes on shutdown, timeout and cancellation.
 
 use std::fs;
-use std::io::Read;
+use std::io::{BufRead, BufReader, Read};
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -30,11 +30,19 @@ impl Worker {
         Pid::from_child(&self.0)
     }
 
+    /// Waits for the first line of output, and discards any that arrive with it.
+    fn first_line(&mut self) -> String {
+        let mut line = String::new();
+        BufReader::new(self.0.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
+        line
+    }
+
     /// Waits for a clean exit, and returns the output.
     fn end(mut self) -> String {
         let mut reported = String::new();
         self.0.stdout.take().unwrap().read_to_string(&mut reported).unwrap();
-        assert!(self.0.wait().unwrap().success(), "{reported}");
+        let status = self.0.wait().unwrap();
+        assert!(status.success(), "{status}: {reported}");
         reported
     }
 }
@@ -140,11 +148,13 @@ fn a_cancelled_command_can_clean_up_and_the_next_job_of_its_key_waits_for_that()
 fn idle_workers_stop_promptly_even_if_the_cluster_is_down() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1, folder.path());
-    publish(&cluster, "a.jobs", &[]);
-    let done = folder.path().join("done");
-    let exec = format!("touch {}", done.display());
-    let [idle, cut_off] = [(); 2].map(|()| Worker::start(&cluster, "a.jobs", &[], &exec));
-    eventually("a worker works", TIMEOUT, || done.exists());
+    // Each finishes a job first. A process that has only just started does not handle signals yet.
+    let [idle, cut_off] = ["a.jobs", "b.jobs"].map(|topic| {
+        publish(&cluster, topic, &[]);
+        let mut worker = Worker::start(&cluster, topic, &[], "cat");
+        assert_eq!(worker.first_line(), "0/0 attempt 1: done\n");
+        worker
+    });
     let stop = |worker: Worker| {
         let started = Instant::now();
         kill_process(worker.pid(), Signal::TERM).unwrap();
