@@ -74,7 +74,7 @@ pub struct PublishArgs {
     #[arg(long, value_name = "CODEC")]
     compression: Option<Compression>,
     /// Largest batch before compression; lower it if a policy takes too long for a batch [default: 1MiB]
-    #[arg(long, value_name = "SIZE", value_parser = parse_batch_size, conflicts_with = "then")]
+    #[arg(long, value_name = "SIZE", value_parser = parse_batch_size, conflicts_with_all = ["then", "tombstone"])]
     batch_size: Option<usize>,
     #[command(flatten)]
     connect: Connect,
