@@ -38,7 +38,7 @@ REPLY_TIMEOUT = 1.0
 
 
 class DisplayError(DeviceUnavailable):
-    """The window cannot be opened, or has closed."""
+    """The window cannot be opened, has closed, or was blanked."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason, retry_in=5.0)
@@ -65,8 +65,8 @@ class Display:
         self._child: tuple[subprocess.Popen[bytes], Connection] | None = None
         self._is_armed = False
 
-    def arm(self) -> None:
-        """Opens the window if necessary, and allows pictures until the next `blank`. Raises `DisplayError`."""
+    def open(self) -> None:
+        """Opens the window if necessary. Raises `DisplayError`."""
         with self._lock:
             with suppress(DisplayError):
                 self._request(None, REPLY_TIMEOUT)
@@ -78,14 +78,19 @@ class Display:
                     # In its own session, so that Ctrl-C lets the running job finish.
                     self._child = subprocess.Popen(command, pass_fds=files, start_new_session=True), ours
                 self._request(None, START_TIMEOUT)
+
+    def arm(self) -> None:
+        """Allows pictures until the next `blank`."""
+        with self._lock:
             self._is_armed, self.was_lit = True, False
 
     def show(self, picture: Picture, seconds: float) -> None:
-        """Shows `picture` for at most `seconds`, unless the display was blanked. Raises `DisplayError`."""
+        """Shows `picture` for at most `seconds`. Raises `DisplayError`, also if the display was blanked."""
         with self._lock:
-            if self._is_armed:
-                self.was_lit = True
-                self._request((picture, seconds), REPLY_TIMEOUT)
+            if not self._is_armed:
+                raise DisplayError("the display was blanked during the transmission")
+            self.was_lit = True
+            self._request((picture, seconds), REPLY_TIMEOUT)
 
     def blank(self) -> None:
         """Returns once the window is black or closed."""

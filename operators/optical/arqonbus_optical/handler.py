@@ -179,12 +179,14 @@ class Gateway:
                 raise DeviceUnavailable("the job was cancelled or its lease was lost")
 
         check_lease()
-        display.arm()
+        display.open()
         with (
             open_camera(self._settings, check_lease) as camera,
             recording(capture, camera.shape, stream) as record,
             job.fire(**worst_case) as pulse,
         ):
+            # Not earlier, because `fire` may run the silence hook. An interruption before this fails the first check.
+            display.arm()
             start = monotonic()
             try:
                 camera.film(display, frames, receiver, record, pulse.check)

@@ -39,6 +39,7 @@ def check_simulator(simulator: Simulator, settings: dict[str, Any]) -> Generator
 
 def check_bench(display: Display, settings: dict[str, Any]) -> Generator[Check]:
     try:
+        display.open()
         display.arm()
         yield Check("display", True, f"a window of {display.side} pixels is open")
         with open_camera(settings, lambda: None) as camera:

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import threading
 import time
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -258,6 +258,42 @@ def test_a_job_waits_for_the_camera_and_its_replay_does_not(bench, bus, arqon, d
     replayed = bus.consume(queue.replace(".jobs", ".replays.results")).next(timeout=60).json()
     assert (replayed["data"], replayed["simulated"]) == (job["data"], True)
     assert bus.budget(queue).runs.spent == 1
+
+
+def test_a_hook_that_runs_as_the_pulse_begins_does_not_leave_the_display_dark(bench, bus, daemon, queue, tmp_path):
+    """The SDK runs the hook before each pulse on a cluster whose format does not record open pulses."""
+    script = tmp_path / "silences_first.py"
+    script.write_text(f"""
+import sys
+sys.path.insert(0, {str(FOLDER)!r})
+from arqonbus import JobMessage
+from arqonbus_optical import handler
+
+fire, handle = JobMessage.fire, handler.Gateway.__call__
+
+def handle_with_hook(gateway, bus, job):
+    JobMessage.fire = lambda job, **options: gateway.silence() or fire(job, **options)
+    return handle(gateway, bus, job)
+
+handler.Gateway.__call__ = handle_with_hook
+handler.main()
+""")
+    daemon([sys.executable, script], config(queue, bench.settings), env=bench.environment)
+    with bench.filming():
+        assert result_of(bus.submit(queue, {"text": "lit"}))["text"] == "lit"
+
+
+def test_a_blanked_display_refuses_pictures(bench, frames, monkeypatch):
+    from arqonbus_optical.display import Display, DisplayError
+
+    monkeypatch.setenv("DISPLAY", bench.environment["DISPLAY"])
+    with closing(Display(400, "rig")) as display:
+        display.open()
+        display.arm()
+        display.blank()
+        with pytest.raises(DisplayError, match="was blanked"):
+            display.show(frames.render(b"code", 400), 10)
+        assert not (display.was_lit or bench.is_lit())
 
 
 def test_an_emergency_stop_blanks_the_display(bench, bus, daemon, queue):
