@@ -65,8 +65,8 @@ fn a_bound_policy_blocks_events_and_can_be_backtested() {
     assert!((100..1_000).contains(&counts.max().unwrap()));
     let too_large = run(&mut cluster.arqon(&["publish", "files", "--batch-size", "2MiB"]), b"");
     assert!(String::from_utf8(too_large.stderr).unwrap().contains("must be 1 to 1048576 bytes"));
-    let no_batch = run(&mut cluster.arqon(&["publish", "files", "--batch-size=1KiB", "--key=k", "--tombstone"]), b"");
-    assert!(String::from_utf8(no_batch.stderr).unwrap().contains("cannot be used with '--tombstone'"));
+    let tombstone = run(&mut cluster.arqon(&["publish", "files", "--batch-size=1KiB", "--key=k", "--tombstone"]), b"");
+    assert!(String::from_utf8(tombstone.stderr).unwrap().contains("cannot be used with '--tombstone'"));
 
     let error = fail(&mut cluster.arqon(&["topic", "delete", "overseer.quarantine", "--yes"]), b"", 1);
     assert!(error.contains("unbind"), "{error}");

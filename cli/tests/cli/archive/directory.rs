@@ -118,7 +118,9 @@ fn a_restore_keeps_settings_and_pauses_what_has_side_effects() {
     let cluster = Cluster::start(1, &new);
     assert_eq!(settings(&cluster), original);
     assert_eq!(one(&cluster, "schedule list")["schedules"][0]["paused"], true);
-    let error = String::from_utf8(run(&mut command(&cluster, "publish files"), b"{}").stderr).unwrap();
+    let blocked = run(&mut command(&cluster, "publish files"), b"{}");
+    let error = String::from_utf8(blocked.stderr).unwrap();
+    assert_eq!(blocked.status.code(), Some(1), "{error}");
     assert!(error.contains("POLICY_BLOCKED") && error.contains("exited before requesting the next record"), "{error}");
     let error = fail(command(&cluster, "topic list").env("ARQON_TOKEN", revoked), b"", 1);
     assert!(error.contains("revoked"), "{error}");
