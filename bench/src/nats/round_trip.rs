@@ -39,9 +39,11 @@ pub struct RoundTrip<'a> {
 pub fn round_trip(servers: &Servers, work: &RoundTrip<'_>) -> Result<(), String> {
     let total = AtomicU64::new(COUNT_MAX);
     let timeout = work.flow.schedule.time() + Duration::from_secs(60);
+    let stop_other = |_: &String| total.store(0, Ordering::SeqCst);
     std::thread::scope(|scope| {
-        let worker = scope.spawn(|| copy(servers, work.streams, work.payloads, &total, work.window, timeout));
-        let submitted = submit(servers, work, &total).inspect_err(|_| total.store(0, Ordering::SeqCst));
+        let worker = scope
+            .spawn(|| copy(servers, work.streams, work.payloads, &total, work.window, timeout).inspect_err(stop_other));
+        let submitted = submit(servers, work, &total, timeout).inspect_err(stop_other);
         let copied = worker.join().unwrap_or_else(|_| Err("the worker thread panicked".into()));
         match (submitted, copied) {
             // Either failure may have caused the other.
@@ -52,7 +54,7 @@ pub fn round_trip(servers: &Servers, work: &RoundTrip<'_>) -> Result<(), String>
 }
 
 /// Submits jobs until the time is up. Lowers `total` to their number before it sends the last one.
-fn submit(servers: &Servers, work: &RoundTrip<'_>, total: &AtomicU64) -> Result<(), String> {
+fn submit(servers: &Servers, work: &RoundTrip<'_>, total: &AtomicU64, timeout: Duration) -> Result<(), String> {
     let (jobs, results) = work.streams;
     let mut connection = servers.connect(work.leader, Transport::Tcp)?;
     let after = connection.last_sequence(results)?;
@@ -63,10 +65,14 @@ fn submit(servers: &Servers, work: &RoundTrip<'_>, total: &AtomicU64) -> Result<
     let (mut sent_at, mut sent) = (HashMap::new(), 0);
     let begin = Instant::now();
     while received.count() < total.load(Ordering::SeqCst) {
+        // The connection's own timeout never passes, because the server reports each pull request that expires.
+        if begin.elapsed() > timeout {
+            return Err(format!("NATS: {} of {sent} results arrived in {} s", received.count(), timeout.as_secs()));
+        }
         while sent < total.load(Ordering::SeqCst) && sent - received.count() < work.window {
             let now = Instant::now();
             if now - begin >= work.flow.schedule.time() {
-                total.store(sent + 1, Ordering::SeqCst);
+                total.fetch_min(sent + 1, Ordering::SeqCst);
             }
             let out = connection.out();
             wire::push_publish(out, jobs.as_bytes(), &stored, work.payloads.size());
@@ -92,4 +98,52 @@ fn submit(servers: &Servers, work: &RoundTrip<'_>, total: &AtomicU64) -> Result<
         })?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        io::{BufRead, BufReader, Write},
+        net::{TcpListener, TcpStream},
+    };
+
+    use super::*;
+    use crate::load::Schedule;
+
+    /// Refuses the worker's consumer, and lets each pull request expire.
+    fn serve(mut stream: TcpStream) -> std::io::Result<()> {
+        let message = |reply: &str, body: &str| format!("MSG {reply} 1 {}\r\n{body}\r\n", body.len());
+        for line in BufReader::new(stream.try_clone()?).split(b'\n') {
+            let line = String::from_utf8_lossy(&line?).into_owned();
+            let response = match line.split_whitespace().collect::<Vec<_>>()[..] {
+                ["PING"] => "PONG\r\n".to_owned(),
+                ["PUB", subject, reply, _] if subject.starts_with("$JS.API.CONSUMER.CREATE.jobs") => {
+                    message(reply, r#"{"error":{"description":"refused"}}"#)
+                }
+                ["PUB", subject, reply, _] if subject.starts_with("$JS.API.CONSUMER.MSG.NEXT") => {
+                    format!("HMSG {reply} 1 16 16\r\nNATS/1.0 408\r\n\r\n\r\n")
+                }
+                ["PUB", subject, reply, _] if subject.starts_with("$JS.API") => message(reply, "{}"),
+                _ => continue,
+            };
+            stream.write_all(response.as_bytes())?;
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn a_failed_worker_ends_the_round_with_its_error() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let servers = Servers::mock(listener.local_addr().unwrap().to_string());
+        std::thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                std::thread::spawn(|| serve(stream));
+            }
+        });
+        let flow = Flow::start(Schedule { warm_up: Duration::ZERO, seconds: 1, rate: None }, None);
+        let payloads = Payloads::new(1, 128);
+        let work = RoundTrip { streams: ("jobs", "results"), leader: "", payloads: &payloads, window: 4, flow: &flow };
+        let error = round_trip(&servers, &work).unwrap_err();
+        assert!(error.starts_with("NATS: CONSUMER.CREATE.jobs.") && error.ends_with("refused"), "{error}");
+    }
 }
