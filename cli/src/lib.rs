@@ -6,7 +6,7 @@
 //!            ├─ up, demo ── local_cluster                  (roles as children on this machine)
 //!            ├─ cluster, topic, group, circuit ── connect  (gRPC control plane)
 //!            ├─ publish, consume, work ── connect          (frames, through sdk/)
-//!            ├─ trace, replay, topic backup ── connect     (through libs/admin/)
+//!            ├─ trace, replay, topic backup ── connect     (through admin/)
 //!            └─ token, log, doctor                         (no server)
 //! ```
 //!

@@ -14,11 +14,11 @@ mod watchdog;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arqon_admin::lifecycle::VersionName;
 use arqon_operators::tasks::{Stop, Task, TaskSource, run_tasks};
 use arqon_operators::{Backoff, ExitSignals, Presence, reaper};
 use arqon_proto::wire::ErrorCode;
 use arqon_proto::{check_label, check_schema, limits};
+use arqon_replay::lifecycle::VersionName;
 use arqon_sdk::{Client, HookGuard, Worker, WorkerOptions};
 use futures_util::stream;
 use tokio::sync::watch;

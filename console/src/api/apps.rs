@@ -1,8 +1,8 @@
 //! Apps: operators that are released together, under one version.
 
-use arqon_admin::app::{self, Change, Check, ReleaseOptions};
-use arqon_admin::replay::PromoteOptions;
 use arqon_proto::{Need, Verb, quantity::parse_span};
+use arqon_replay::PromoteOptions;
+use arqon_replay::app::{self, Change, Check, ReleaseOptions};
 use serde_json::{Value, json};
 
 use super::replays;

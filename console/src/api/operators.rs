@@ -1,7 +1,7 @@
 //! Operators: their processes, their versions, and stops.
 
-use arqon_admin::lifecycle::{self, VersionReport};
 use arqon_proto::{Need, Verb, wire};
+use arqon_replay::lifecycle::{self, VersionReport};
 use serde_json::{Value, json};
 
 use super::documents::int64;

@@ -1,10 +1,10 @@
 //! Replays: running past jobs on a new operator version, comparing the results, and promoting it.
 
 use arqon_admin::parse_point;
-use arqon_admin::replay::pipeline::{FinalResult, Finals};
-use arqon_admin::replay::{self, CanaryOptions, DiffOptions, PromoteOptions, Replay, ScoreSettings, Scoring};
 use arqon_proto::wire::{self, ReplayChange};
 use arqon_proto::{Need, Verb, lifecycle::MILLION, quantity::parse_span};
+use arqon_replay::pipeline::{FinalResult, Finals};
+use arqon_replay::{CanaryOptions, DiffOptions, PromoteOptions, Replay, ScoreSettings, Scoring};
 use axum::http::StatusCode;
 use serde_json::{Value, json};
 
@@ -28,7 +28,7 @@ fn document(replay: &Replay, operators: &[wire::OperatorStatus]) -> Value {
         "jobs": is_known.then(|| int64(jobs)),
         "job_count": replay.job_count().map(int64),
         "completion": is_known.then_some(completion),
-        "waiting": optional(&replay::waiting_reason(replay, operators).unwrap_or_default()),
+        "waiting": optional(&arqon_replay::waiting_reason(replay, operators).unwrap_or_default()),
     })
 }
 
@@ -52,7 +52,7 @@ pub(super) async fn list(call: Call) -> Result<Value, Error> {
     let request = wire::ListPromotionsRequest::default();
     let listed = control!(call, list_promotions, request).await?;
     let canaries = listed.canaries.iter().map(|canary| {
-        let mut document = replay::canary_document(canary);
+        let mut document = arqon_replay::canary_document(canary);
         document["app"] = optional(&canary.promotion().app);
         document
     });
@@ -73,22 +73,22 @@ fn app_of(replay: &Replay, canary: Option<&wire::Canary>) -> Option<String> {
 
 pub(super) async fn describe(call: Call) -> Result<Value, Error> {
     let replay = named(&call).await?;
-    let operators = replay::list_operators(&mut call.control.clone()).await?;
-    let canary = replay::canary_of(&mut call.control.clone(), &replay.spec.name).await?;
+    let operators = arqon_replay::list_operators(&mut call.control.clone()).await?;
+    let canary = arqon_replay::canary_of(&mut call.control.clone(), &replay.spec.name).await?;
     // A pipeline replay may be the evidence for a later queue.
     let topic = if replay.spec.is_pipeline() { "" } else { replay.spec.source.as_str() };
     Ok(json!({
         "replay": document(&replay, &operators),
         "app": app_of(&replay, canary.as_ref()),
         "promotions": promotions(&call, topic).await?,
-        "canary": canary.as_ref().map(replay::canary_document),
+        "canary": canary.as_ref().map(arqon_replay::canary_document),
     }))
 }
 
 pub(super) async fn start(call: Call) -> Result<Reply, Error> {
     let (source, operator) = (call.required("source")?, call.required("operator")?);
-    let operators = replay::list_operators(&mut call.control.clone()).await?;
-    let (operator_type, version) = replay::resolve_operator(operator, &operators)?;
+    let operators = arqon_replay::list_operators(&mut call.control.clone()).await?;
+    let (operator_type, version) = arqon_replay::resolve_operator(operator, &operators)?;
     let sample = call.parse("sample_percent", |text| match text.trim().trim_end_matches('%').parse::<f64>() {
         Ok(percent) if percent > 0.0 && percent <= 100.0 => Ok(((percent * 1e4).round() as u32).max(1)),
         _ => Err("expected a number above 0 and up to 100"),
@@ -198,9 +198,9 @@ pub(super) fn options(call: &Call) -> Result<PromoteOptions, Error> {
 pub(super) async fn compare(call: Call) -> Result<Value, Error> {
     let (options, name, mut control) = (options(&call)?, call.required("name")?, call.control.clone());
     let _permit = call.nodes.comparisons.acquire().await;
-    let diff = replay::diff(call.client(), &mut control, name, options.diff.clone(), &call.progress()).await?;
+    let diff = arqon_replay::diff(call.client(), &mut control, name, options.diff.clone(), &call.progress()).await?;
     diff.summary.rule_warnings.iter().for_each(|warning| call.warnings.add(warning));
-    let blocked = replay::preview_promotion(call.client(), &mut control, &diff, &options).await?;
+    let blocked = arqon_replay::preview_promotion(call.client(), &mut control, &diff, &options).await?;
     Ok(json!({
         "summary": diff.summary,
         "steps": diff.about.steps,
@@ -262,15 +262,16 @@ pub(super) async fn promote(call: Call) -> Result<Value, Error> {
         call.required("retire")?;
     }
     let (_permit, mut control) = (call.nodes.comparisons.acquire().await, call.control.clone());
-    let promoted = replay::promote(call.client(), &mut control, &replay.spec.name, options, &call.progress()).await?;
+    let promoted =
+        arqon_replay::promote(call.client(), &mut control, &replay.spec.name, options, &call.progress()).await?;
     Ok(to_json(&promoted.promotion))
 }
 
 pub(super) async fn undo(call: Call) -> Result<Value, Error> {
     let name = call.required("name")?;
     let mut control = call.control.clone();
-    let undone = replay::undo_promotion(&mut control, name).await?;
-    let outcome = replay::undo_outcome(&mut control, name, &undone).await;
+    let undone = arqon_replay::undo_promotion(&mut control, name).await?;
+    let outcome = arqon_replay::undo_outcome(&mut control, name, &undone).await;
     if !outcome.served_by.iter().flatten().any(|version| undone.retires.contains(version)) {
         call.warnings.add(&outcome.message);
     }

@@ -1,4 +1,4 @@
-"""A daemon's admin port, with the keys and access rules of the Rust daemons (`libs/admin-port/src/access.rs`)."""
+"""A daemon's admin port, with the keys and access rules of the Rust daemons (`admin/port/src/access.rs`)."""
 
 from __future__ import annotations
 

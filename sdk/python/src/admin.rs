@@ -5,8 +5,8 @@ mod scorer;
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use arqon_admin::replay::ScorerError;
 use arqon_admin::{Connector, Control, Error, Progress, control_addresses};
+use arqon_replay::ScorerError;
 use futures_util::future::{BoxFuture, FutureExt, Shared};
 use pyo3::prelude::*;
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use arqon_admin::app::Check;
-use arqon_admin::replay::DiffOptions;
 use arqon_proto::check_topic;
+use arqon_replay::DiffOptions;
+use arqon_replay::app::Check;
 
 use crate::Failure;
 use crate::command::replay::ScoreArgs;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use arqon_admin::app::{self, Change, ReleaseOptions};
+use arqon_replay::app::{self, Change, ReleaseOptions};
 
 use super::checks::CheckArgs;
 use super::{parse_name, parse_optional_version, parse_version};

@@ -1,7 +1,7 @@
 //! `arqon app replay`.
 
-use arqon_admin::app::{self, ReplayOptions};
-use arqon_admin::replay::document;
+use arqon_replay::app::{self, ReplayOptions};
+use arqon_replay::document;
 use serde_json::json;
 
 use super::parse_version;

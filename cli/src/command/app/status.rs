@@ -1,8 +1,8 @@
 //! `arqon app list` and `status`.
 
-use arqon_admin::app::{self, document, summary};
-use arqon_admin::replay::canary_text;
 use arqon_proto::wire::{AppPhase, AppStatus};
+use arqon_replay::app::{self, document, summary};
+use arqon_replay::canary_text;
 use serde_json::json;
 
 use super::parse_name;

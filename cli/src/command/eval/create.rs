@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use arqon_admin::eval::{self, ImportOptions, SaveOptions, Saved};
-use arqon_admin::replay::parse_filter;
-use arqon_admin::replay::pipeline::Selection;
+use arqon_replay::eval::{self, ImportOptions, SaveOptions, Saved};
+use arqon_replay::parse_filter;
+use arqon_replay::pipeline::Selection;
 
 use crate::command::replay::parse_sample;
 use crate::connect::ConnectControl;

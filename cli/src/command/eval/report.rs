@@ -4,8 +4,8 @@ use std::fs;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
-use arqon_admin::replay::Diff;
 use arqon_compare::{html, junit, markdown, terminal};
+use arqon_replay::Diff;
 use serde_json::json;
 
 use crate::files::file_failed;

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use arqon_admin::eval::Set;
-use arqon_admin::replay::pipeline::{Action, Plan, PlanOptions};
-use arqon_admin::replay::{self, Diff, DiffOptions, PromoteOptions, list_operators, parse_filter, promotion_blocker};
 use arqon_admin::{Connector, Progress, format_duration};
 use arqon_compare::{Decision, PathStatus, ReasonKind};
 use arqon_proto::wire::OperatorRegistration;
+use arqon_replay::eval::Set;
+use arqon_replay::pipeline::{Action, Plan, PlanOptions};
+use arqon_replay::{Diff, DiffOptions, PromoteOptions, list_operators, parse_filter, promotion_blocker};
 use tokio::time::{Instant, sleep};
 
 use super::bus::{Bus, BusArgs};
@@ -107,7 +107,7 @@ async fn supervise(args: &RunArgs, set: &Set, options: DiffOptions) -> Result<Di
     };
     workers.stop().await;
     let (replay, app) = replay?;
-    let mut diff = replay::diff(&client, &mut bus.control().await?, &replay.spec.name, options, &warn).await?;
+    let mut diff = arqon_replay::diff(&client, &mut bus.control().await?, &replay.spec.name, options, &warn).await?;
     if let Some(app) = app {
         for versions in [&mut diff.about.old_version, &mut diff.about.new_version] {
             *versions = versions.replace(&format!("{}@", replay.spec.operator_type), &format!("{app}@"));

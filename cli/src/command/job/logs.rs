@@ -3,7 +3,7 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use arqon_admin::replay::Replay;
+use arqon_replay::Replay;
 use arqon_sdk::wire::JobReport;
 use serde_json::json;
 use tokio::{select, time::sleep};

@@ -7,8 +7,8 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 
-use arqon_admin::replay::pipeline::MEMBERS_UNREAD_HEADER;
 use arqon_proto::{provenance::REPLAY_MEMBERS_HEADER, wire};
+use arqon_replay::pipeline::MEMBERS_UNREAD_HEADER;
 use arqon_sdk::{Event, Job, NewEvent};
 use bytes::Bytes;
 use prost::Message;

@@ -117,7 +117,7 @@ async fn warn_of_pins(connect: &ConnectControl, pins: &BTreeMap<String, u64>) {
 
 async fn list_apps(connect: &ConnectControl) -> Option<Vec<AppStatus>> {
     let mut control = connect.control().await.ok()?;
-    arqon_admin::app::list(&mut control, false, &|_| ()).await.ok()
+    arqon_replay::app::list(&mut control, false, &|_| ()).await.ok()
 }
 
 /// `None` if the app is not listed.

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use arqon_admin::Control;
-use arqon_admin::lifecycle::{VersionName, list_versions};
 use arqon_proto::lifecycle::MILLION;
 use arqon_proto::wire::{self, Stage};
+use arqon_replay::lifecycle::{VersionName, list_versions};
 
 use super::records::{document, evidence_lines, latency_text, slo_text};
 use crate::connect::ConnectControl;

@@ -2,8 +2,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use arqon_admin::lifecycle::{self, SloState, VersionName, VersionReport};
 use arqon_proto::{check_tenant, wire::OutcomeCounts};
+use arqon_replay::lifecycle::{self, SloState, VersionName, VersionReport};
 use serde_json::{Value, json};
 
 use super::records::{self, latency_text, load_test_text, slo_text};

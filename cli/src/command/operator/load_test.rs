@@ -5,12 +5,12 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use arqon_admin::lifecycle::{
-    LoadTestOptions, LoadTestRun, Measured, Samples, VersionName, WorkerSearch, change_version, find_queue,
-};
-use arqon_admin::replay::{Replay, waiting_reason};
 use arqon_operators::ExitSignals;
 use arqon_proto::{check_schema, limits, wire};
+use arqon_replay::lifecycle::{
+    LoadTestOptions, LoadTestRun, Measured, Samples, VersionName, WorkerSearch, change_version, find_queue,
+};
+use arqon_replay::{Replay, waiting_reason};
 use arqon_sdk::Client;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use arqon_admin::lifecycle::Evidence;
 use arqon_proto::{lifecycle::percent, limits::LOAD_TEST_JOB_COUNT_MAX, wire};
+use arqon_replay::lifecycle::Evidence;
 use serde_json::{Value, json};
 
 use crate::output::counted;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use arqon_admin::replay::CanaryOptions;
 use arqon_proto::wire;
+use arqon_replay::CanaryOptions;
 
 use crate::time::parse_duration;
 

@@ -1,7 +1,7 @@
 //! `arqon replay pause`, `resume`, `cancel` and `delete`.
 
-use arqon_admin::replay::{Replay, document};
 use arqon_proto::wire::ReplayChange;
+use arqon_replay::{Replay, document};
 
 use crate::connect::ConnectControl;
 use crate::progress::warn;

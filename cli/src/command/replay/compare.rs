@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 pub(super) use arqon_admin::read_text;
-use arqon_admin::replay::{Diff, DiffOptions};
+use arqon_replay::{Diff, DiffOptions};
 
 use super::score::ScoreArgs;
 use crate::Failure;

@@ -2,8 +2,8 @@
 
 use std::io::IsTerminal;
 
-use arqon_admin::replay::{self, Manifest};
 use arqon_compare::{Decision, Verdict, html, junit, markdown, terminal};
+use arqon_replay::Manifest;
 use serde_json::json;
 
 use super::compare::{CompareArgs, warn_about_rules};
@@ -57,7 +57,7 @@ pub async fn diff(args: DiffArgs) -> Result<(), Failure> {
     let options = args.compare.options()?;
     let mut control = args.compare.connect.control().await?;
     let client = args.compare.connect.client().await?;
-    let mut compared = replay::diff(&client, &mut control, &args.compare.name, options, &warn).await?;
+    let mut compared = arqon_replay::diff(&client, &mut control, &args.compare.name, options, &warn).await?;
     // The terminal report already includes these warnings.
     let format = &args.format;
     if format.json || format.json_lines || format.junit || format.markdown || format.html || format.manifest {

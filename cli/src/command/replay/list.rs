@@ -1,7 +1,7 @@
 //! `arqon replay list`.
 
-use arqon_admin::replay::{Replay, canary_document, canary_text, document, promotion_document, retired_operators};
 use arqon_proto::wire;
+use arqon_replay::{Replay, canary_document, canary_text, document, promotion_document, retired_operators};
 use serde_json::json;
 
 use crate::connect::ConnectControl;

@@ -1,6 +1,6 @@
 //! `arqon replay promote`.
 
-use arqon_admin::replay::{self, PromoteOptions, Promoted, canary_document, canary_text, promotion_document};
+use arqon_replay::{PromoteOptions, Promoted, canary_document, canary_text, promotion_document};
 
 use super::canary::CanaryArgs;
 use super::compare::CompareArgs;
@@ -40,8 +40,8 @@ pub struct PromoteArgs {
 pub async fn promote(args: PromoteArgs) -> Result<(), Failure> {
     let mut control = args.compare.connect.control().await?;
     if args.undo {
-        let promotion = replay::undo_promotion(&mut control, &args.compare.name).await?;
-        let outcome = replay::undo_outcome(&mut control, &args.compare.name, &promotion).await;
+        let promotion = arqon_replay::undo_promotion(&mut control, &args.compare.name).await?;
+        let outcome = arqon_replay::undo_outcome(&mut control, &args.compare.name, &promotion).await;
         return if args.json { output::json(&outcome.document(&promotion)) } else { output::line(outcome.message) };
     }
     let diff = args.compare.options()?;
@@ -54,7 +54,7 @@ pub async fn promote(args: PromoteArgs) -> Result<(), Failure> {
     };
     let client = args.compare.connect.client().await?;
     let Promoted { promotion, is_new, canary, rule_warnings } =
-        replay::promote(&client, &mut control, &args.compare.name, options, &warn).await?;
+        arqon_replay::promote(&client, &mut control, &args.compare.name, options, &warn).await?;
     if args.json {
         let mut document = promotion_document(&promotion);
         document["rule_warnings"] = serde_json::json!(rule_warnings);

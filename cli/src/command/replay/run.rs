@@ -3,11 +3,9 @@
 use std::io::IsTerminal;
 use std::path::PathBuf;
 
-use arqon_admin::replay::{
-    self, DiffOptions, Manifest, list_operators, live_versions, resolve_operator, split_operator,
-};
 use arqon_admin::trace::read_payload;
 use arqon_compare::terminal;
+use arqon_replay::{DiffOptions, Manifest, list_operators, live_versions, resolve_operator, split_operator};
 use serde_json::json;
 
 use super::compare::{read_text, warn_about_rules};
@@ -75,13 +73,13 @@ pub async fn run(args: RunArgs) -> Result<(), Failure> {
         _ => None,
     };
     let started = |replay: &_| if args.json && args.wait { Ok(()) } else { print_started(replay, args.json) };
-    let replays = replay::start(&args.connect, manifest.request()?, baseline, started, &warn).await?;
+    let replays = arqon_replay::start(&args.connect, manifest.request()?, baseline, started, &warn).await?;
     if !args.wait {
         return Ok(());
     }
-    replay::until_done(&args.connect, &replays, &warn).await?;
+    arqon_replay::until_done(&args.connect, &replays, &warn).await?;
     let (mut control, client) = (args.connect.control().await?, args.connect.client().await?);
-    let compared = replay::diff(&client, &mut control, &replays[0].spec.name, options, &warn).await?;
+    let compared = arqon_replay::diff(&client, &mut control, &replays[0].spec.name, options, &warn).await?;
     let now = Manifest::of(&client, &compared).await?;
     let (same_inputs, same_outputs) = (now.inputs == manifest.inputs, now.outputs == manifest.outputs);
     if args.json {

@@ -6,8 +6,8 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arqon_admin::replay::{Scorer, ScorerError, Scoring};
 use arqon_compare::ScoreSettings;
+use arqon_replay::{Scorer, ScorerError, Scoring};
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};

@@ -1,8 +1,8 @@
 //! `arqon replay start`.
 
-use arqon_admin::replay::pipeline::{self, PipelineOptions, PlanOptions, Selection};
-use arqon_admin::replay::{self, Rate, Replay, StartOptions, document, parse_filter, parse_rate, until_done};
 use arqon_proto::quantity::parse_size;
+use arqon_replay::pipeline::{self, PipelineOptions, PlanOptions, Selection};
+use arqon_replay::{Rate, Replay, StartOptions, document, parse_filter, parse_rate, until_done};
 
 use super::status;
 use crate::connect::ConnectControl;
@@ -124,7 +124,7 @@ pub async fn start(args: StartArgs) -> Result<(), Failure> {
     let (request, baseline) = options.resolve(&args.connect).await?;
     // With `--wait`, JSON is only printed at the end.
     let started = |replay: &_| if args.json && args.wait { Ok(()) } else { print_started(replay, args.json) };
-    let replays = replay::start(&args.connect, request, baseline, started, &warn).await?;
+    let replays = arqon_replay::start(&args.connect, request, baseline, started, &warn).await?;
     if !args.wait {
         return Ok(());
     }
@@ -156,7 +156,7 @@ async fn start_pipeline(args: StartArgs) -> Result<(), Failure> {
             return output::json(&serde_json::json!({
                 "source": plan.shape.source,
                 "jobs_total": plan.shape.job_count,
-                "steps": replay::steps_document(&plan),
+                "steps": arqon_replay::steps_document(&plan),
                 "missing_workers": missing,
             }));
         }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use arqon_admin::replay::{self, Replay, Throughput, status_document, waiting_reason};
+use arqon_replay::{Replay, Throughput, status_document, waiting_reason};
 
 use crate::connect::ConnectControl;
 use crate::progress::warn;
@@ -29,16 +29,16 @@ pub struct StatusArgs {
 /// # Errors
 /// The replay does not exist, or the control plane is unreachable.
 pub async fn status(args: StatusArgs) -> Result<(), Failure> {
-    let (replay, current) = replay::status(&args.connect, &args.name, args.wait, &warn).await?;
+    let (replay, current) = arqon_replay::status(&args.connect, &args.name, args.wait, &warn).await?;
     let mut control = args.connect.control().await?;
-    let canary = replay::canary_of(&mut control, &args.name).await?;
+    let canary = arqon_replay::canary_of(&mut control, &args.name).await?;
     if args.json {
         let mut document = status_document(&replay, current);
-        document["canary"] = canary.as_ref().map(replay::canary_document).into();
+        document["canary"] = canary.as_ref().map(arqon_replay::canary_document).into();
         return output::json(&document);
     }
     print(&replay, current, false)?;
-    canary.map_or(Ok(()), |canary| output::line(replay::canary_text(&canary)))
+    canary.map_or(Ok(()), |canary| output::line(arqon_replay::canary_text(&canary)))
 }
 
 /// Prints the status, with the current rate if that is known and otherwise the mean rate.

@@ -1,8 +1,8 @@
 //! `arqon work` as a registered operator, which can be load-tested, approved and stopped.
 
-use arqon_admin::lifecycle::VersionName;
 use arqon_operators::{Presence, check_registration};
 use arqon_proto::{provenance::REPLAY_UNSAFE_CAPABILITY, wire};
+use arqon_replay::lifecycle::VersionName;
 use arqon_sdk::{Client, Job, Replays};
 
 use super::WorkArgs;

@@ -10,12 +10,10 @@ use std::{
 };
 
 use arqon_admin::circuit::{self, Refire, Source, circuit_document};
-use arqon_admin::replay::pipeline::{self, PipelineOptions, PlanOptions, Selection};
-use arqon_admin::replay::{
-    self, CanaryOptions, DiffOptions, PromoteOptions, Replay, ScoreSettings, Scorer, Scoring, StartOptions,
-};
 use arqon_admin::{Connector, Error, Progress, ProgressFn, STALE_WARNING, is_stale, parse_point};
 use arqon_proto::wire;
+use arqon_replay::pipeline::{self, PipelineOptions, PlanOptions, Selection};
+use arqon_replay::{CanaryOptions, DiffOptions, PromoteOptions, Replay, ScoreSettings, Scorer, Scoring, StartOptions};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -167,9 +165,11 @@ impl Steps {
         let Self { app, circuit, operators, recorded, group, seed } = self;
         let StartOptions { source, from, to, name, filter, sample, rate, limit_jobs, baseline, .. } = jobs;
         let rate = match rate {
-            replay::Rate::Max => 0,
-            replay::Rate::PerSecond(rate) => rate,
-            replay::Rate::Original => return Err(Error::invalid_argument("rate: a pipeline needs a number or `max`")),
+            arqon_replay::Rate::Max => 0,
+            arqon_replay::Rate::PerSecond(rate) => rate,
+            arqon_replay::Rate::Original => {
+                return Err(Error::invalid_argument("rate: a pipeline needs a number or `max`"));
+            }
         };
         let selection = Selection { source, filter, sample, seed, limit_jobs, group, ..Default::default() };
         let steps = PlanOptions { app, operators, recorded, baseline: baseline.is_some() };
@@ -236,19 +236,21 @@ impl Request {
             }
             Self::StartReplay(start) => {
                 let (request, baseline) = start.options()?.resolve(cluster).await?;
-                replay::document(&replay::start::<Error>(cluster, request, baseline, |_| Ok(()), progress).await?[0])
+                arqon_replay::document(
+                    &arqon_replay::start::<Error>(cluster, request, baseline, |_| Ok(()), progress).await?[0],
+                )
             }
             Self::StartPipeline { jobs, steps } => {
-                replay::document(&steps.start(cluster, jobs.options()?, progress).await?)
+                arqon_replay::document(&steps.start(cluster, jobs.options()?, progress).await?)
             }
             Self::ReplayStatus { name, wait } => {
-                let (replay, current) = replay::status(cluster, &name, wait, progress).await?;
-                replay::status_document(&replay, current)
+                let (replay, current) = arqon_replay::status(cluster, &name, wait, progress).await?;
+                arqon_replay::status_document(&replay, current)
             }
             Self::CancelReplay { name } => {
                 let (replay, is_changed) =
                     Replay::change(&mut control.await?, &name, wire::ReplayChange::Cancel, progress).await?;
-                changed(replay::document(&replay), is_changed)
+                changed(arqon_replay::document(&replay), is_changed)
             }
             Self::Diff { name, compare, rows_file } => {
                 diff(cluster, &name, compare.options(function)?, rows_file, progress).await?
@@ -257,19 +259,25 @@ impl Request {
                 let canary = canary.as_deref().map(Canary::options);
                 let options = PromoteOptions { diff: compare.options(function)?, retire, condition, min_jobs, canary };
                 let promoted =
-                    replay::promote(&cluster.client().await?, &mut control.await?, &name, options, progress).await?;
-                let mut document = replay::promotion_document(&promoted.promotion);
+                    arqon_replay::promote(&cluster.client().await?, &mut control.await?, &name, options, progress)
+                        .await?;
+                let mut document = arqon_replay::promotion_document(&promoted.promotion);
                 document["rule_warnings"] = json!(promoted.rule_warnings);
-                document["canary"] = json!(promoted.canary.as_ref().map(replay::canary_document));
+                document["canary"] = json!(promoted.canary.as_ref().map(arqon_replay::canary_document));
                 changed(document, promoted.is_new)
             }
             Self::Canary { name } => {
-                json!(replay::canary_of(&mut control.await?, &name).await?.as_ref().map(replay::canary_document))
+                json!(
+                    arqon_replay::canary_of(&mut control.await?, &name)
+                        .await?
+                        .as_ref()
+                        .map(arqon_replay::canary_document)
+                )
             }
             Self::Undo { name } => {
                 let mut control = control.await?;
-                let undone = replay::undo_promotion(&mut control, &name).await?;
-                replay::undo_outcome(&mut control, &name, &undone).await.document(&undone)
+                let undone = arqon_replay::undo_promotion(&mut control, &name).await?;
+                arqon_replay::undo_outcome(&mut control, &name, &undone).await.document(&undone)
             }
         })
     }
@@ -283,9 +291,9 @@ impl Start {
             from: named("start", self.start.as_deref().map(parse_point).transpose())?,
             to: named("end", self.end.as_deref().map(parse_point).transpose())?,
             name: self.name,
-            filter: named("filter", replay::parse_filter(&self.filter))?,
+            filter: named("filter", arqon_replay::parse_filter(&self.filter))?,
             sample: self.sample.map(|share| ((share * 1e6).round() as u32).max(1)),
-            rate: named("rate", replay::parse_rate(&self.rate))?,
+            rate: named("rate", arqon_replay::parse_rate(&self.rate))?,
             limit_jobs: self.limit.map(NonZeroU64::get),
             hold_bytes: 0,
             allow_effects: self.allow_effects,
@@ -303,7 +311,7 @@ async fn diff(
     progress: ProgressFn<'_>,
 ) -> Result<Value, Error> {
     let client = cluster.client().await?;
-    let mut diff = replay::diff(&client, &mut cluster.control().await?, name, options, progress).await?;
+    let mut diff = arqon_replay::diff(&client, &mut cluster.control().await?, name, options, progress).await?;
     diff.summary.rule_warnings.iter().for_each(|warning| progress(Progress::Warning(warning.to_string())));
     if let Some(path) = rows_file {
         let mut rows = BufWriter::new(File::create(path).map_err(Error::failed)?);

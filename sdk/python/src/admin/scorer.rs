@@ -3,7 +3,7 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use arqon_admin::replay::{Scorer, ScorerError};
+use arqon_replay::{Scorer, ScorerError};
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 use tokio::sync::{Notify, oneshot};

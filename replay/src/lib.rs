@@ -1,0 +1,62 @@
+//! Starts a replay, compares its results with the original results, and promotes the replayed version.
+//!
+//! ```text
+//!   diff      results.rs reads the replay's results, original.rs the original ones; arqon-compare compares them;
+//!             inputs.rs reads the jobs that a report shows
+//!   promote   diff, then gate.rs checks the verdict and retire.rs the old versions; manifest.rs records the outcome;
+//!             canary.rs gives the version a share of the live jobs first
+//!   pipeline  replays a job with all its steps
+//!   eval      saves jobs as an evaluation set, and replays a set on another bus
+//!   app       replays, promotes and undoes a version on all queues of an app
+//!   lifecycle load-tests operator versions, changes their stage, and compares their figures with their SLO
+//! ```
+//!
+//! The operations run on the client, and follow the conventions of [`arqon_admin`].
+//!
+//! A *baseline* is a second replay of the same jobs on the old version. The differences between the two runs of the
+//! old version are *noise*, which the new version's differences are tested against.
+
+pub mod app;
+mod canary;
+mod contents;
+mod description;
+mod diff;
+pub mod eval;
+mod gate;
+mod inputs;
+pub mod lifecycle;
+mod manifest;
+mod operator;
+mod original;
+pub mod pipeline;
+mod promote;
+mod results;
+mod retire;
+mod score;
+mod skipped;
+mod start;
+mod status;
+mod undo;
+mod wait;
+
+pub use arqon_compare::ScoreSettings;
+pub(crate) use canary::evidence_warnings;
+pub use canary::{CanaryOptions, canary_document, canary_of, canary_text};
+pub use description::Replay;
+pub use diff::{Diff, DiffOptions, diff};
+pub use gate::{Blocked, preview_promotion, promotion_blocker};
+pub use manifest::{Manifest, Range};
+pub(crate) use operator::listed as listed_operators;
+pub use operator::{list_operators, live_versions, resolve_operator, split_operator, waiting_reason};
+pub use promote::{PromoteOptions, Promoted, promote, undo_promotion};
+pub(crate) use promote::{check_replay, evidence_caveats, list_promotions, replaced_versions};
+pub use results::publish_times;
+pub(crate) use score::{Expected, ids_of, read_table};
+pub use score::{Scorer, ScorerError, Scoring};
+pub use skipped::{Skipped, skipped_jobs};
+pub use start::{Rate, StartOptions, parse_filter, parse_rate, start};
+pub use status::{
+    Throughput, document, promotion_document, retired_operators, status, status_document, steps_document,
+};
+pub use undo::{UndoOutcome, undo_outcome};
+pub use wait::until_done;

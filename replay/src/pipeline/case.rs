@@ -1,0 +1,237 @@
+//! The steps that one source event caused, and when two of them count as the same.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use arqon_admin::Error;
+use arqon_compare::{Job, canonical_json};
+use arqon_proto::ArtifactName;
+use arqon_proto::limits::PAYLOAD_SIZE_MAX;
+use arqon_sdk::Event;
+use futures_util::stream::BoxStream;
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+
+/// A case with more steps is unjudged.
+pub(super) const STEP_COUNT_MAX: usize = 250_000;
+/// A case whose steps have more bytes is unjudged.
+pub(super) const TRACE_SIZE_MAX: usize = 256 << 20;
+
+/// The headers that say how to read a payload.
+const ENCODING_HEADERS: [&str; 4] = ["arqonbus-dtype", "arqonbus-shape", "arqonbus-fields", "arqonbus-content"];
+const TRACING_HEADERS: [&str; 3] = ["traceparent", "tracestate", "baggage"];
+
+/// How a step follows from its parent.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Via {
+    Source,
+    /// The next step, or the follow-up of a join.
+    Handover,
+    /// A member of the join that the parent hands over to. Its final result ends its chain of handovers.
+    Member(u32),
+    /// The output of this edge for the parent's input or result.
+    Edge(String),
+    /// The record of that edge's failure.
+    FailedEdge(String),
+}
+
+/// A job and its result, or an event. Large payloads stay references.
+#[derive(Clone, Debug)]
+pub struct Step {
+    /// An earlier index. `None` only for the first step.
+    pub parent: Option<usize>,
+    /// Unique among the parent's children.
+    pub via: Via,
+    /// Its `topic` is the step's topic.
+    pub input: Event,
+    /// For a follow-up: its members' final results, in order. Their `topic` is the members' queue.
+    pub members: Option<Vec<Event>>,
+    /// `None` outside a queue, and at a step that makes its trace unjudged.
+    pub result: Option<Event>,
+    /// Whether a worker ran it in this replay.
+    pub has_run: bool,
+}
+
+/// One run of a pipeline, as a tree.
+#[derive(Clone, Debug, Default)]
+pub struct Trace {
+    /// The first is the source event.
+    pub steps: Vec<Step>,
+    /// Why the trace is incomplete, if it is.
+    pub unjudged: Option<String>,
+}
+
+/// A source event with all that it caused.
+#[derive(Clone, Debug)]
+pub struct Case {
+    /// The position in the source. An imported case has partition 0, and its line as the offset.
+    pub job: Job,
+    pub recorded: Trace,
+    /// Only the first step's input is known.
+    pub is_imported: bool,
+    /// An object, like a row of `--expected`.
+    pub expected: Option<serde_json::Value>,
+}
+
+/// The cases of a replay.
+pub type Cases = BoxStream<'static, Result<Case, Error>>;
+
+impl Step {
+    /// Whether both steps ask the same of the same topic: by [`is_same`], the application's headers, and the members.
+    #[must_use]
+    pub fn has_input_of(&self, other: &Step) -> bool {
+        let members = self.members.iter().flatten();
+        self.input.topic == other.input.topic
+            && is_same(&self.input, &other.input)
+            && application_headers(&self.input) == application_headers(&other.input)
+            && self.members.as_ref().map(Vec::len) == other.members.as_ref().map(Vec::len)
+            && members.zip(other.members.iter().flatten()).all(|(one, other)| is_same(one, other))
+    }
+
+    /// Equal for steps that have the same input.
+    pub(super) fn input_hash(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        (&self.input.topic, &self.input.key, content(&self.input)).hash(&mut hasher);
+        self.members.iter().flatten().for_each(|member| content(member).hash(&mut hasher));
+        hasher.finish()
+    }
+
+    /// About how many bytes of memory it takes. The members' payloads count at their own steps.
+    pub(super) fn size(&self) -> usize {
+        let size_of_event = |event: &Event| {
+            let headers: usize = event.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+            event.payload.len() + event.key.len() + headers
+        };
+        size_of::<Self>() + size_of_event(&self.input) + self.result.as_ref().map_or(0, size_of_event)
+    }
+}
+
+/// Whether two events have the same schema, key, success, payload and artifacts.
+///
+/// JSON may differ in spacing and key order, but not in the digits of a number. Artifacts count by their digest.
+#[must_use]
+pub fn is_same(one: &Event, other: &Event) -> bool {
+    let is_identical = one.payload == other.payload && one.payload_reference() == other.payload_reference();
+    one.schema == other.schema
+        && one.key == other.key
+        && ENCODING_HEADERS.iter().all(|name| one.headers.get(*name) == other.headers.get(*name))
+        && (is_identical || content(one) == content(other))
+        && attached_digests(one) == attached_digests(other)
+        && one.outcome().is_success() == other.outcome().is_success()
+}
+
+#[derive(PartialEq, Hash)]
+enum Content<'a> {
+    /// Of a large payload, whether or not it is stored yet.
+    Digest(Vec<u8>),
+    Text(Cow<'a, str>),
+    Binary(&'a [u8]),
+}
+
+fn content(event: &Event) -> Content<'_> {
+    if let Some(name) = event.payload_reference() {
+        let parsed = name.parse::<ArtifactName>();
+        return Content::Digest(parsed.map_or_else(|_| name.as_bytes().to_vec(), |name| name.digest.to_vec()));
+    }
+    if event.payload.len() > PAYLOAD_SIZE_MAX {
+        return Content::Digest(digest(&SHA256, &event.payload).as_ref().to_vec());
+    }
+    match str::from_utf8(&event.payload) {
+        Ok(text) if !event.headers.contains_key("arqonbus-dtype") => {
+            let text = without_artifact_positions(text);
+            Content::Text(canonical_json(text.as_bytes()).map_or(text, Cow::Owned))
+        }
+        _ => Content::Binary(&event.payload),
+    }
+}
+
+/// An artifact's name says where and when it was uploaded. This keeps only its digest.
+fn without_artifact_positions(text: &str) -> Cow<'_, str> {
+    const DIGEST_LENGTH: usize = 64;
+    let mut shortened = String::new();
+    let mut copied = 0;
+    for (start, _) in text.match_indices("artifact:v1:") {
+        let Some((colon, _)) = text[start..].match_indices(':').nth(5) else { break };
+        let digest_start = start + colon + 1;
+        let name = text.get(start..digest_start + DIGEST_LENGTH);
+        if start >= copied && name.is_some_and(|name| name.parse::<ArtifactName>().is_ok()) {
+            shortened.push_str(&text[copied..start]);
+            shortened.push_str("artifact:");
+            copied = digest_start;
+        }
+    }
+    if copied == 0 { Cow::Borrowed(text) } else { Cow::Owned(shortened + &text[copied..]) }
+}
+
+fn attached_digests(event: &Event) -> Vec<[u8; 32]> {
+    let payload = event.payload_reference().and_then(|name| name.parse::<ArtifactName>().ok());
+    event.artifacts().into_iter().filter(|name| Some(name) != payload.as_ref()).map(|name| name.digest).collect()
+}
+
+fn application_headers(event: &Event) -> BTreeMap<&str, &str> {
+    let headers = event.headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    headers.filter(|(name, _)| !name.starts_with("arqonbus-") && !TRACING_HEADERS.contains(name)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use arqon_proto::{ARTIFACTS_HEADER, LARGE_PAYLOAD_HEADER};
+
+    use super::*;
+
+    fn event(payload: &str, headers: &[(&str, &str)]) -> Event {
+        let headers = headers.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+        Event { payload: payload.to_owned().into(), headers, ..Event::default() }
+    }
+
+    fn artifact(offset: u64, content: &str) -> String {
+        let digest = digest(&SHA256, content.as_bytes()).as_ref().try_into().unwrap();
+        ArtifactName { topic: "a.artifacts".into(), partition: 0, offset, time_ms: offset, digest }.to_string()
+    }
+
+    #[test]
+    fn json_is_the_same_in_any_layout_but_only_with_the_same_digits() {
+        let same = |one: &str, other: &str| is_same(&event(one, &[]), &event(other, &[]));
+        assert!(same(r#"{"a": 1, "b": [2]}"#, r#"{"b":[2],"a":1}"#));
+        assert!(!same("[123456789012345678901234567890]", "[123456789012345678901234567891]"));
+        assert!(!same("a b", "a  b"));
+    }
+
+    #[test]
+    fn artifacts_count_by_digest() {
+        let named = |offset: u64, content: &str| event(&format!(r#"{{"wav":"{}"}}"#, artifact(offset, content)), &[]);
+        assert!(is_same(&named(1, "x"), &named(20, "x")));
+        assert!(!is_same(&named(1, "x"), &named(1, "y")));
+        let attached =
+            |offset: u64, content: &str| event("", &[(ARTIFACTS_HEADER, artifact(offset, content).as_str())]);
+        assert!(is_same(&attached(1, "x"), &attached(20, "x")));
+        assert!(!is_same(&attached(1, "x"), &attached(1, "y")));
+    }
+
+    #[test]
+    fn a_large_payload_is_the_same_as_its_reference() {
+        let large = "x".repeat(PAYLOAD_SIZE_MAX + 1);
+        let stored = |name: &str| event("", &[(LARGE_PAYLOAD_HEADER, name), (ARTIFACTS_HEADER, name)]);
+        assert!(is_same(&event(&large, &[]), &stored(&artifact(1, &large))));
+        assert!(!is_same(&stored(&artifact(1, "y")), &stored(&artifact(1, &large))));
+    }
+
+    #[test]
+    fn a_step_with_other_members_or_application_headers_has_another_input() {
+        let step = |header: &str, member: &str| Step {
+            parent: None,
+            via: Via::Source,
+            input: event("{}", &[(header, "1")]),
+            members: Some(vec![event(member, &[])]),
+            result: None,
+            has_run: false,
+        };
+        let recorded = step("arqonbus-parent", "[1]");
+        assert!(recorded.has_input_of(&step("tracestate", "[ 1 ]")));
+        assert_eq!(recorded.input_hash(), step("tracestate", "[ 1 ]").input_hash());
+        assert!(!recorded.has_input_of(&step("gain", "[1]")));
+        assert!(!recorded.has_input_of(&step("arqonbus-parent", "[2]")));
+    }
+}

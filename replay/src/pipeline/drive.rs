@@ -1,0 +1,257 @@
+//! Runs the cases of a pipeline replay, under a lease in the metadata.
+//!
+//! A client that finds the lease taken waits, and takes over if its owner dies. It skips the cases in the journal, and
+//! repeats the unfinished ones.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use arqon_admin::{Connector, Control, Error, Progress, ProgressFn};
+use arqon_proto::wire::{self, ReplayDriver};
+use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::task::coop::consume_budget;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Code;
+use uuid::Uuid;
+
+use super::journal::Journal;
+use super::plan::Side;
+use super::runner::{OpenCase, Runner};
+use super::trial::Trial;
+use super::walk::walk;
+use super::{Case, Cases, Plan, Step, history};
+use crate::Replay;
+use crate::wait::watch;
+
+const CLAIM_INTERVAL: Duration = Duration::from_secs(1);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// How often to report missing workers.
+const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
+const OPEN_CASE_COUNT_MAX: usize = 256;
+/// The errors of an outage that has outlasted the client's own retries.
+const OUTAGE_CODES: [&str; 6] =
+    ["UNREACHABLE", "CONNECTION_LOST", "TIMED_OUT", "NOT_LEADER", "OVERLOADED", "UNKNOWN_OUTCOME"];
+
+/// Runs a pipeline replay until it is done or cancelled, and returns its final state.
+///
+/// Without `cases`, they are read from the history that the plan selects. A client that cannot run them only waits.
+///
+/// # Errors
+/// The replay is deleted, a case cannot be read, or the cluster rejects a request.
+pub async fn drive(
+    connect: &dyn Connector,
+    replay: &Replay,
+    mut cases: Option<Cases>,
+    progress: ProgressFn<'_>,
+) -> Result<Replay, Error> {
+    let name = &replay.spec.name;
+    let plan = Plan::of(replay)?.ok_or_else(|| Error::invalid_argument(format!("replay {name} has no pipeline")))?;
+    if replay.has_ended() || (cases.is_none() && plan.selection.is_none()) {
+        return watch(connect, replay, progress).await;
+    }
+    let mut lease = Lease { connect, replay, progress, control: connect.control().await?, id: 0 };
+    loop {
+        match lease.claim().await {
+            Ok(now) if now.has_ended() => return Ok(now),
+            Ok(_) => {}
+            Err(error) if error.code() == "AUTHORIZATION_DENIED" && cases.is_none() => {
+                progress(Progress::Notice(format!("waiting for another client to run replay {name}: {error}")));
+                return watch(connect, replay, progress).await;
+            }
+            Err(error) => return Err(error),
+        }
+        let count = AtomicU64::new(0);
+        let outcome = run(&mut lease, &plan, cases.take(), &count).await;
+        let report = ReplayDriver { jobs: count.load(Relaxed), done: outcome.is_ok(), ..Default::default() };
+        // After an error, the response shows whether a cancellation or another driver has caused it.
+        let now = lease.send(report).await?;
+        match outcome {
+            _ if now.has_ended() => return Ok(now),
+            Err(error) if plan.selection.is_none() => return Err(error),
+            Err(error) if OUTAGE_CODES.contains(&error.code()) => {
+                progress(Progress::Notice(format!("{error}; retrying")));
+            }
+            Err(error) if lease.is_held(&now) => {
+                return Err(error.with_advice(&format!("to continue, run `arqon replay status {name} --wait`")));
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Runs the remaining cases while the lease is held. `count` follows the number of cases in the journal.
+fn run<'a>(
+    lease: &'a mut Lease<'_>,
+    plan: &'a Plan,
+    cases: Option<Cases>,
+    count: &'a AtomicU64,
+) -> BoxFuture<'a, Result<(), Error>> {
+    Box::pin(async move {
+        let Lease { connect, replay, id, .. } = *lease;
+        let client = connect.client().await?;
+        let cases = match (cases, &plan.selection) {
+            (Some(cases), _) => cases,
+            (None, Some(selection)) => history(client.clone(), plan.shape.clone(), selection.clone()),
+            (None, None) => return Err(lease.lost()),
+        };
+        let runner = Runner::new(client, plan)?;
+        tokio::select! {
+            biased;
+            error = lease.keep(&runner, count) => Err(error),
+            error = runner.feed(connect, replay, id) => Err(error),
+            outcome = run_cases(&runner, replay, id, cases, count) => outcome,
+        }
+    })
+}
+
+async fn run_cases(
+    runner: &Runner,
+    replay: &Replay,
+    driver: u64,
+    mut cases: Cases,
+    count: &AtomicU64,
+) -> Result<(), Error> {
+    let (mut journal, finished) = Journal::open(&runner.client, replay, driver).await?;
+    count.store(finished.len() as u64, Relaxed);
+    let mut open = FuturesUnordered::<BoxFuture<'_, Result<Trial, Error>>>::new();
+    let mut has_more = true;
+    let mut is_reading = false;
+    while has_more || !open.is_empty() {
+        // Cases that need no worker never wait, and must not hold up the renewals.
+        consume_budget().await;
+        // A read that has begun is polled to its end, or its requests would time out.
+        is_reading |= has_more && open.len() < OPEN_CASE_COUNT_MAX && !runner.is_full();
+        tokio::select! {
+            biased;
+            Some(trial) = open.next() => {
+                journal.append(trial?).await?;
+                count.fetch_add(1, Relaxed);
+            }
+            case = cases.next(), if is_reading => {
+                is_reading = false;
+                has_more = case.is_some();
+                if let Some(case) = case.transpose()?.filter(|case| !finished.contains(&case.job)) {
+                    let share = runner.open_case();
+                    share.charge(case.recorded.steps.iter().map(Step::size).sum());
+                    open.push(Box::pin(run_case(share, case)));
+                }
+            }
+        }
+    }
+    journal.flush().await
+}
+
+async fn run_case(open: OpenCase<'_>, case: Case) -> Result<Trial, Error> {
+    let new = walk(&open, &case.recorded, Side::New).await?;
+    let baseline = match open.runner.plan.has_baseline && new.unjudged.is_none() {
+        true => Some(walk(&open, &case.recorded, Side::Baseline).await?),
+        false => None,
+    };
+    let edited_edges = open.runner.edges.edited_since(&case.recorded, &open.runner.plan.shape);
+    Ok(Trial { edited_edges, ..Trial::new(&open.runner.plan, &case, &new, baseline.as_ref()) })
+}
+
+/// The right to drive a replay.
+struct Lease<'a> {
+    connect: &'a dyn Connector,
+    replay: &'a Replay,
+    progress: ProgressFn<'a>,
+    control: Control,
+    id: u64,
+}
+
+impl Lease<'_> {
+    fn is_held(&self, now: &Replay) -> bool {
+        !now.has_ended() && now.state.driver.as_ref().is_some_and(|driver| driver.id == self.id)
+    }
+
+    fn lost(&self) -> Error {
+        Error::failed(format!("another client has taken over replay {}", self.replay.spec.name))
+    }
+
+    fn notify(&self, text: &str) {
+        (self.progress)(Progress::Notice(format!("replay {} {text}", self.replay.spec.name)));
+    }
+
+    /// Waits until the lease is held, or the replay has ended. The new id removes the earlier driver's open jobs.
+    async fn claim(&mut self) -> Result<Replay, Error> {
+        let mut is_reported = self.id != 0;
+        self.id = Uuid::new_v4().as_u64_pair().1;
+        let mut jobs = self.replay.state.driver.as_ref().map_or(0, |driver| driver.jobs);
+        let mut notice_at = Instant::now() + NOTICE_INTERVAL;
+        loop {
+            let now = self.send(ReplayDriver { jobs, ..Default::default() }).await?;
+            if now.has_ended() || self.is_held(&now) {
+                return Ok(now);
+            }
+            if !std::mem::replace(&mut is_reported, true) {
+                self.notify("is run by another client; this one takes over if that one stops");
+            }
+            let other = now.state.driver.unwrap_or_default();
+            jobs = other.jobs;
+            self.report_waiting(&other.waits_for, &mut notice_at);
+            sleep(CLAIM_INTERVAL).await;
+        }
+    }
+
+    /// Renews the lease until it is lost.
+    async fn keep(&mut self, runner: &Runner, count: &AtomicU64) -> Error {
+        let mut notice_at = Instant::now() + NOTICE_INTERVAL;
+        loop {
+            sleep(RENEWAL_INTERVAL).await;
+            let waits_for = timeout(RENEWAL_INTERVAL, runner.waits_for(&mut self.control)).await.unwrap_or_default();
+            self.report_waiting(&waits_for, &mut notice_at);
+            match self.send(ReplayDriver { jobs: count.load(Relaxed), waits_for, ..Default::default() }).await {
+                Ok(now) if self.is_held(&now) => {}
+                Ok(_) => return self.lost(),
+                Err(error) => return error,
+            }
+        }
+    }
+
+    fn report_waiting(&self, waits_for: &str, notice_at: &mut Instant) {
+        if !waits_for.is_empty() && *notice_at <= Instant::now() {
+            self.notify(&format!("is waiting: {waits_for}"));
+            *notice_at = Instant::now() + NOTICE_INTERVAL;
+        }
+    }
+
+    /// Claims or renews the lease, and returns the replay's state. It retries through outages.
+    async fn send(&mut self, report: ReplayDriver) -> Result<Replay, Error> {
+        let message = wire::DriveReplayRequest {
+            name: self.replay.spec.name.clone(),
+            number: self.replay.state.number,
+            driver: Some(ReplayDriver { id: self.id, ..report }),
+        };
+        let mut is_new_connection = false;
+        let mut notice_at = Instant::now() + NOTICE_INTERVAL;
+        loop {
+            let request = self.control.request(message.clone());
+            let status = match self.control.client().drive_replay(request).await {
+                Ok(response) => return Ok(response.into_inner().into()),
+                Err(status) => status,
+            };
+            let code = status.code();
+            let error = Error::from(status);
+            match code {
+                Code::NotFound | Code::PermissionDenied | Code::InvalidArgument | Code::Unimplemented => {
+                    return Err(error);
+                }
+                // A new connection rereads the token file.
+                Code::Unauthenticated if is_new_connection => return Err(error),
+                _ => self.report_waiting(&error.to_string(), &mut notice_at),
+            }
+            sleep(RETRY_DELAY).await;
+            is_new_connection = match self.connect.control().await {
+                Ok(control) => {
+                    self.control = control;
+                    true
+                }
+                Err(error) if code == Code::Unauthenticated => return Err(error),
+                Err(_) => false,
+            };
+        }
+    }
+}

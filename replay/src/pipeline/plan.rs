@@ -1,0 +1,263 @@
+//! What a pipeline replay runs: its cases, its queues and edges, and the version at each queue.
+
+mod versions;
+mod workers;
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use arqon_admin::{Connector, Error};
+use arqon_proto::wire::ErrorCode;
+use serde::{Deserialize, Serialize};
+
+use self::versions::Versions;
+use self::workers::Workers;
+use crate::Replay;
+
+/// The reasons not to run a step that has side effects. Plans and sets store them.
+pub(super) const EXCLUSIVE: &str = "exclusive";
+pub(super) const NOT_REPLAY_SAFE: &str = "not replay_safe";
+
+/// Which events of the source are cases.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Selection {
+    pub source: String,
+    /// Partition, first offset and end.
+    pub ranges: Vec<(u32, u64, u64)>,
+    pub filter: String,
+    /// In events per million.
+    pub sample: Option<u32>,
+    pub seed: u64,
+    pub limit_jobs: Option<u64>,
+    /// Preferred where several groups have results.
+    pub group: Option<String>,
+}
+
+/// A pipeline as it was recorded.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Shape {
+    pub source: String,
+    /// Empty if no circuit is followed.
+    pub circuit: String,
+    pub edges: Vec<Edge>,
+    pub queues: BTreeMap<String, Queue>,
+    /// The number of cases.
+    pub job_count: u64,
+}
+
+/// A queue of a [`Shape`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Queue {
+    pub results_topic: String,
+    /// The type or ID of the operator of its newest result. Empty if unknown.
+    pub operator: String,
+    /// That operator's version. Empty if unknown.
+    pub version: String,
+    /// Why its steps must not run, such as `exclusive` or `not replay_safe`.
+    pub not_run: Option<String>,
+}
+
+/// An edge of the circuit, with the fields of its manifest.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Edge {
+    pub name: String,
+    pub from: String,
+    pub to: String,
+    pub when: String,
+    pub map: String,
+    pub key: String,
+    pub schema: String,
+    pub results: String,
+    pub operator: String,
+    pub job: BTreeMap<String, String>,
+    /// Whether its target is a compacted topic, where a null payload deletes the key.
+    pub is_compacted: bool,
+    /// The maximum message size of its target; 0 for the default.
+    pub message_size_max: u32,
+}
+
+/// All that a driver needs. The replay stores it as JSON.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Plan {
+    pub shape: Shape,
+    /// `None` if the cases come from an evaluation set.
+    pub selection: Option<Selection>,
+    /// `APP@VERSION`, or empty.
+    pub app: String,
+    /// By queue.
+    pub steps: BTreeMap<String, Action>,
+    pub has_baseline: bool,
+}
+
+/// Where the steps of a queue get their results.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Action {
+    /// From opted-in workers. In a plan for a set, an empty `version` means that none has started yet.
+    Run { operator: String, version: String, baseline: Option<String> },
+    /// From the case, if the input is unchanged.
+    Recorded { reason: String },
+}
+
+/// The user's choices for a [`Plan`].
+#[derive(Clone, Debug, Default)]
+pub struct PlanOptions {
+    /// Name and version.
+    pub app: Option<(String, String)>,
+    /// Each is `[QUEUE=]NAME[@VERSION]`.
+    pub operators: Vec<String>,
+    /// The queues, tasks or operators that are not run.
+    pub recorded: Vec<String>,
+    pub baseline: bool,
+}
+
+/// A version of an operator, which is named by its type or ID.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Operator {
+    pub name: String,
+    pub version: String,
+}
+
+impl Operator {
+    pub(super) fn new(name: &str, version: &str) -> Self {
+        Self { name: name.to_owned(), version: version.to_owned() }
+    }
+}
+
+impl fmt::Display for Operator {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}@{}", self.name, self.version)
+    }
+}
+
+/// Which run of a case.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Side {
+    New,
+    Baseline,
+}
+
+impl Plan {
+    /// Chooses an action for each queue of `shape`, and for the queues that only the new versions have.
+    ///
+    /// # Errors
+    /// A name is unknown, a version is ambiguous, no step would run, or the cluster is unreachable.
+    pub async fn new(
+        connect: &dyn Connector,
+        mut shape: Shape,
+        selection: Option<Selection>,
+        options: &PlanOptions,
+    ) -> Result<Self, Error> {
+        let mut workers = Workers::list(connect).await?;
+        let versions = Versions::find(&mut workers, &shape, options, selection.is_none()).await?;
+        let added = versions.queues_outside(&shape);
+        if !added.is_empty() {
+            let client = connect.client().await?;
+            for topic in added {
+                match client.describe_topic(&topic).await {
+                    Ok(found) => {
+                        let not_run = found.exclusive.then(|| EXCLUSIVE.to_owned());
+                        let queue = Queue { results_topic: found.results_topic, not_run, ..Queue::default() };
+                        shape.queues.insert(topic, queue);
+                    }
+                    // An app also has tasks that this pipeline never calls. A case that does is unjudged.
+                    Err(error)
+                        if matches!(error.code(), Some(ErrorCode::TargetNotFound | ErrorCode::AuthorizationDenied)) => {
+                    }
+                    Err(error) => return Err(error.into()),
+                }
+            }
+        }
+        let steps = versions.actions(&shape, options)?;
+        let app = options.app.as_ref().map(|(name, version)| format!("{name}@{version}")).unwrap_or_default();
+        Ok(Self { shape, selection, app, steps, has_baseline: options.baseline })
+    }
+
+    /// The plan that a replay was started with. `None` for a replay of one queue.
+    ///
+    /// # Errors
+    /// The plan is malformed.
+    pub fn of(replay: &Replay) -> Result<Option<Self>, Error> {
+        if replay.spec.pipeline.is_empty() {
+            return Ok(None);
+        }
+        serde_json::from_str(&replay.spec.pipeline).map(Some).map_err(|error| {
+            let name = &replay.spec.name;
+            Error::failed(format!("cannot read the plan of replay {name}: {error}; use the client that started it"))
+        })
+    }
+
+    /// A line for each queue, such as `bowlnet.jobs: runs on bowlnet@2`, and for each edge that is not followed.
+    #[must_use]
+    pub fn lines(&self) -> Vec<String> {
+        let mut lines: Vec<_> = self.steps.iter().map(|(topic, action)| format!("{topic}: {action}")).collect();
+        for Edge { name, from, .. } in &self.shape.edges {
+            if from.ends_with(".dead") && *from != self.shape.source {
+                lines.push(format!("{from}: edge {name} is not followed, because a replay writes no dead letters"));
+            }
+        }
+        lines
+    }
+
+    /// A sentence for each version without a worker that accepts replays of its queue, as far as the token may know.
+    ///
+    /// # Errors
+    /// The cluster is unreachable.
+    pub async fn missing_workers(&self, connect: &dyn Connector) -> Result<Vec<String>, Error> {
+        let mut workers = Workers::list(connect).await?;
+        let mut missing = Vec::new();
+        for (topic, operator) in self.runs() {
+            missing.extend(workers.why_missing(&topic, &operator).await?);
+        }
+        Ok(missing)
+    }
+
+    /// Who runs the steps of `topic` on this side, if they run.
+    pub(super) fn operator_at(&self, topic: &str, side: Side) -> Option<Operator> {
+        let Action::Run { operator, version, baseline } = self.steps.get(topic)? else { return None };
+        match side {
+            Side::New => Some(Operator::new(operator, version)),
+            Side::Baseline => Some(Operator::new(&self.shape.queues.get(topic)?.operator, baseline.as_ref()?)),
+        }
+    }
+
+    /// Each queue with each version that runs on it.
+    pub(super) fn runs(&self) -> Vec<(String, Operator)> {
+        let mut runs = Vec::new();
+        for topic in self.steps.keys() {
+            for side in [Side::New, Side::Baseline] {
+                runs.extend(self.operator_at(topic, side).map(|operator| (topic.clone(), operator)));
+            }
+        }
+        runs.dedup();
+        runs
+    }
+}
+
+impl fmt::Display for Action {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Run { version, .. } if version.is_empty() => write!(formatter, "has no worker"),
+            Self::Run { operator, version, baseline: Some(baseline) } if baseline != version => {
+                write!(formatter, "runs on {operator}@{version} (baseline: version {baseline})")
+            }
+            Self::Run { operator, version, .. } => write!(formatter, "runs on {operator}@{version}"),
+            Self::Recorded { reason } => write!(formatter, "recorded results ({reason})"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_edge_from_dead_letters_is_listed_as_not_followed() {
+        let mut plan = Plan::default();
+        plan.shape.edges.push(Edge { name: "rescue".into(), from: "a.jobs.dead".into(), ..Edge::default() });
+        assert!(plan.lines()[0].starts_with("a.jobs.dead: edge rescue is not followed"));
+        plan.shape.source = "a.jobs.dead".into();
+        assert!(plan.lines().is_empty());
+    }
+}

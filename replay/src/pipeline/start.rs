@@ -1,0 +1,73 @@
+//! Starts a pipeline replay. It makes progress only while a client drives it.
+
+use std::time::Duration;
+
+use arqon_admin::{Connector, Error, Progress, ProgressFn};
+use arqon_proto::wire;
+use tokio::time::sleep;
+
+use super::plan::{Operator, Plan, Side};
+use crate::Replay;
+
+/// How long a node may take to learn of a worker that has just registered.
+const REGISTRATION_LAG: Duration = Duration::from_millis(500);
+
+/// Stores the plan as a replay, and reports its steps and missing workers as notices.
+///
+/// An empty `name` is generated. `rate` is in jobs per second at each step; 0 means no limit.
+///
+/// # Errors
+/// A step has no version, the cluster is too old, or the control plane rejects the request.
+pub async fn start(
+    connect: &dyn Connector,
+    plan: &Plan,
+    name: &str,
+    rate: u32,
+    progress: ProgressFn<'_>,
+) -> Result<Replay, Error> {
+    let operator = subject(plan)?;
+    // An older node would ignore the plan, and replay the whole source queue.
+    let format = connect.client().await?.describe_topic(&plan.shape.source).await?.format;
+    let needed = arqon_proto::Feature::PipelineReplays.format();
+    if format < needed {
+        let message = format!("pipeline replays need cluster format {needed}, but it is {format}; upgrade the cluster");
+        return Err(Error::failed(message).with_code("UPGRADE_UNFINISHED"));
+    }
+    let mut missing = plan.missing_workers(connect).await?;
+    if !missing.is_empty() {
+        sleep(REGISTRATION_LAG).await;
+        missing = plan.missing_workers(connect).await?;
+    }
+    let spec = wire::ReplaySpec {
+        name: name.to_owned(),
+        source: plan.shape.source.clone(),
+        operator_type: operator.name,
+        version: operator.version,
+        rate,
+        pipeline: serde_json::to_string(plan).map_err(Error::failed)?,
+        ..Default::default()
+    };
+    let mut control = connect.control().await?;
+    let request = control.request(wire::StartReplayRequest { spec: Some(spec), ..Default::default() });
+    let replay = Replay::from(control.client().start_replay(request).await?.into_inner());
+    for line in plan.lines().into_iter().chain(missing) {
+        progress(Progress::Notice(line));
+    }
+    Ok(replay)
+}
+
+/// What the replay is listed under: the app, or else the first step with a new version, or else the first that runs.
+fn subject(plan: &Plan) -> Result<Operator, Error> {
+    let topics = std::iter::once(&plan.shape.source).chain(plan.steps.keys());
+    let runs: Vec<_> = topics.filter_map(|topic| Some((topic, plan.operator_at(topic, Side::New)?))).collect();
+    if let Some((topic, _)) = runs.iter().find(|(_, operator)| operator.version.is_empty()) {
+        return Err(Error::failed(format!("no worker accepts replays of {topic}; start one first")));
+    }
+    if let Some((app, version)) = plan.app.split_once('@') {
+        return Ok(Operator::new(app, version));
+    }
+    let queues = &plan.shape.queues;
+    let new = runs.iter().find(|(topic, it)| queues.get(*topic).is_none_or(|queue| queue.version != it.version));
+    let first = new.or(runs.first()).ok_or_else(|| Error::invalid_argument("the plan runs no step"))?;
+    Ok(first.1.clone())
+}

@@ -1,0 +1,181 @@
+//! Checks `--retire` against the operators that produced the original results.
+
+use std::collections::BTreeSet;
+
+use arqon_admin::{Control, Error};
+use arqon_proto::wire::{self, OperatorRegistration, OperatorStatus, Promotion, RetiredOperator, WorkerLabels};
+
+/// Why `promotion` would leave some jobs without a worker, if it would: retained jobs of the topic need labels that only
+/// a retired version has. `earlier` has the topic's promotions, oldest first.
+///
+/// # Errors
+/// The replay does not exist, or a partition of its source has no leader.
+pub(super) async fn unmet_needs(
+    control: &mut Control,
+    replay_name: &str,
+    promotion: &Promotion,
+    earlier: &[Promotion],
+) -> Result<Option<String>, Error> {
+    let request = control.request(wire::DescribeReplayRequest {
+        name: replay_name.to_owned(),
+        with_labels: true,
+        labels_of: promotion.topic.clone(),
+    });
+    let wire::Replay { needs, labels, .. } = control.client().describe_replay(request).await?.into_inner();
+    let later = [earlier, std::slice::from_ref(promotion)].concat();
+    let serves = |worker: &WorkerLabels, promotions: &[Promotion]| {
+        let at_first = worker.replays() != wire::WorkReplays::Only;
+        Promotion::admit(promotions, &worker.operator_type, &worker.operator_id, &worker.version, at_first)
+    };
+    Ok(needs.iter().find_map(|needs| {
+        let able = || labels.iter().filter(|worker| worker.meet(needs));
+        let retired = able().find(|worker| serves(worker, earlier) && !serves(worker, &later))?;
+        (!able().any(|worker| worker.live && serves(worker, &later))).then(|| {
+            format!(
+                "some jobs of {} need {needs}, and only {}@{}, which would be retired, has such workers; start a \
+                 worker of version {} with these labels first",
+                promotion.topic, retired.operator_type, retired.version, promotion.version
+            )
+        })
+    }))
+}
+
+/// What is known about the old versions before `promotion` is submitted.
+pub(super) struct Retirement<'a> {
+    pub promotion: &'a Promotion,
+    /// The ID and version of each operator that produced original results. The ID is empty for a worker that is not
+    /// registered, such as a share consumer. So is the version, unless its token names one.
+    pub producers: &'a BTreeSet<(String, String)>,
+    /// Empty if the token may not list operators.
+    pub known: &'a [OperatorStatus],
+    /// Earlier promotions on the topic, oldest first.
+    pub earlier: &'a [Promotion],
+}
+
+impl Retirement<'_> {
+    fn registrations(&self, id: &str, version: &str) -> impl Iterator<Item = (&OperatorRegistration, bool)> {
+        let known = self.known.iter().filter_map(|status| Some((status.registration.as_ref()?, status.live)));
+        known.filter(move |(known, _)| known.operator_id == id && known.version == version)
+    }
+
+    /// An unlisted operator is assumed to have the promotion's type, unless the promotion may name an ID.
+    fn type_of(&self, id: &str, version: &str) -> String {
+        let unlisted = if self.promotion.matches_id { "" } else { &self.promotion.operator_type };
+        self.registrations(id, version).next().map_or(unlisted, |(known, _)| &known.operator_type).to_owned()
+    }
+
+    /// Producers with a retired version that the promotion's name does not match, as when each version has its own ID.
+    pub(super) fn other_operators(&self) -> Vec<RetiredOperator> {
+        let retired =
+            self.producers.iter().filter(|(id, version)| !id.is_empty() && self.promotion.retires.contains(version));
+        let others = retired.filter(|(id, version)| !self.promotion.names(&self.type_of(id, version), id));
+        others.map(|(id, version)| RetiredOperator { operator_id: id.clone(), version: version.clone() }).collect()
+    }
+
+    /// Returns a warning if an old version may keep receiving jobs after the promotion.
+    ///
+    /// # Errors
+    /// A version to retire is the new version; or it is unknown, and a version that produced original results would
+    /// keep receiving jobs.
+    pub(super) fn check(&self) -> Result<Option<String>, String> {
+        let Promotion { retires, version: new, topic, .. } = self.promotion;
+        if retires.contains(new) {
+            return Err(format!("--retire {new} names the version being promoted"));
+        }
+        if self.producers.iter().all(|(_, version)| version.is_empty()) {
+            return Ok(Some(
+                "the original results came from workers without an operator; a promotion does not stop those \
+                 workers"
+                    .to_owned(),
+            ));
+        }
+        let exists = |version: &String| {
+            let mut known = self.known.iter().filter_map(|status| status.registration.as_ref());
+            self.producers.iter().any(|(_, produced)| produced == version)
+                || known
+                    .any(|one| one.version == *version && self.promotion.names(&one.operator_type, &one.operator_id))
+        };
+        let keeps_running = |(id, version): &&(String, String)| {
+            let liveness: Vec<_> = self.registrations(id, version).map(|(_, live)| live).collect();
+            let is_active = Promotion::admit(self.earlier, &self.type_of(id, version), id, version, true);
+            !version.is_empty()
+                && !retires.contains(version)
+                && is_active
+                && (liveness.is_empty() || liveness.contains(&true))
+        };
+        let still_active = self.producers.iter().rfind(keeps_running).map(|(_, version)| version);
+        match (retires.iter().find(|version| !exists(version)), still_active) {
+            (Some(unknown), Some(still_active)) => Err(format!(
+                "--retire {unknown:?} is not a known version, and version {still_active:?}, which produced original \
+                 results, would keep receiving jobs from {topic}"
+            )),
+            (Some(unknown), None) => Ok(Some(format!("--retire {unknown:?} is not a known version"))),
+            (None, Some(still_active)) => {
+                Ok(Some(format!("version {still_active:?} is not retired and can still receive jobs from {topic}")))
+            }
+            // Results do not say which type such a worker had.
+            (None, None) => {
+                let unregistered =
+                    self.producers.iter().find(|(id, version)| id.is_empty() && retires.contains(version));
+                Ok(unregistered.map(|(_, version)| {
+                    let name = &self.promotion.operator_type;
+                    format!("workers that are not registered stop only if their token has execute:{name}@{version}")
+                }))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::operator::tests::status, *};
+
+    fn promotion(name: &str, version: &str, retires: &[&str]) -> Promotion {
+        let retires = retires.iter().map(|version| (*version).to_owned()).collect();
+        let (operator_type, version) = (name.to_owned(), version.to_owned());
+        Promotion { operator_type, version, retires, matches_id: name != "generic", ..Default::default() }
+    }
+
+    #[test]
+    fn an_unknown_version_is_rejected_if_an_old_one_keeps_running() {
+        let producers = ["1.0", "1.1"].map(|version| ("model".to_owned(), version.to_owned())).into();
+        let check = |retires: &[&str], known: &[OperatorStatus], earlier: &[Promotion]| {
+            Retirement { promotion: &promotion("generic", "2", retires), producers: &producers, known, earlier }.check()
+        };
+        let known = [status("model", "generic", "1.0", false), status("model", "generic", "1.1", true)];
+        assert!(check(&["v1.1"], &known, &[]).unwrap_err().contains(r#"version "1.1""#));
+        assert!(check(&["v1.1"], &[], &[]).is_err(), "without the operator list, an old version may be running");
+        assert!(check(&["1.0"], &known, &[]).unwrap().unwrap().contains(r#""1.1" is not retired"#));
+        assert!(check(&["1.1", "1.2"], &known, &[]).unwrap().unwrap().contains(r#""1.2" is not a known version"#));
+        assert_eq!(check(&["1.1"], &known, &[]), Ok(None));
+        assert_eq!(check(&["1.1"], &[], &[promotion("generic", "1.1", &["1.0"])]), Ok(None));
+    }
+
+    #[test]
+    fn a_version_that_only_a_token_names_counts() {
+        let producers = [(String::new(), "1".to_owned())].into();
+        let check = |retires: &[&str]| {
+            Retirement {
+                promotion: &promotion("generic", "2", retires),
+                producers: &producers,
+                known: &[],
+                earlier: &[],
+            }
+            .check()
+        };
+        assert!(check(&[]).unwrap().unwrap().contains(r#""1" is not retired"#));
+        assert!(check(&["1"]).unwrap().unwrap().contains("execute:generic@1"));
+    }
+
+    #[test]
+    fn an_old_version_with_another_id_is_retired_too() {
+        let producers = [("model-1".to_owned(), "1".to_owned())].into();
+        let known = [status("model-1", "generic", "1", true)];
+        let others = |name| {
+            Retirement { promotion: &promotion(name, "2", &["1"]), producers: &producers, known: &known, earlier: &[] }
+                .other_operators()
+        };
+        assert_eq!(others("model-2"), [RetiredOperator { operator_id: "model-1".into(), version: "1".into() }]);
+        assert_eq!((others("model-1"), others("generic")), (vec![], vec![]));
+    }
+}
