@@ -12,7 +12,7 @@ use serde::{
     de::{self, Unexpected, Visitor},
 };
 
-pub use crate::cron_steps::shorten_cron_steps;
+pub use crate::jobs::cron_steps::shorten_cron_steps;
 
 /// Unit multipliers, as in `dd` and `ls`: powers of 1000 with a plain `B` suffix, otherwise powers of 1024.
 const UNITS: [(&str, u64); 14] = [

@@ -1,4 +1,4 @@
-/** How a job ended. The rule is that of `proto/src/outcome.rs`, and both are tested against `proto/fixtures/outcomes.json`. */
+/** How a job ended. The rule is that of `proto/src/jobs/outcome.rs`, and both are tested against `proto/fixtures/outcomes.json`. */
 export type Outcome = "succeeded" | "failed" | "cancelled" | "expired" | "dead-lettered";
 
 /** In the order of the wire enum, which starts at 1. @internal */

@@ -11,7 +11,7 @@ import type { TopicDescription } from "./wire.js";
 /** Retry delay for a server that does not know the new partitions yet. */
 const GROWTH_RETRY_MS = 250;
 
-/** As `RecordLimit::of` in proto/src/record_limit.rs. */
+/** As `RecordLimit::of` in proto/src/batches/record_limit.rs. */
 function payloadLimit(messageSizeMax: number): number {
   const stored = messageSizeMax > KAFKA_MESSAGE_SIZE_DEFAULT ? LARGE_RECORD_PAYLOAD_SIZE_MAX : PAYLOAD_SIZE_MAX;
   return messageSizeMax > 0 ? Math.min(messageSizeMax, stored) : stored;

@@ -92,7 +92,7 @@ fn the_configuration_reference_is_current() {
         ("### `[[peers]]`", node_file, &node.peers[0]),
         ("### `[auth]`", node_file, &node.auth),
         ("### `[[auth.keys]]`", node_file, &node.auth.keys[0]),
-        ("### `[[auth.issuers]]`", "proto/src/token/issuer.rs", &node.auth.issuers[0]),
+        ("### `[[auth.issuers]]`", "proto/src/access/token/issuer.rs", &node.auth.issuers[0]),
         ("### `[tls]`", "spine/src/config/tls.rs", node.tls.as_ref().unwrap()),
         ("### `[admin]`", "spine/src/config/admin.rs", &node.admin),
         ("### `[kafka]`", "spine/src/config/kafka.rs", node.kafka.as_ref().unwrap()),

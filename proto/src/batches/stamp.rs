@@ -10,7 +10,7 @@ use prost::{
 
 use crate::{
     DecodeError,
-    embedded_control::has_stamps,
+    batches::embedded_control::has_stamps,
     wire::{self, Cause, JobStamp, Stamp, StampSource, Stamps, TopicDescription},
 };
 

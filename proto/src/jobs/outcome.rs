@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn shared_cases_have_their_outcome_and_error() {
-        let cases: Vec<Value> = serde_json::from_str(include_str!("../fixtures/outcomes.json")).unwrap();
+        let cases: Vec<Value> = serde_json::from_str(include_str!("../../fixtures/outcomes.json")).unwrap();
         for case in cases {
             let stamp = wire::Stamp { outcome: case["stated"].as_i64().unwrap_or(0) as i32, ..Default::default() };
             let payload = case["payload"].as_str().unwrap().as_bytes();

@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, str::FromStr};
 
-use crate::{Batch, Compression, DecodeError, limits, zstandard};
+use crate::{Batch, Compression, DecodeError, batches::zstandard, limits};
 
 /// Compression must save more than this fraction (1/16) to be worth every reader's time.
 const SAVING_DIVISOR: usize = 16;
@@ -63,7 +63,7 @@ impl Batch {
     /// The records do not decompress.
     pub fn decompressed(&self) -> Result<Self, DecodeError> {
         let mut batch = self.clone();
-        if let Cow::Owned(records) = crate::record::plain(&self.header, &self.records)? {
+        if let Cow::Owned(records) = crate::batches::record::plain(&self.header, &self.records)? {
             batch.header.compression = Compression::None;
             batch.header.records_size = batch.header.records_size_plain;
             batch.header.records_crc = crc32fast::hash(&records);

@@ -9,7 +9,9 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use prost::{Message, encoding::decode_varint};
 
-use crate::{DecodeError, EventType, Record, RecordParts, RecordRef, limits, record::at_most, wire::RecordExtension};
+use crate::{
+    DecodeError, EventType, Record, RecordParts, RecordRef, batches::record::at_most, limits, wire::RecordExtension,
+};
 
 /// Starts the names that the bus interprets. They are never excess headers, which the broker does not validate.
 pub const RESERVED_PREFIX: &str = "arqonbus-";

@@ -20,7 +20,7 @@
 
 use crate::{
     Feature, RecordRef,
-    labels::{LARGE_PAYLOAD_LABEL, canonical, check_label, labels_in},
+    jobs::labels::{LARGE_PAYLOAD_LABEL, canonical, check_label, labels_in},
     limits,
     wire::JobStamp,
 };
@@ -450,7 +450,7 @@ mod tests {
             )
         };
         let expected = format!("[\n{}\n]\n", JOB_OPTIONS.iter().map(entry).collect::<Vec<_>>().join(",\n"));
-        assert!(include_str!("../job-options.json") == expected, "job-options.json should be:\n{expected}");
+        assert!(include_str!("../../job-options.json") == expected, "job-options.json should be:\n{expected}");
     }
 
     #[test]

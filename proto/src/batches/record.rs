@@ -23,7 +23,9 @@ use std::borrow::Cow;
 use bytes::{Bytes, BytesMut};
 
 use crate::{
-    Batch, BatchKind, Compression, DecodeError, Header, RecordLimit, check_schema, headers::Widths, limits, zstandard,
+    Batch, BatchKind, Compression, DecodeError, Header, RecordLimit,
+    batches::{headers::Widths, zstandard},
+    check_schema, limits,
 };
 
 const FIXED_SIZE: usize = 32;
@@ -541,7 +543,7 @@ impl BatchBuilder {
     #[must_use]
     pub fn build(self, compression: Compression, producer: Option<ProducerStamp>) -> Batch {
         let plain = self.plain.freeze();
-        let (compression, records) = match crate::compression::pack(&plain, compression) {
+        let (compression, records) = match crate::batches::compression::pack(&plain, compression) {
             Some(packed) => (compression, Bytes::from(packed)),
             None => (Compression::None, plain.clone()),
         };

@@ -16,7 +16,7 @@ use bytes::{Buf, Bytes};
 use prost::encoding::{decode_varint, encode_varint};
 
 use crate::{
-    job::{AFTER_HEADER, AFTER_JOBS_PREFIX, BadJobHeader},
+    jobs::job::{AFTER_HEADER, AFTER_JOBS_PREFIX, BadJobHeader},
     limits,
 };
 

@@ -1,6 +1,6 @@
 //! The permission that each request requires, in one table shared by the Shield and the Spine.
 
-use crate::token::{OPERATOR_TOPIC, SYSTEM_PREFIX, Session, Verb};
+use crate::access::token::{OPERATOR_TOPIC, SYSTEM_PREFIX, Session, Verb};
 use crate::wire::{self, frame::Body};
 
 const FOLLOW_OPERATORS: &str = "follow your tenant's operators with `arqon operator watch`";
@@ -371,8 +371,8 @@ mod tests {
 
     use super::*;
 
-    const FRAME: &str = include_str!("../proto/arqonbus/v1/frame.proto");
-    const CONTROL: &str = include_str!("../proto/arqonbus/v1/control.proto");
+    const FRAME: &str = include_str!("../../proto/arqonbus/v1/frame.proto");
+    const CONTROL: &str = include_str!("../../proto/arqonbus/v1/control.proto");
 
     /// Connection-level frames, which need no permission, and responses.
     const OTHERS: [&str; 32] = [

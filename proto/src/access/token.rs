@@ -42,7 +42,7 @@ pub use self::{
     signer::{TokenKeyPair, TokenSigner},
     verifier::Verifier,
 };
-pub use crate::{limits::TOKEN_SIZE_MAX, operator::OPERATOR_TOPIC};
+pub use crate::{jobs::operator::OPERATOR_TOPIC, limits::TOKEN_SIZE_MAX};
 
 /// The default token audience.
 pub const AUDIENCE_DEFAULT: &str = "arqonbus";

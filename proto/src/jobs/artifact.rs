@@ -10,7 +10,7 @@
 
 use std::{fmt, str::FromStr};
 
-use crate::{check_topic, job::BadJobHeader, limits};
+use crate::{check_topic, jobs::job::BadJobHeader, limits};
 
 /// The header that lists the artifacts of a job or result.
 pub const ARTIFACTS_HEADER: &str = "arqonbus-artifacts";

@@ -4,10 +4,10 @@ use bytes::Bytes;
 
 use crate::{
     Batch, BatchBuilder, Compression, DecodeError, RecordLimit,
+    batches::zstandard::{compress, decompress},
     limits::POLICY_MODULE_SIZE_MAX,
     records,
     wire::{self, ErrorCode, PolicyBinding, PolicyInput, PolicyState, Verdict},
-    zstandard::{compress, decompress},
 };
 
 /// The topic with a tenant's policy verdicts, as JSON without payloads.

@@ -1,0 +1,14 @@
+//! Rules derived from the records of replays, operator versions and apps.
+//!
+//! ```text
+//!   app.rs        look-ups in the record of an app
+//!   lifecycle.rs  rules derived from the records of operator versions
+//!   replay.rs     rules derived from replay and promotion settings
+//! ```
+
+#[cfg(feature = "control")]
+pub(crate) mod app;
+#[cfg(feature = "control")]
+pub mod lifecycle;
+#[cfg(feature = "control")]
+pub(crate) mod replay;

@@ -1,0 +1,16 @@
+//! Names, partitions and settings of topics.
+//!
+//! ```text
+//!   growth.rs       the description of a queue that got partitions while it was in use
+//!   kafka.rs        a topic's settings as Kafka clients see them
+//!   name.rs         names of topics, tenants, groups and schemas
+//!   partitioner.rs  the hashes that map a key to a partition
+//!   settings.rs     the control calls that change settings
+//! ```
+
+pub(crate) mod growth;
+#[cfg(feature = "control")]
+pub mod kafka;
+pub(crate) mod name;
+pub(crate) mod partitioner;
+pub(crate) mod settings;
