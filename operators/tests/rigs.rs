@@ -10,7 +10,7 @@ use arqon_sdk::{
     TopicOptions, Worker, WorkerOptions,
     wire::{self, ErrorCode, frame::Body},
 };
-use arqon_test_support::cluster::{Cluster, TIMEOUT, until};
+use arqon_test_cluster::{Cluster, TIMEOUT, until};
 use prost::Message;
 use tokio::{sync::watch, time::timeout};
 

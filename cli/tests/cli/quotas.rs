@@ -255,7 +255,7 @@ async fn a_full_tenant_learns_that_a_resent_batch_is_stored() {
     let client = crate::composing::connect(&cluster).await;
     let mut batch = bytes::BytesMut::new();
     let producer = arqon_proto::ProducerStamp { id: [7; 16], epoch: 0, base_sequence: 0 };
-    arqon_test_support::cluster::batch_of("", ["job".into()], Some(producer)).encode_into(&mut batch);
+    arqon_test_cluster::batch_of("", ["job".into()], Some(producer)).encode_into(&mut batch);
     let produce = arqon_sdk::wire::Produce { topic: "b.jobs".into(), ..Default::default() };
     let send = async || client.submit(produce.clone(), batch.clone().freeze()).await?.outcome().await;
     send().await.unwrap();

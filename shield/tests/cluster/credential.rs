@@ -3,7 +3,7 @@
 use arqon_proto::wire;
 use arqon_sdk::{Client, Options};
 use arqon_shield::{Auth, Config, Limits, Shield, Spine, Tls};
-use arqon_test_support::cluster::{Cluster, TIMEOUT, authorized, until};
+use arqon_test_cluster::{Cluster, TIMEOUT, authorized, until};
 use futures_util::StreamExt;
 use tokio::time::timeout;
 use tokio_tungstenite::{

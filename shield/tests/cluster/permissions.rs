@@ -2,9 +2,10 @@
 
 use arqon_proto::{decode_frame, encode_frame, wire};
 use arqon_shield::{Auth, Config, Limits, Shield, Spine, Tls};
-use arqon_test_support::{
-    cluster::{Cluster, TIMEOUT, until},
+use arqon_test_cluster::{
+    Cluster, TIMEOUT,
     operations::{TOKENS, frames, mint, prepare},
+    until,
 };
 use futures_util::{SinkExt, StreamExt};
 use tokio::time::timeout;

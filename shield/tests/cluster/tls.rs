@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use arqon_sdk::{Client, ConsumerOptions, From, NewEvent, Options, ProducerOptions};
 use arqon_shield::{Auth, AuthKey, Config, Limits, Shield, Spine, Tls};
-use arqon_test_support::cluster::{Certificates, Cluster};
+use arqon_test_cluster::{Certificates, Cluster};
 
 /// A timeout that no test reaches.
-const LONG_MS: u64 = arqon_test_support::cluster::TIMEOUT.as_millis() as u64;
+const LONG_MS: u64 = arqon_test_cluster::TIMEOUT.as_millis() as u64;
 
 async fn shield(cluster: &Cluster, brokers_ca: bool, request_ms: u64) -> Shield {
     let node = &cluster.configs[0];
@@ -38,8 +38,7 @@ async fn shield(cluster: &Cluster, brokers_ca: bool, request_ms: u64) -> Shield 
 fn options(cluster: &Cluster, shield: &Shield, scheme: &str, ca: Option<&str>) -> Options {
     let mut options = Options::new([format!("{scheme}://{}", shield.address())], cluster.admin());
     options.ca = ca.map(|ca| ca.as_bytes().to_vec());
-    (options.request_timeout, options.connect_timeout) =
-        (arqon_test_support::cluster::TIMEOUT, arqon_test_support::cluster::TIMEOUT);
+    (options.request_timeout, options.connect_timeout) = (arqon_test_cluster::TIMEOUT, arqon_test_cluster::TIMEOUT);
     options
 }
 

@@ -2,7 +2,7 @@
 
 use arqon_proto::wire::{self, frame::Body};
 use arqon_sdk::{Client, NewEvent, Options, ProducerOptions};
-use arqon_test_support::cluster::{Cluster, batch, until};
+use arqon_test_cluster::{Cluster, batch, until};
 use bytes::BytesMut;
 
 use crate::permissions::start_shield;

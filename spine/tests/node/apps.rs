@@ -9,7 +9,7 @@ use arqon_proto::{
     wire::{self, AppChange, AppPhase, ChangeAppRequest, LiveJobs, WorkReplays, frame::Body},
 };
 use arqon_sdk::{NewEvent, Options, ProducerOptions};
-use arqon_test_support::cluster::{Client, Cluster, authorized, batch_of, until};
+use arqon_test_cluster::{Client, Cluster, authorized, batch_of, until};
 use bytes::Bytes;
 use prost::Message;
 

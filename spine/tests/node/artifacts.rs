@@ -11,7 +11,7 @@ use arqon_sdk::{
     Artifact, Client, From, NewEvent, Options, ProducerOptions, TopicOptions, WorkerOptions, wire::ErrorCode,
 };
 use arqon_spine::{Listeners, Node};
-use arqon_test_support::cluster::{Cluster, until};
+use arqon_test_cluster::{Cluster, until};
 
 const JOBS: &str = "a.jobs";
 const DAY: Duration = Duration::from_secs(24 * 3_600);
@@ -81,7 +81,7 @@ async fn artifacts_survive_a_leader_change_and_a_full_restart() {
     writer.write(b"a long answer").await.unwrap();
     let response = writer.finish().await.unwrap();
     job.complete("a.results", NewEvent::new("see there").artifact(&response)).await.unwrap();
-    let result = service.fetch_raw(arqon_test_support::cluster::fetch_from("a.results", 0)).await.unwrap();
+    let result = service.fetch_raw(arqon_test_cluster::fetch_from("a.results", 0)).await.unwrap();
     assert_eq!(result.batches.len(), 1);
     assert_eq!(get(&author, &response).await.unwrap(), b"a long answer");
     cluster.shutdown().await;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use arqon_proto::wire;
-use arqon_test_support::cluster::{Cluster, authorized, until};
+use arqon_test_cluster::{Cluster, authorized, until};
 
 /// A pause times out while its partition has no leader. Its node must not keep retrying it, or it could take effect after
 /// the caller has resumed the queue.

@@ -4,7 +4,7 @@
 use arqon_proto::TokenKeyPair;
 use arqon_sdk::{Client, NewEvent, Options, ProducerOptions};
 use arqon_spine::Tls;
-use arqon_test_support::cluster::{Certificates, Cluster, TIMEOUT, until};
+use arqon_test_cluster::{Certificates, Cluster, TIMEOUT, until};
 
 fn write(files: &Tls, certificates: &Certificates) {
     for (path, text) in [(&files.certificate_file, &certificates.certificate), (&files.key_file, &certificates.key)] {

@@ -2,7 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use arqon_proto::{Claims, wire};
-use arqon_test_support::cluster::{Cluster, authorized, batch, now_seconds, until};
+use arqon_test_cluster::{Cluster, authorized, batch, now_seconds, until};
 
 async fn status(cluster: &Cluster, via: usize) -> wire::ClusterStatusResponse {
     let request = authorized(wire::ClusterStatusRequest {}, &cluster.admin());

@@ -2,7 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use arqon_proto::wire::{self, ErrorCode, frame::Body};
-use arqon_test_support::cluster::{Client, Cluster, batch, payloads, until};
+use arqon_test_cluster::{Client, Cluster, batch, payloads, until};
 use prost::Message;
 
 fn work(worker: &str, wait_ms: u32) -> wire::Work {

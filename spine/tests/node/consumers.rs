@@ -9,7 +9,7 @@ use std::{
 
 use arqon_proto::wire;
 use arqon_sdk::{Client, From, GroupConsumer, GroupOptions, NewEvent, Next, Options, ProducerOptions};
-use arqon_test_support::cluster::{Cluster, authorized, until};
+use arqon_test_cluster::{Cluster, authorized, until};
 use tokio::{runtime::Runtime, task::JoinHandle};
 use wire::{ErrorCode, reset_consumer_group_request::To};
 

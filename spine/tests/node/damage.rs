@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, path::PathBuf};
 
 use arqon_proto::wire;
-use arqon_test_support::cluster::{Cluster, authorized, batch, fetch_from, until};
+use arqon_test_cluster::{Cluster, authorized, batch, fetch_from, until};
 
 const TOPIC: &str = "events";
 const COUNT: usize = 10;

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, io, time::Duration};
 
 use arqon_proto::wire;
 use arqon_storage::{DiskSpace, Operation};
-use arqon_test_support::cluster::{Cluster, authorized, batch, fetch_from, until};
+use arqon_test_cluster::{Cluster, authorized, batch, fetch_from, until};
 use tokio::time::{Instant, timeout};
 use wire::ErrorCode;
 

@@ -16,7 +16,7 @@ use std::{
 use arqon_proto::{Batch, NodeId, ProducerStamp, wire};
 use arqon_spine::{Clock, Listeners, Node};
 use arqon_storage::{Identity, Options, Store};
-use arqon_test_support::cluster::{Client, Cluster, authorized, batch, batch_of, fetch_from, until};
+use arqon_test_cluster::{Client, Cluster, authorized, batch, batch_of, fetch_from, until};
 use prost::Message;
 use wire::{ErrorCode, frame::Body, trim_topic_request::Before};
 

@@ -2,7 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use arqon_proto::wire;
-use arqon_test_support::cluster::{Cluster, authorized, batch, until};
+use arqon_test_cluster::{Cluster, authorized, batch, until};
 use wire::frame::Body;
 
 const TOPIC: &str = "a.jobs";

@@ -2,7 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use arqon_proto::{ProducerStamp, wire};
-use arqon_test_support::cluster::{Cluster, authorized, batch_of, fetch_from, until};
+use arqon_test_cluster::{Cluster, authorized, batch_of, fetch_from, until};
 use wire::ErrorCode;
 
 pub(crate) const TOPIC: &str = "events";

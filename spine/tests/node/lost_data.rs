@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use arqon_proto::wire;
 use arqon_spine::{Config, Node, StartError};
-use arqon_test_support::cluster::{Cluster, authorized, until};
+use arqon_test_cluster::{Cluster, authorized, until};
 
 /// The error with which a node fails to start.
 async fn error_of(config: Config) -> StartError {

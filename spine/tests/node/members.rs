@@ -13,7 +13,7 @@ use std::{
 };
 
 use arqon_proto::{ProducerStamp, wire};
-use arqon_test_support::cluster::{Client, Cluster, authorized, batch_of, fetch_from, until};
+use arqon_test_cluster::{Client, Cluster, authorized, batch_of, fetch_from, until};
 use tokio::{task::JoinHandle, time::sleep};
 use wire::ErrorCode;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use arqon_proto::wire;
 use arqon_spine::UnsafeRecovery;
-use arqon_test_support::cluster::{Cluster, authorized, until};
+use arqon_test_cluster::{Cluster, authorized, until};
 
 use crate::damage::BATCH_MAGIC;
 

@@ -2,7 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use arqon_proto::wire::{self, ErrorCode};
-use arqon_test_support::cluster::{Client, Cluster, authorized, fetch_from, until};
+use arqon_test_cluster::{Client, Cluster, authorized, fetch_from, until};
 
 const JOBS: &str = "a.jobs";
 const RESULTS: &str = "a.results";

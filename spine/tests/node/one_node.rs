@@ -2,7 +2,7 @@
 
 use arqon_proto::{Claims, OPERATOR_TOPIC, ProducerStamp, limits, wire};
 use arqon_spine::{Listeners, Node};
-use arqon_test_support::cluster::{Client, Cluster, TIMEOUT, authorized, batch, batch_of, fetch_from};
+use arqon_test_cluster::{Client, Cluster, TIMEOUT, authorized, batch, batch_of, fetch_from};
 use prost::Message;
 use wire::{ErrorCode, frame::Body};
 
@@ -24,13 +24,11 @@ async fn produced_records_are_fetched_and_survive_a_restart() {
     cluster.restart(0).await;
     cluster.wait_ready().await;
     let mut client = cluster.connect(0, &cluster.admin()).await;
-    arqon_test_support::cluster::until("the partition has a leader again", async || {
-        match client.fetch(fetch.clone()).await {
-            Ok(payloads) => payloads == ["a", "b", "c"],
-            Err(error) => {
-                assert_eq!(error.code(), ErrorCode::NotLeader, "{error:?}");
-                false
-            }
+    arqon_test_cluster::until("the partition has a leader again", async || match client.fetch(fetch.clone()).await {
+        Ok(payloads) => payloads == ["a", "b", "c"],
+        Err(error) => {
+            assert_eq!(error.code(), ErrorCode::NotLeader, "{error:?}");
+            false
         }
     })
     .await;
@@ -59,7 +57,7 @@ async fn a_long_poll_gets_new_records_and_pipelined_batches_keep_their_order() {
         assert!(answered.insert(id));
     }
     let (_, polled) = reader.receive().await.unwrap();
-    assert!(!arqon_test_support::cluster::payloads(polled.unwrap().1).is_empty());
+    assert!(!arqon_test_cluster::payloads(polled.unwrap().1).is_empty());
     let all = reader.fetch(fetch_from("events", 0)).await.unwrap();
     assert_eq!(all, (0..count).map(|sequence| format!("{sequence:04}")).collect::<Vec<_>>());
     let last = ProducerStamp { id: [7; 16], epoch: 0, base_sequence: count - 1 };
@@ -81,7 +79,7 @@ async fn unauthenticated_and_unauthorized_requests_are_rejected_with_a_reason() 
     let forger =
         arqon_proto::TokenSigner::from_pem(arqon_proto::TokenAlgorithm::EdDSA, None, other.private_key_pem.as_bytes())
             .unwrap();
-    let expired = Claims { exp: arqon_test_support::cluster::now_seconds() - 1, ..cluster.claims("acme", &[]) };
+    let expired = Claims { exp: arqon_test_cluster::now_seconds() - 1, ..cluster.claims("acme", &[]) };
     for (token, reason) in [
         (String::new(), "missing"),
         ("garbage".into(), "malformed"),
@@ -169,7 +167,7 @@ async fn bad_frames_end_the_session_and_bad_requests_do_not() {
 async fn a_session_ends_when_its_token_expires() {
     let cluster = Cluster::start(1).await;
     // Long enough for a slow machine to connect with it.
-    let short = Claims { exp: arqon_test_support::cluster::now_seconds() + 5, ..cluster.claims("acme", &[]) };
+    let short = Claims { exp: arqon_test_cluster::now_seconds() + 5, ..cluster.claims("acme", &[]) };
     let mut client = cluster.connect(0, &cluster.signer.mint(&short).unwrap()).await;
     let (id, ended) = client.receive().await.unwrap();
     let ended = ended.unwrap_err();
@@ -196,7 +194,7 @@ async fn responses_wait_for_flow_control_credit() {
     assert_eq!(id, ping, "the fetch waits, the ping does not: {response:?}");
     client.send(Body::Credit(wire::Credit { bytes: 1_000 }), &[]).await;
     let (_, fetched) = client.receive().await.unwrap();
-    assert_eq!(arqon_test_support::cluster::payloads(fetched.unwrap().1), [payload]);
+    assert_eq!(arqon_test_cluster::payloads(fetched.unwrap().1), [payload]);
     cluster.shutdown().await;
 }
 
@@ -229,7 +227,7 @@ async fn jobs_are_leased_to_live_operators_and_have_one_result() {
     let registered = batch_of("arqonbus.operator.registration.v1", [registration.encode_to_vec().into()], None);
     client.produce(OPERATOR_TOPIC, 0, registered).await.unwrap();
     let mut leased = None;
-    arqon_test_support::cluster::until("the node knows the operator", async || {
+    arqon_test_cluster::until("the node knows the operator", async || {
         leased = client.work(work("g1")).await.ok();
         leased.is_some()
     })
@@ -292,7 +290,7 @@ async fn the_leases_of_an_operator_that_leaves_are_revoked_immediately() {
         lease_ms: 600_000,
         ..Default::default()
     };
-    arqon_test_support::cluster::until("the first operator has the job", async || {
+    arqon_test_cluster::until("the first operator has the job", async || {
         client.work(work("g1")).await.is_ok_and(|(leased, _)| leased.leases.len() == 1)
     })
     .await;

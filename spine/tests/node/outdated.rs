@@ -3,7 +3,7 @@
 
 use arqon_proto::wire;
 use arqon_storage::DiskSpace;
-use arqon_test_support::cluster::{Client, Cluster, authorized, batch, fetch_from, until};
+use arqon_test_cluster::{Client, Cluster, authorized, batch, fetch_from, until};
 use tonic::Code;
 use wire::{ErrorCode, frame::Body};
 

@@ -4,7 +4,7 @@
 use arqon_proto::{Batch, BatchKind, GroupId, wire};
 use arqon_spine::Node;
 use arqon_storage::{Identity, Store};
-use arqon_test_support::cluster::{Cluster, authorized, batch, fetch_from, until};
+use arqon_test_cluster::{Cluster, authorized, batch, fetch_from, until};
 use futures_util::future::join_all;
 use wire::ErrorCode;
 

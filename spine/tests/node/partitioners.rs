@@ -1,7 +1,7 @@
 //! Topics that partition keys as Kafka clients do.
 
 use arqon_proto::{BatchBuilder, Compression, JOB_ID_HEADER, Record, wire};
-use arqon_test_support::cluster::{Cluster, authorized, batch};
+use arqon_test_cluster::{Cluster, authorized, batch};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_with_another_partitioner_cannot_write_keys_or_job_ids_to_several_partitions() {

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use arqon_proto::{Need, wire};
 use arqon_sdk::{NewEvent, Options, Outcome, WorkerOptions};
-use arqon_test_support::{
-    cluster::{Cluster, batch, fetch_from},
+use arqon_test_cluster::{
+    Cluster, batch, fetch_from,
     operations::{TOKENS, calls, frames, mint, prepare},
 };
 use prost::Message;

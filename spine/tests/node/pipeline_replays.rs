@@ -9,7 +9,7 @@ use arqon_proto::{
     wire::{self, frame::Body},
 };
 use arqon_sdk::{Client, ConsumerOptions, Options, Start};
-use arqon_test_support::cluster::{Cluster, authorized, batch, batch_of, until};
+use arqon_test_cluster::{Cluster, authorized, batch, batch_of, until};
 use prost::Message;
 use tonic::{Code, Status};
 

@@ -8,7 +8,7 @@ use arqon_proto::{
     wire::{self, JobState, Pipeline, PipelineQuery, PipelineState, frame::Body},
 };
 use arqon_sdk::{Client, FollowUp, NewEvent, Options, ProducerOptions, TopicOptions};
-use arqon_test_support::cluster::{Cluster, authorized, until};
+use arqon_test_cluster::{Cluster, authorized, until};
 use bytes::BytesMut;
 
 const STEP_ID: &str = "step-0123456789abcdef0123456789abcdef";

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use arqon_proto::{Batch, BatchBuilder, BatchVerdict, Record, records, wire};
 use arqon_sdk::{Client, ConsumerOptions, NewEvent, Options, ProducerOptions, wire::ErrorCode};
 use arqon_spine::{Extensions, Node, PolicyEngine};
-use arqon_test_support::cluster::{Cluster, authorized, until};
+use arqon_test_cluster::{Cluster, authorized, until};
 use futures_util::{FutureExt, future::BoxFuture};
 
 /// Blocks `bad`, quarantines `odd` and masks `secret`.

@@ -2,7 +2,7 @@
 
 use arqon_proto::wire;
 use arqon_sdk::{NewEvent, Options, ProducerOptions};
-use arqon_test_support::cluster::{Cluster, fetch_from};
+use arqon_test_cluster::{Cluster, fetch_from};
 use wire::{ErrorCode, frame::Body};
 
 const TOPIC: &str = "events";

@@ -8,7 +8,7 @@ use std::{
 
 use arqon_proto::{Issuer, wire};
 use arqon_spine::{Extensions, Node, Providers};
-use arqon_test_support::cluster::{Client, Cluster, authorized, now_seconds, until};
+use arqon_test_cluster::{Client, Cluster, authorized, now_seconds, until};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use futures_util::future::{BoxFuture, join_all};
 use ring::signature::{Ed25519KeyPair, KeyPair};

@@ -9,7 +9,7 @@ use arqon_proto::{
     wire::{self, ErrorCode, frame::Body, list_offsets::At},
 };
 use arqon_sdk::{Client, JobFilter, NewEvent, Options, Producer, ProducerOptions};
-use arqon_test_support::cluster::{Cluster, authorized, fetch_from, until};
+use arqon_test_cluster::{Cluster, authorized, fetch_from, until};
 
 const JOBS: &str = "a.jobs";
 const PARENT: &str = "a.jobs/0/0/parent";

@@ -3,7 +3,7 @@
 
 use arqon_proto::wire;
 use arqon_spine::{Config, Node, StartError};
-use arqon_test_support::cluster::{Certificates, Cluster, authorized, batch, until};
+use arqon_test_cluster::{Certificates, Cluster, authorized, batch, until};
 
 /// Why a node is not ready; empty when it is.
 fn reason(cluster: &Cluster, index: usize) -> String {

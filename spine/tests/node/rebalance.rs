@@ -2,7 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use arqon_proto::wire;
-use arqon_test_support::cluster::{Cluster, authorized, until};
+use arqon_test_cluster::{Cluster, authorized, until};
 
 use crate::leaders::{Numbers, PARTITION_COUNT, TOPIC};
 

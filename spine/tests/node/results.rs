@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use arqon_sdk::{Client, JobHandle, NewEvent, Options, ProducerOptions, TopicOptions, WorkerOptions};
-use arqon_test_support::cluster::Cluster;
+use arqon_test_cluster::Cluster;
 use tokio::{task::JoinSet, time::timeout};
 
 const LONG: Duration = Duration::from_secs(60);

@@ -4,7 +4,7 @@ use std::io;
 
 use arqon_proto::{Claims, wire};
 use arqon_storage::Operation;
-use arqon_test_support::cluster::{Client, Cluster, TIMEOUT, authorized, until};
+use arqon_test_cluster::{Client, Cluster, TIMEOUT, authorized, until};
 use tokio::time::timeout;
 use tonic::Code;
 use wire::{ErrorCode, frame::Body};

@@ -14,7 +14,7 @@ use std::{
 use arqon_proto::{TokenAlgorithm, TokenKeyPair, TokenSigner};
 use arqon_sdk::{Client, ConsumerOptions, Credentials, From, NewEvent, Options, ProducerOptions, WorkerOptions};
 use arqon_spine::{AuthKey, Config};
-use arqon_test_support::cluster::{Certificates, Cluster, TIMEOUT, until};
+use arqon_test_cluster::{Certificates, Cluster, TIMEOUT, until};
 use bytes::Bytes;
 use tokio::time::timeout;
 

@@ -3,7 +3,7 @@
 
 use arqon_proto::wire::{self, frame::Body};
 use arqon_sdk::{Client, ConsumerOptions, From, NewEvent, Options, ProducerOptions};
-use arqon_test_support::cluster::{Cluster, TIMEOUT, until};
+use arqon_test_cluster::{Cluster, TIMEOUT, until};
 
 /// Whether the first node that serves a poll of `x.jobs` withholds jobs from an unapproved worker.
 async fn enforces_approval(cluster: &Cluster) -> bool {

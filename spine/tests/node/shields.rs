@@ -3,7 +3,7 @@
 
 use arqon_proto::{Claims, limits, wire};
 use arqon_sdk::{ConsumerOptions, Credentials, From, NewEvent, Options, ProducerOptions, SharedConnections};
-use arqon_test_support::cluster::{Answer, Client, Cluster, TIMEOUT, batch, fetch_from, now_seconds, payloads, until};
+use arqon_test_cluster::{Answer, Client, Cluster, TIMEOUT, batch, fetch_from, now_seconds, payloads, until};
 use tokio::time::timeout;
 use wire::{ErrorCode, frame::Body};
 
@@ -141,8 +141,7 @@ async fn unstarted_jobs_of_a_detached_client_are_redelivered() {
         retention_ms: 3_600_000,
         ..Default::default()
     };
-    let request =
-        arqon_test_support::cluster::authorized(wire::CreateTopicRequest { config: Some(config) }, &cluster.admin());
+    let request = arqon_test_cluster::authorized(wire::CreateTopicRequest { config: Some(config) }, &cluster.admin());
     cluster.control(0).await.create_topic(request).await.unwrap();
     let token = cluster.token("acme", &["publish:x.*", "subscribe:x.*"]);
     for client in 1..=2 {

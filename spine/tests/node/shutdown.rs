@@ -4,7 +4,7 @@
 use std::{collections::HashSet, time::Duration};
 
 use arqon_sdk::{Client, NewEvent, Options, ProducerOptions, WorkerOptions};
-use arqon_test_support::cluster::{Cluster, TIMEOUT};
+use arqon_test_cluster::{Cluster, TIMEOUT};
 use tokio::{
     sync::{mpsc, watch},
     time::timeout,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use arqon_proto::{limits, wire};
-use arqon_test_support::cluster::{Client, Cluster, batch, fetch_from};
+use arqon_test_cluster::{Client, Cluster, batch, fetch_from};
 use futures_util::future::select_all;
 use tokio::time::{Instant, timeout};
 use wire::frame::Body;
@@ -45,7 +45,7 @@ async fn clients_that_do_not_read_do_not_block_others() {
     }
     for _ in 0..20 {
         let (_, fetched) = late.receive().await.unwrap();
-        assert!(!arqon_test_support::cluster::payloads(fetched.unwrap().1).is_empty());
+        assert!(!arqon_test_cluster::payloads(fetched.unwrap().1).is_empty());
     }
     drop((stalled, client, late));
     cluster.shutdown().await;

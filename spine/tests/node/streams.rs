@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use arqon_sdk::{Client, From, Options, StreamItem, StreamOptions, StreamReaderOptions, TopicOptions, wire::ErrorCode};
-use arqon_test_support::cluster::{Cluster, until};
+use arqon_test_cluster::{Cluster, until};
 
 const TOPIC: &str = "lab.streams";
 

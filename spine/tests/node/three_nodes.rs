@@ -1,12 +1,12 @@
 //! Three nodes in one process, on real ports and disks.
 
 use arqon_proto::{ProducerStamp, wire};
-use arqon_test_support::cluster::{Cluster, authorized, batch, batch_of, fetch_from};
+use arqon_test_cluster::{Cluster, authorized, batch, batch_of, fetch_from};
 use wire::{ErrorCode, frame::Body};
 
 /// Writes one batch with its sequence number, retrying at the current leader until it is acknowledged.
 async fn write(cluster: &Cluster, via: usize, topic: &str, sequence: u64) {
-    arqon_test_support::cluster::until("the batch is acknowledged", async || {
+    arqon_test_cluster::until("the batch is acknowledged", async || {
         let leader = cluster.leader_of(via, topic, 0).await;
         let mut client = cluster.connect(leader, &cluster.admin()).await;
         let producer = ProducerStamp { id: [9; 16], epoch: 0, base_sequence: sequence };
@@ -92,14 +92,12 @@ async fn writes_continue_while_a_node_is_down_and_it_catches_up_afterwards() {
     for node in 0..3 {
         let mut client = cluster.connect(node, &cluster.admin()).await;
         let any = wire::Fetch { any_replica: true, ..fetch_from("events", 0) };
-        arqon_test_support::cluster::until("the replica has all events", async || {
+        arqon_test_cluster::until("the replica has all events", async || {
             client.fetch(any.clone()).await.is_ok_and(|all| all == expected)
         })
         .await;
-        arqon_test_support::cluster::until("the node knows the new topic", async || {
-            client.describe("later").await.is_ok()
-        })
-        .await;
+        arqon_test_cluster::until("the node knows the new topic", async || client.describe("later").await.is_ok())
+            .await;
     }
     cluster.shutdown().await;
 }
@@ -109,7 +107,7 @@ async fn a_topic_deleted_while_a_node_is_down_is_removed_from_its_disk() {
     let mut cluster = Cluster::start(3).await;
     cluster.create(0, "events", 1).await.unwrap();
     let logs = |config: &arqon_spine::Config| std::fs::read_dir(config.data.join("logs")).unwrap().count();
-    arqon_test_support::cluster::until("every node has the replica", async || {
+    arqon_test_cluster::until("every node has the replica", async || {
         cluster.configs.iter().all(|config| logs(config) == 8)
     })
     .await;
@@ -118,10 +116,8 @@ async fn a_topic_deleted_while_a_node_is_down_is_removed_from_its_disk() {
     let delete = wire::DeleteTopicRequest { topic: "events".into() };
     control.delete_topic(authorized(delete, &cluster.admin())).await.unwrap();
     cluster.restart(2).await;
-    arqon_test_support::cluster::until("the data is gone", async || {
-        cluster.configs.iter().all(|config| logs(config) == 7)
-    })
-    .await;
+    arqon_test_cluster::until("the data is gone", async || cluster.configs.iter().all(|config| logs(config) == 7))
+        .await;
     cluster.wait_ready().await;
     cluster.shutdown().await;
 }
@@ -204,7 +200,7 @@ async fn a_starting_node_does_not_report_existing_topics_as_missing() {
 
     cluster.restart(0).await;
     cluster.restart(1).await;
-    arqon_test_support::cluster::until("the node knows the topic", async || match client.describe("nvm.jobs").await {
+    arqon_test_cluster::until("the node knows the topic", async || match client.describe("nvm.jobs").await {
         Ok(_) => true,
         Err(error) => {
             assert_eq!(error.code(), ErrorCode::Overloaded, "{error:?}");
@@ -213,7 +209,7 @@ async fn a_starting_node_does_not_report_existing_topics_as_missing() {
     })
     .await;
     // Once it has caught up, it can report that a topic does not exist.
-    arqon_test_support::cluster::until("the node knows all topics", async || {
+    arqon_test_cluster::until("the node knows all topics", async || {
         client.describe("nothing").await.unwrap_err().code() == ErrorCode::TargetNotFound
     })
     .await;
@@ -231,14 +227,14 @@ async fn a_restarted_node_does_not_report_newer_topics_as_missing() {
     cluster.stop(1).await;
     cluster.restart(2).await;
     let mut client = cluster.connect(2, &cluster.admin()).await;
-    arqon_test_support::cluster::until("the node serves the topic that it already knew", async || {
+    arqon_test_cluster::until("the node serves the topic that it already knew", async || {
         client.describe("early").await.is_ok()
     })
     .await;
     assert_eq!(client.describe("late").await.unwrap_err().code(), ErrorCode::Overloaded);
     cluster.restart(0).await;
     cluster.restart(1).await;
-    arqon_test_support::cluster::until("the node knows the topic", async || match client.describe("late").await {
+    arqon_test_cluster::until("the node knows the topic", async || match client.describe("late").await {
         Ok(_) => true,
         Err(error) => {
             assert_eq!(error.code(), ErrorCode::Overloaded, "{error:?}");

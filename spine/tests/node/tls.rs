@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use arqon_proto::tls_client;
 use arqon_sdk::{Client, ConsumerOptions, Error, From, NewEvent, Options, ProducerOptions};
-use arqon_test_support::cluster::{Certificates, Cluster, TIMEOUT};
+use arqon_test_cluster::{Certificates, Cluster, TIMEOUT};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,

@@ -14,7 +14,7 @@ use arqon_proto::{Claims, TokenAlgorithm, TokenKeyPair, TokenSigner, wire};
 use arqon_sdk::{
     Client as Sdk, ConsumerOptions, Credentials, Error, From, NewEvent, Options, ProducerOptions, WorkerOptions,
 };
-use arqon_test_support::cluster::{Client, Cluster, TIMEOUT, batch, fetch_from, now_seconds, payloads, until};
+use arqon_test_cluster::{Client, Cluster, TIMEOUT, batch, fetch_from, now_seconds, payloads, until};
 use tokio::time::timeout;
 use wire::{ErrorCode, frame::Body};
 

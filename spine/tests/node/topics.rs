@@ -3,7 +3,7 @@
 
 use arqon_proto::wire;
 use arqon_sdk::{Client, NewEvent, Options, ProducerOptions, TopicOptions};
-use arqon_test_support::cluster::{Cluster, authorized, batch_of, fetch_from, until};
+use arqon_test_cluster::{Cluster, authorized, batch_of, fetch_from, until};
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use wire::{ErrorCode, frame::Body, trim_topic_request::Before};
 

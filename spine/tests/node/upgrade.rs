@@ -13,7 +13,7 @@ use std::{
 };
 
 use arqon_proto::wire;
-use arqon_test_support::cluster::{Client, Cluster, authorized, batch, batch_of, fetch_from, until};
+use arqon_test_cluster::{Client, Cluster, authorized, batch, batch_of, fetch_from, until};
 use wire::{ErrorCode, frame::Body};
 
 const JOBS: &str = "a.jobs";

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use arqon_sdk::{Client, Job, NewEvent, Options, ProducerOptions, TopicOptions, Worker, WorkerOptions, wire};
-use arqon_test_support::cluster::Cluster;
+use arqon_test_cluster::Cluster;
 use tokio::time::timeout;
 
 const LONG: Duration = Duration::from_secs(60);
@@ -34,7 +34,7 @@ async fn crash_with(cluster: &Cluster, client: &Client, topic: &str, partition: 
     let mut raw = cluster.connect(0, &cluster.admin()).await;
     assert_eq!(raw.work(wire::Work { jobs_max: count, ..work }).await.unwrap().0.leases.len(), count as usize);
     let last = client.job_at(topic, partition, u64::from(count) - 1).unwrap();
-    arqon_test_support::cluster::until("the leases expire", async || {
+    arqon_test_cluster::until("the leases expire", async || {
         last.describe().await.unwrap().state() == wire::JobState::Retrying
     })
     .await;

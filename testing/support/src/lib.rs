@@ -2,14 +2,10 @@
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-#[cfg(feature = "cluster")]
-pub mod cluster;
 #[cfg(feature = "fake")]
 pub mod fake;
 mod fixture;
 mod loopback;
-#[cfg(feature = "cluster")]
-pub mod operations;
 mod skip;
 
 pub use fixture::state_fixture;

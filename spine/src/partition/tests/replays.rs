@@ -394,7 +394,7 @@ async fn a_window_of_fed_jobs_has_no_gaps_is_bounded_and_is_freed() {
     assert_eq!(feed(&jobs, 8, vec![fed_job("small")]), (1, 8));
     jobs.configure(&with(Replays { next_number: 100, ..Default::default() }));
     let is_freed = async || node_size.load(Ordering::Relaxed) == limits::FED_SIZE_TOTAL;
-    arqon_test_support::cluster::until("the window is freed", is_freed).await;
+    arqon_test_cluster::until("the window is freed", is_freed).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

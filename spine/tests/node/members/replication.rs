@@ -1,7 +1,7 @@
 //! The replication factor changes while clients write.
 
 use arqon_proto::wire;
-use arqon_test_support::cluster::{Cluster, authorized, until};
+use arqon_test_cluster::{Cluster, authorized, until};
 
 use super::{TOPIC, Writer, assert_all_stored, assert_copy, settled};
 

@@ -5,7 +5,7 @@ use arqon_proto::wire::{self, control_client::ControlClient, frame::Body};
 use futures_util::future::BoxFuture;
 use tonic::{Code, Status, transport::Channel};
 
-use crate::cluster::{Cluster, authorized, batch};
+use crate::{Cluster, authorized, batch};
 
 /// A token with the role `admin` and no permissions.
 const ROLE: &str = "role admin";

@@ -1,5 +1,9 @@
 //! An in-process cluster, and a client that sends raw frames.
 
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+pub mod operations;
+
 use std::{
     net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
@@ -15,6 +19,7 @@ use arqon_spine::{
     Auth, AuthKey, Clock, Config, Listen, ListenAddresses, Listeners, Log, Node, Peer, Secret, Storage, Tls,
 };
 use arqon_storage::{FaultyDisk, Identity, RealDisk, Store};
+use arqon_test_support::own_loopback;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
 use tempfile::TempDir;
@@ -26,8 +31,6 @@ use tokio::{
 };
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint};
 use wire::{control_client::ControlClient, frame::Body};
-
-use crate::own_loopback;
 
 /// Timeout for anything that a test waits for; generous enough for a heavily loaded machine.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
