@@ -35,7 +35,7 @@ impl Error {
         &self.code
     }
 
-    pub(crate) fn with_code(self, code: &str) -> Self {
+    pub fn with_code(self, code: &str) -> Self {
         Self { code: code.to_owned(), ..self }
     }
 
@@ -54,12 +54,12 @@ impl Error {
     }
 
     /// Prefixes the message with the file, topic or partition that it is about.
-    pub(crate) fn at(self, location: impl Display) -> Self {
+    pub fn at(self, location: impl Display) -> Self {
         Self { message: format!("{location}: {}", self.message), ..self }
     }
 
     /// Appends what the user can do about the error.
-    pub(crate) fn with_advice(self, advice: &str) -> Self {
+    pub fn with_advice(self, advice: &str) -> Self {
         Self { message: format!("{}; {advice}", self.message), ..self }
     }
 }

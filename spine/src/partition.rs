@@ -39,6 +39,7 @@ mod error;
 mod growth;
 mod idle;
 mod job_offer;
+mod jobs;
 mod leader_tasks;
 mod live_jobs;
 mod log;
@@ -58,7 +59,8 @@ mod tests;
 
 use self::log::{BackupSteps, Compactor, Uploader};
 use self::{
-    log::{Submitter, records, result_search, time_search::TimeSearch},
+    jobs::{job_stamps::Submitter, result_search},
+    log::{records, time_search::TimeSearch},
     queue::Joins,
 };
 use arqon_proto::Session;
@@ -86,9 +88,11 @@ pub(crate) use self::{
     canary::{RUN_TIME_COUNT_MIN, hang_limit_ms, latency_ratio, quantile_ms, run_time_count, run_time_ms},
     consumers::kafka::{GroupCaller, GroupView, KafkaGroups},
     depths::QueueDepth,
-    log::sweep_index::SweepName,
-    log::time_search::{SearchPermits, TimeTarget},
-    log::{Chain, has_only_tombstones},
+    jobs::sweep_index::SweepName,
+    log::{
+        Chain, has_only_tombstones,
+        time_search::{SearchPermits, TimeTarget},
+    },
     metrics::{RUN_TIME_BOUNDS_MS, VersionCounters, VersionLabels},
     pipelines::{Follower, Ownership, Trail},
     queue::{Clearance, HeldLeases, JobQuery, PollKind, WorkReply, job_of},
@@ -96,8 +100,9 @@ pub(crate) use self::{
 use self::{
     circuits::{Circuits, EdgeSink},
     consumers::ConsumerGroups,
+    jobs::artifacts::ArtifactRetention,
     leader_tasks::LeaderTasks,
-    log::{ArtifactRetention, Holds, PolicyGate, Proposer, Reader, Retention, SizeLimits, SubmitQueue, Writer},
+    log::{Holds, PolicyGate, Proposer, Reader, Retention, SizeLimits, SubmitQueue, Writer},
     queue::{DeadLetterAdmin, QueueHandle, replay_progress},
     replica::Replica,
 };

@@ -13,7 +13,8 @@ use crate::{
     partition::{
         Replica,
         error::{overloaded, unknown_outcome},
-        log::{NotProposed, PolicyGate, Submission, SubmitQueue, job_stamps},
+        jobs::job_stamps,
+        log::{NotProposed, PolicyGate, Submission, SubmitQueue},
         spans,
     },
     state::{Inherited, OutOfSequence, Predecessor, Rejection},

@@ -7,12 +7,8 @@ use arqon_raft::Readable;
 use arqon_storage::ReadError;
 use tokio::time::Instant;
 
-use super::{
-    read_ahead::{self, ChunkKey},
-    result_index::ResultIndex,
-    result_waiters::ResultWaiters,
-    sweep_index::SweepIndex,
-};
+use super::read_ahead::{self, ChunkKey};
+use crate::partition::jobs::{result_index::ResultIndex, result_waiters::ResultWaiters, sweep_index::SweepIndex};
 use crate::{
     error::{Error, ErrorKind, error, invalid},
     partition::Replica,

@@ -10,7 +10,7 @@ use std::{
 use arqon_proto::{Offset, TopicClass, wire};
 use tokio::time::Instant;
 
-use super::{ArtifactRetention, join_holds::JoinHolds, pipeline_holds::PipelineHolds};
+use crate::partition::jobs::{artifacts::ArtifactRetention, join_holds::JoinHolds, pipeline_holds::PipelineHolds};
 use crate::{
     metadata::{has_ended, replay_spec},
     partition::{Replica, replay::Replay},

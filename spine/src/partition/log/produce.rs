@@ -9,8 +9,12 @@ use arqon_proto::{
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
-    Author, Chain, PolicyGate, Submission, SubmitQueue, Submitted, Submitter, duplicates::DuplicateCheck, job_stamps,
-    lease_stamps, stamps::add_stamps, submitted::OutcomeContext,
+    Author, Chain, PolicyGate, Submission, SubmitQueue, Submitted, duplicates::DuplicateCheck, stamps::add_stamps,
+    submitted::OutcomeContext,
+};
+use crate::partition::jobs::{
+    job_stamps::{self, Submitter},
+    lease_stamps,
 };
 use crate::{
     error::{Error, invalid},

@@ -12,11 +12,10 @@ use tokio::sync::{mpsc, watch};
 
 use super::{
     NotProposed, PolicyGate, SizeLimits, Submission, SubmitQueue,
-    merged_results::MergedResults,
-    moved_keys,
     policies::Evaluation,
     submit::{Chain, Counters, Proposed},
 };
+use crate::partition::jobs::{merged_results::MergedResults, moved_keys};
 use crate::{
     error::{Error, ErrorKind, error},
     partition::{Replica, job_offer::Outcome},

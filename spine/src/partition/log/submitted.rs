@@ -9,9 +9,8 @@ use arqon_proto::{
 use prost::Message;
 use tokio::{sync::oneshot, time::Instant};
 
-use super::{
-    Author, NotProposed, PolicyGate, duplicates::DuplicateCheck, failed_results::count_failed_results, submit::Proposed,
-};
+use super::{Author, NotProposed, PolicyGate, duplicates::DuplicateCheck, submit::Proposed};
+use crate::partition::jobs::failed_results::count_failed_results;
 use crate::{
     error::{Error, ErrorKind},
     partition::{

@@ -22,7 +22,8 @@ use crate::{
     error::{Error, ErrorKind, bad_batch},
     partition::{
         Follower, JobsPartition, Replica, Trail,
-        log::{Submitter, Writer},
+        jobs::job_stamps::Submitter,
+        log::Writer,
         queue::{handle::QueueHandle, inspection::ends},
         term::Leading,
     },

@@ -25,10 +25,8 @@ use crate::{
         circuits::Source,
         depths::undelivered,
         error::overloaded,
-        log::{
-            scan::Scanner,
-            sweep_index::{SweepIndex, SweepName},
-        },
+        jobs::sweep_index::{SweepIndex, SweepName},
+        log::scan::Scanner,
     },
     state::PartitionState,
 };

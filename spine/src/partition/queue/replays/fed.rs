@@ -23,7 +23,7 @@ use crate::{
     partition::{
         Replica,
         error::overloaded,
-        log::job_stamps::needs_of,
+        jobs::job_stamps::needs_of,
         replay::{Replay, replay_number},
     },
     quotas::Tenant,

@@ -1,6 +1,6 @@
 //! Stamps for job options and artifact references, parsed and validated from record headers.
 
-use super::Author;
+use crate::partition::log::Author;
 use arqon_proto::{
     AFTER_HEADER, Feature, JOB_ID_HEADER, JoinedJobs, LARGE_PAYLOAD_HEADER, LARGE_PAYLOAD_LABEL, NEEDS_HEADER, Need,
     RETRY_OF_HEADER, Session, labels_in, parse_retry_id, retried_run, share_of, wire::ScheduleFiring,
@@ -17,7 +17,7 @@ use arqon_proto::{
 use prost::Message;
 use std::collections::BTreeSet;
 
-use super::stamps::put_stamps;
+use crate::partition::log::stamps::put_stamps;
 use crate::{
     error::{Error, ErrorKind, bad_batch, error, invalid},
     partition::Replica,
@@ -36,7 +36,7 @@ pub(crate) enum Submitter<'a> {
 }
 
 impl Submitter<'_> {
-    pub(super) fn author(&self) -> Author {
+    pub(crate) fn author(&self) -> Author {
         if matches!(self, Self::Client(_)) { Author::Client } else { Author::Broker }
     }
 }
@@ -73,7 +73,7 @@ impl From<Invalid> for Error {
 /// Validates the records of a client's batch. If any job has options, returns them as one stamp per record.
 /// `has_leases` means that the batch came with lease tokens. `handovers` gets the index and the queue of each handover.
 /// Replaces whatever the header says about timestamps.
-pub(super) fn check_batch(
+pub(crate) fn check_batch(
     replica: &Replica,
     batch: &mut Batch,
     has_leases: bool,

@@ -12,14 +12,14 @@ use arqon_proto::{
 use bytes::Bytes;
 use prost::Message;
 
-use super::{Author, stamps::put_stamps};
+use crate::partition::log::{Author, stamps::put_stamps};
 use crate::{
     error::{Error, invalid},
     partition::{Replica, error::overloaded},
 };
 
 /// Validates the outcomes that a request states. Returns one per lease token, or none if there is nothing to store.
-pub(super) fn outcomes_to_stamp<'a>(
+pub(crate) fn outcomes_to_stamp<'a>(
     replica: &Replica,
     author: Author,
     request: &'a wire::Produce,
@@ -55,7 +55,7 @@ pub(super) fn outcomes_to_stamp<'a>(
 }
 
 /// Verifies the lease tokens and writes their claims into the batch's stamps.
-pub(super) fn stamp(
+pub(crate) fn stamp(
     replica: &Replica,
     batch: &mut Batch,
     request: &wire::Produce,

@@ -14,7 +14,7 @@ use crate::{
 /// # Errors
 /// OVERLOADED while the queue tries to spread its keys; VALIDATION_ERROR for a retry that would escape the order or the
 /// limits of its key.
-pub(super) fn check_new_jobs(replica: &Replica, batch: &Batch, is_from_edge: bool) -> Result<(), Error> {
+pub(crate) fn check_new_jobs(replica: &Replica, batch: &Batch, is_from_edge: bool) -> Result<(), Error> {
     if replica.class != TopicClass::Jobs {
         return Ok(());
     }

@@ -36,7 +36,7 @@ impl ResultIndex {
     }
 
     /// Advances `offset`, at most to `end`, past results that are known not to belong to `jobs`, which is sorted.
-    pub(super) fn skip(&self, mut offset: u64, end: u64, jobs: &[u64]) -> u64 {
+    pub(crate) fn skip(&self, mut offset: u64, end: u64, jobs: &[u64]) -> u64 {
         let zones = self.zones();
         let Some((first, _)) = zones.range(..=offset).next_back() else { return offset };
         for (start, zone) in zones.range(first..) {
@@ -50,7 +50,7 @@ impl ResultIndex {
     }
 
     /// Indexes `batches`, and returns those with a result of one of `jobs`, which is sorted.
-    pub(super) fn filter(&self, mut batches: Vec<Batch>, jobs: &[u64]) -> Vec<Batch> {
+    pub(crate) fn filter(&self, mut batches: Vec<Batch>, jobs: &[u64]) -> Vec<Batch> {
         batches.retain(|batch| {
             let (mut lowest, mut highest, mut is_wanted) = (u64::MAX, 0, false);
             for job in cause_offsets(&batch.stamps) {
@@ -91,7 +91,7 @@ fn spanning(one: &RangeInclusive<u64>, other: &RangeInclusive<u64>) -> RangeIncl
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use arqon_proto::{BatchBuilder, Compression, Offset, Record, encode_stamps, wire::StampSource};
     use rand::{RngExt, SeedableRng, rngs::StdRng};
 

@@ -104,7 +104,7 @@ impl ArtifactRetention {
     }
 
     /// Offset of the first artifact that may still be needed. `None` if this is not an artifact topic.
-    pub(super) fn floor(&self) -> Option<Offset> {
+    pub(crate) fn floor(&self) -> Option<Offset> {
         let floor = Offset(self.floor.load(Relaxed)).max(self.replica.log_start());
         (!self.replica.topic.artifacts_of.is_empty()).then_some(floor)
     }

@@ -12,7 +12,7 @@ use arqon_proto::{Batch, cause_offsets};
 use tokio::sync::Notify;
 
 #[derive(Default)]
-pub(super) struct ResultWaiters {
+pub(crate) struct ResultWaiters {
     state: Mutex<State>,
     /// Held by the scanner.
     scanning: tokio::sync::Mutex<()>,
@@ -62,7 +62,7 @@ impl Drop for Registration<'_> {
 }
 
 /// The duty to read new batches for all polls.
-pub(super) struct ScanPermit<'a> {
+pub(crate) struct ScanPermit<'a> {
     waiters: &'a ResultWaiters,
     _scanning: tokio::sync::MutexGuard<'a, ()>,
 }
@@ -74,7 +74,7 @@ impl ResultWaiters {
 
     /// Waits until the caller becomes the scanner, or must read from `offset` itself (`None`). `offset` must not be
     /// beyond the end of the log. It advances past the results of other jobs, even if the wait is cancelled.
-    pub(super) async fn wait(&self, jobs: &[u64], offset: &mut u64) -> Option<ScanPermit<'_>> {
+    pub(crate) async fn wait(&self, jobs: &[u64], offset: &mut u64) -> Option<ScanPermit<'_>> {
         let registration = {
             let mut state = self.state();
             if state.scanned_to > *offset {
@@ -105,12 +105,12 @@ impl ResultWaiters {
 
 impl ScanPermit<'_> {
     /// Where the scan goes on.
-    pub(super) fn offset(&self) -> u64 {
+    pub(crate) fn offset(&self) -> u64 {
         self.waiters.state().scanned_to
     }
 
     /// Wakes the polls that have a result in `batches`, which were read from [`Self::offset`].
-    pub(super) fn wake(&self, batches: &[Batch]) {
+    pub(crate) fn wake(&self, batches: &[Batch]) {
         let mut state = self.waiters.state();
         for batch in batches {
             if !state.by_job.is_empty() {
@@ -124,7 +124,7 @@ impl ScanPermit<'_> {
     }
 
     /// Leaves the offsets before `end`, which the scanner could not read, to the polls themselves.
-    pub(super) fn wake_all(&self, end: u64) {
+    pub(crate) fn wake_all(&self, end: u64) {
         let mut state = self.waiters.state();
         state.by_job.values().for_each(|waiter| waiter.wake(state.scanned_to));
         state.scanned_to = end;

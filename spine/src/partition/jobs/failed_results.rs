@@ -11,11 +11,11 @@ use arqon_proto::{
 };
 use tokio::time::Instant;
 
-use super::Author;
+use crate::partition::log::Author;
 use crate::partition::{Replica, metrics::VersionLabels};
 
 /// Counts the failures in a batch of results that was just written. The queue leader counts the jobs that it ends itself.
-pub(super) fn count_failed_results(replica: &Replica, author: Author, batch: &Batch, stamps: &Stamps) {
+pub(crate) fn count_failed_results(replica: &Replica, author: Author, batch: &Batch, stamps: &Stamps) {
     let mut failed_sources = Vec::new();
     let mut handover_sources = Vec::<u32>::new();
     // The batch was validated before it was written.

@@ -15,8 +15,9 @@ use arqon_proto::{
 };
 use tokio::{task::yield_now, time::sleep};
 
-use super::{pipeline_holds::PipelineHolds, records::read_batch_containing};
+use super::pipeline_holds::PipelineHolds;
 use crate::error::{Error, ErrorKind};
+use crate::partition::log::records::read_batch_containing;
 use crate::partition::{
     Replica,
     idle::{Idle, NEVER, NOW},
@@ -50,7 +51,7 @@ struct Known {
 }
 
 impl JoinHolds {
-    pub(super) fn new(replica: Arc<Replica>, pipelines: Arc<PipelineHolds>) -> Self {
+    pub(crate) fn new(replica: Arc<Replica>, pipelines: Arc<PipelineHolds>) -> Self {
         Self { replica, pipelines, known: Mutex::default() }
     }
 
@@ -59,7 +60,7 @@ impl JoinHolds {
     }
 
     /// Keeps the list of follow-ups current while this replica leads.
-    pub(super) async fn run(&self) {
+    pub(crate) async fn run(&self) {
         if self.replica.class != TopicClass::Jobs {
             return;
         }
@@ -133,7 +134,7 @@ impl JoinHolds {
     }
 
     /// Asks for the joins that need this partition, if some of its records may have expired.
-    pub(super) async fn poll(&self) {
+    pub(crate) async fn poll(&self) {
         let (replica, (now_ms, _)) = (&self.replica, self.replica.services.times_ms());
         let (cutoff_ms, log_start) = (now_ms.saturating_sub(replica.settings().retention_ms), replica.log_start());
         if !self.applies() || !replica.may_expire() || self.lock().polled_ms.abs_diff(now_ms) < POLL_INTERVAL_MS {
@@ -182,12 +183,12 @@ impl JoinHolds {
     }
 
     /// The time from which age is measured, if joins can hold this partition. It is 0 while unknown.
-    pub(super) fn since_ms(&self) -> Option<u64> {
+    pub(crate) fn since_ms(&self) -> Option<u64> {
         self.applies().then(|| self.lock().since_ms)
     }
 
     /// The kind of the oldest hold on this partition. For a join, also its follow-up's topic, or why that is unknown.
-    pub(super) fn name(&self) -> Option<(&'static str, String)> {
+    pub(crate) fn name(&self) -> Option<(&'static str, String)> {
         if self.applies() { self.lock().name.clone() } else { None }
     }
 }

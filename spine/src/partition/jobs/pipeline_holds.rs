@@ -8,7 +8,7 @@ use arqon_proto::{Batch, DecodeError, decode_stamps, records, wire::PipelineStat
 use roaring::RoaringTreemap;
 use tokio::{sync::watch, task::yield_now, time::timeout};
 
-use super::scan::Scanner;
+use crate::partition::log::scan::Scanner;
 use crate::{
     error::{Error, ErrorKind, error},
     partition::{Follower, Replica, Trail},
@@ -58,7 +58,7 @@ struct Scan {
 }
 
 impl PipelineHolds {
-    pub(super) fn new(replica: Arc<Replica>) -> Self {
+    pub(crate) fn new(replica: Arc<Replica>) -> Self {
         Self { replica, until_ms: watch::Sender::default(), progress: watch::Sender::default() }
     }
 

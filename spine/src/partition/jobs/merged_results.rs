@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use arqon_proto::{Batch, Compression, wire::Stamps};
 use prost::Message;
 
-use super::Submission;
+use crate::partition::log::Submission;
 
 /// A larger batch is worth an entry of its own.
 const PART_SIZE_MAX: usize = 4 << 10;
@@ -15,14 +15,14 @@ const PART_COUNT_MAX: usize = 64;
 
 /// Results of different jobs, in submission order.
 #[derive(Default)]
-pub(super) struct MergedResults {
+pub(crate) struct MergedResults {
     pub parts: Vec<Submission>,
     jobs: BTreeSet<u64>,
 }
 
 impl MergedResults {
     /// Adds a submission to a results topic, or returns it if it needs another entry.
-    pub(super) fn add(&mut self, submission: Submission) -> Option<Submission> {
+    pub(crate) fn add(&mut self, submission: Submission) -> Option<Submission> {
         let Some((_, stamps)) = mergeable(&submission) else { return Some(submission) };
         let jobs = || stamps.stamps.iter().map(|stamp| stamp.offset);
         // Admission compares an entry with earlier entries, not with itself.
@@ -35,7 +35,7 @@ impl MergedResults {
     }
 
     /// The entry for all parts.
-    pub(super) fn build(&self) -> (Batch, Stamps) {
+    pub(crate) fn build(&self) -> (Batch, Stamps) {
         let (parts, mut merged) = (self.parts.iter().filter_map(mergeable), Stamps::default());
         for (_, stamps) in parts.clone() {
             for stamp in &stamps.stamps {

@@ -8,7 +8,8 @@ use arqon_proto::{
 };
 use tokio::time::Instant;
 
-use super::{result_index::ResultIndex, scan::Scanner};
+use super::result_index::ResultIndex;
+use crate::partition::log::scan::Scanner;
 use crate::{
     error::{Error, ErrorKind, error},
     partition::{Replica, Trail},

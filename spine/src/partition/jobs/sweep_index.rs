@@ -13,7 +13,7 @@ use std::{
 use arqon_proto::{Batch, DecodeError, RecordCursor};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::scan::Scanner;
+use crate::partition::log::scan::Scanner;
 use crate::{
     error::{Error, ErrorKind, error},
     partition::Replica,

@@ -1,0 +1,29 @@
+//! What the log does because its records are jobs and results. `queue/` delivers the jobs to workers.
+//!
+//! ```text
+//!   writing    job_stamps.rs      job options and artifact references
+//!              lease_stamps.rs    lease tokens and outcomes of results
+//!              moved_keys.rs      refuses jobs whose key has moved to another partition
+//!              merged_results.rs  one entry for the results of several workers
+//!              failed_results.rs  counts failures by operator version
+//!   reading    result_index.rs    finds the results of given jobs
+//!              result_search.rs   finds results for listings of jobs
+//!              result_waiters.rs  wakes the long polls that await a result
+//!              sweep_index.rs     finds the jobs of a named sweep or map
+//!   retention  join_holds.rs      retention holds of joins
+//!              pipeline_holds.rs  retention holds of open pipelines
+//!              artifacts.rs       artifact retention
+//! ```
+
+pub(super) mod artifacts;
+pub(super) mod failed_results;
+pub(super) mod job_stamps;
+pub(super) mod join_holds;
+pub(super) mod lease_stamps;
+pub(super) mod merged_results;
+pub(super) mod moved_keys;
+pub(super) mod pipeline_holds;
+pub(super) mod result_index;
+pub(super) mod result_search;
+pub(super) mod result_waiters;
+pub(super) mod sweep_index;
