@@ -2,6 +2,7 @@
 
 #[expect(clippy::disallowed_types, reason = "the only place that converts between errors and wire codes")]
 mod codes;
+mod kafka;
 mod start;
 
 use std::fmt::Display;

@@ -37,18 +37,13 @@ mod rebalance;
 mod replays;
 mod state;
 
-#[cfg(test)]
-pub(crate) use canaries::CANARY_LIMITS_DEFAULT;
-pub(crate) use canaries::complete_limits;
+pub(crate) use canaries::{CANARY_LIMITS_DEFAULT, complete_limits};
 pub(crate) use circuits::removals::{continues, is_abandoned, pending_risk};
 pub(crate) use circuits::{current, failed_topic, is_broker_edge};
 pub(crate) use freshness::Follower;
 pub(crate) use group::{LocalReplica, MetadataGroup, MetadataReader, Published};
 pub use members::{metadata_replica, replica_on, wanted_replicas};
-pub use policies::BoundPolicies;
-pub(crate) use replays::{
-    has_ended, has_same_topic_and_operator, listed_name, may_drive, replay_id, replay_results, spec as replay_spec,
-};
+pub(crate) use replays::{has_same_topic_and_operator, listed_name, may_drive, replay_results};
 pub use state::{ExpectedTopic, MetadataState, Topic};
 pub(crate) use state::{
     KAFKA_SETTINGS_CONFLICT, QueuePartition, REPLICATION_DEFAULT, REQUIRE_APPROVAL, dead_topic, requires_approval,

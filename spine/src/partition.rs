@@ -71,8 +71,6 @@ use arqon_proto::{Batch, GroupId, LARGE_PAYLOAD_LABEL, Offset, PartitionId, Topi
 use arqon_raft::{Group, GroupSpec, Host, OpenError};
 use tokio::{sync::watch, task::JoinHandle};
 
-#[cfg(test)]
-pub(crate) use self::canary::add_run_time;
 pub use self::{
     alarms::Alarms,
     circuits::Derived,
@@ -85,7 +83,9 @@ pub use self::{
 };
 pub(crate) use self::{
     backlog::{Backlog, ConsumerOffsets, EdgeCondition},
-    canary::{RUN_TIME_COUNT_MIN, hang_limit_ms, latency_ratio, quantile_ms, run_time_count, run_time_ms},
+    canary::{
+        RUN_TIME_COUNT_MIN, add_run_time, hang_limit_ms, latency_ratio, quantile_ms, run_time_count, run_time_ms,
+    },
     consumers::kafka::{GroupCaller, GroupView, KafkaGroups},
     depths::QueueDepth,
     jobs::sweep_index::SweepName,

@@ -1,26 +1,14 @@
 //! Enforces the quotas whose use is spread over the nodes. `metadata/quotas.rs` enforces the others.
 //!
-//! ```text
-//!   tenant.rs       one tenant's use on this node
-//!   writes.rs       publish rates and stored bytes
-//!   client.rs       a client's connection slot, and the throttling of its writes
-//!   jobs.rs         running jobs: shares the limit between nodes and queues
-//!   metrics.rs      the Prometheus collector
-//! ```
-//!
 //! While any tenant has a quota, each node fetches the other nodes' use in *rounds*, a few times a second. It enforces
-//! its own use plus their last reports.
+//! its own use plus their last reports. `tenants` counts and limits the use on this node.
 
-mod client;
-mod jobs;
 mod metrics;
-mod tenant;
-mod writes;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering::SeqCst},
     },
     time::Duration,
@@ -33,8 +21,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-pub(crate) use self::tenant::Tenant;
-pub(crate) use self::{client::ClientQuota, jobs::QueueSlots, metrics::QuotaMetrics, writes::Charge};
+pub(crate) use self::metrics::QuotaMetrics;
 use crate::{
     error::Error,
     metadata::{MetadataGroup, MetadataState},
@@ -43,6 +30,7 @@ use crate::{
         requests::GetUsage,
         usage::{NodeUsage, UsageReport, UsageRequest},
     },
+    tenants::{ClientQuota, Tenant, lock},
 };
 
 /// Time between rounds, and between measurements of the stored bytes.
@@ -53,13 +41,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 /// Minimum time between rounds that are started early.
 const ROUND_PAUSE: Duration = Duration::from_millis(2);
 const ROUND_TIMEOUT: Duration = Duration::from_millis(250);
-/// A node's report no longer counts after this time. By then other nodes have taken over its partitions and clients.
-const REPORT_LIFETIME: Duration = Duration::from_secs(2);
 const LISTING_TIMEOUT: Duration = Duration::from_secs(2);
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// The size of a partition's log if this node leads it, otherwise 0.
 pub(crate) type LedSize = Box<dyn Fn(GroupId) -> u64 + Send + Sync>;

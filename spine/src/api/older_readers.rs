@@ -18,8 +18,9 @@ use tokio::time::Instant;
 use super::topics::TopicApi;
 use crate::{
     error::{Error, ErrorKind, error},
-    metadata::{Topic, has_ended, replay_spec},
+    metadata::Topic,
     partition::SweepName,
+    replay_state::{has_ended, replay_spec},
 };
 
 /// A look-up follows the response that prompts it within this time.

@@ -10,13 +10,12 @@ use bytes::Bytes;
 
 use super::authorize;
 use crate::{
-    error::ErrorKind,
-    error::{Error, bad_batch, invalid},
+    error::{Error, ErrorKind, bad_batch, invalid},
     metadata::ExpectedTopic,
     operators::Operators,
     partition::{Chain, Partition, Submitted, has_only_tombstones},
-    quotas::{Charge, ClientQuota},
     routing::Router,
+    tenants::{Charge, ClientQuota},
 };
 
 /// Whether a write could be a worker's artifact or stream, which carry no lease token.

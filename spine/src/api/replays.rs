@@ -18,8 +18,9 @@ use super::{
 use crate::{
     cluster::Health,
     error::{Error, ErrorKind, error, invalid},
-    metadata::{Topic, has_ended, replay_id, replay_results, replay_spec},
+    metadata::{Topic, replay_results},
     operators::Operators,
+    replay_state::{has_ended, replay_id, replay_spec},
     routing::{PARTITION_COUNT_MAX, Router, leader_requests::FindOffset, statuses::PartitionStatuses},
     state::REPLAY_GROUP,
 };

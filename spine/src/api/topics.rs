@@ -12,7 +12,8 @@ use super::{Listing, access::WorkerAccess, authorize, listing::has_current_metad
 use crate::{
     cluster::Reports,
     error::{Error, ErrorKind, error, invalid},
-    metadata::{Topic, has_ended, listed_name, replay_spec},
+    metadata::{Topic, listed_name},
+    replay_state::{has_ended, replay_spec},
     routing::{
         PARTITION_COUNT_MAX, Router, growth,
         leader_requests::{Compact, Trim},

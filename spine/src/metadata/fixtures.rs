@@ -389,7 +389,7 @@ fn format_7_matches_its_fixture() {
     let state = MetadataState::decode(&bytes).unwrap();
     assert_eq!((state.encode(), state.format()), (bytes.to_vec().into(), 7));
     assert_eq!(state.circuit("acme", "music").unwrap().revisions[0].edges[0].job, job);
-    assert!(crate::metadata::replay_spec(state.replay("acme", "better").unwrap()).matches_id);
+    assert!(crate::replay_state::replay_spec(state.replay("acme", "better").unwrap()).matches_id);
     assert!(state.promotions().any(|(_, stored)| stored.has_effect_of(&promotion)));
 }
 
@@ -498,7 +498,7 @@ fn format_9_matches_its_fixture() {
     assert_eq!(state.quota("acme"), Some(&quota));
     let version = state.operator_version("acme", "nvm", "2").unwrap();
     assert_eq!((version.stage(), version.slo, &version.load_test), (wire::Stage::Staging, slo, &load_test));
-    assert_eq!(super::replay_spec(state.replay("acme", "load").unwrap()).samples, [&b"{}"[..]]);
+    assert_eq!(crate::replay_state::replay_spec(state.replay("acme", "load").unwrap()).samples, [&b"{}"[..]]);
     assert!(state.topic(SYSTEM_TENANT, arqon_proto::AUDIT_TOPIC).is_some());
 }
 

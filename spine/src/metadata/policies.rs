@@ -11,7 +11,10 @@ use arqon_proto::{
 use bytes::Bytes;
 
 use super::MetadataState;
-use crate::error::{Error, ErrorKind, error, invalid, not_found};
+use crate::{
+    bound_policies::BoundPolicies,
+    error::{Error, ErrorKind, error, invalid, not_found},
+};
 
 /// Retention of the topics that the broker writes policy records to.
 const VERDICTS_RETENTION_MS: u64 = 7 * 24 * 3_600_000;
@@ -30,15 +33,6 @@ struct TenantPolicies {
     /// Bindings by pattern: enforcing (`enforcing`) and observe-only (`shadowing`).
     enforcing: BTreeMap<String, PolicyBinding>,
     shadowing: BTreeMap<String, PolicyBinding>,
-}
-
-/// The policies of one topic.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct BoundPolicies {
-    /// The policy whose verdict is enforced.
-    pub enforcing: Option<Arc<PolicyState>>,
-    /// The policy whose verdict is only reported.
-    pub shadowing: Option<Arc<PolicyState>>,
 }
 
 impl TenantPolicies {

@@ -19,7 +19,10 @@ use bytes::Bytes;
 
 pub(crate) use self::pipelines::may_drive;
 use super::{MetadataState, Topic};
-use crate::error::{Error, ErrorKind, error, invalid, not_found};
+use crate::{
+    error::{Error, ErrorKind, error, invalid, not_found},
+    replay_state::{has_ended, replay_spec as spec},
+};
 
 /// By tenant and name.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -47,17 +50,6 @@ fn key(spec: &ReplaySpec) -> (String, String) {
     (spec.tenant.clone(), spec.name.clone())
 }
 
-/// The spec of a replay.
-pub(crate) fn spec(replay: &ReplayState) -> &ReplaySpec {
-    static NONE: std::sync::LazyLock<ReplaySpec> = std::sync::LazyLock::new(ReplaySpec::default);
-    replay.spec.as_ref().unwrap_or(&NONE)
-}
-
-/// The id by which leases and results refer to a replay.
-pub(crate) fn replay_id(replay: &ReplayState) -> String {
-    format!("{}@{}", spec(replay).name, replay.number)
-}
-
 /// The name by which users know a replay. For a child, that is its parent's.
 pub(crate) fn listed_name(spec: &ReplaySpec) -> &str {
     if spec.is_child() { &spec.parent } else { &spec.name }
@@ -66,10 +58,6 @@ pub(crate) fn listed_name(spec: &ReplaySpec) -> &str {
 /// Where the results of a topic's replays go.
 pub(crate) fn replay_results(jobs: &str) -> String {
     format!("{}.replays.results", jobs.strip_suffix(".jobs").unwrap_or(jobs))
-}
-
-pub(crate) fn has_ended(replay: &ReplayState) -> bool {
-    matches!(replay.phase(), ReplayPhase::Done | ReplayPhase::Cancelled)
 }
 
 /// Ends a replay, and drops its samples.

@@ -20,9 +20,10 @@ use futures_util::future::BoxFuture;
 use wire::metadata_command::Command;
 
 use crate::{
+    bound_policies::BoundPolicies,
     cluster::Health,
     error::{Error, ErrorKind, error},
-    metadata::{BoundPolicies, ExpectedTopic, Topic, replay_spec},
+    metadata::{ExpectedTopic, Topic},
     operators::Operators,
     panics::catch_panic,
     partition::{
@@ -30,7 +31,8 @@ use crate::{
         RoutingServices, Services, StepSource,
     },
     policies::Policies,
-    quotas::{Quotas, Tenant},
+    quotas::Quotas,
+    replay_state::replay_spec,
     routing::{
         Router,
         forward::{derive, produce_anywhere},
@@ -38,6 +40,7 @@ use crate::{
         statuses::PartitionStatuses,
     },
     state::Predecessor,
+    tenants::Tenant,
     traces::Tracer,
 };
 

@@ -1,7 +1,8 @@
 //! What the log does because its records are jobs and results. `queue/` delivers the jobs to workers.
 //!
 //! ```text
-//!   writing    job_stamps.rs      job options and artifact references
+//!   writing    admission.rs       checks and stamps a batch, with the next two
+//!              job_stamps.rs      job options and artifact references
 //!              lease_stamps.rs    lease tokens and outcomes of results
 //!              moved_keys.rs      refuses jobs whose key has moved to another partition
 //!              merged_results.rs  one entry for the results of several workers
@@ -15,6 +16,7 @@
 //!              artifacts.rs       artifact retention
 //! ```
 
+pub(super) mod admission;
 pub(super) mod artifacts;
 pub(super) mod failed_results;
 pub(super) mod job_stamps;

@@ -92,7 +92,7 @@ impl Replay {
     pub(super) fn new(state: &Arc<wire::ReplayState>, partition: u32) -> Option<Self> {
         let spec = state.spec.as_ref()?;
         let range = spec.ranges.iter().find(|range| range.partition == partition)?;
-        let id = crate::metadata::replay_id(state);
+        let id = crate::replay_state::replay_id(state);
         let group = format!("{REPLAY_GROUP}{id}");
         let is_cut_short = state.parts.iter().any(|part| part.partition == partition && part.cut_short);
         Some(Self {
@@ -107,7 +107,7 @@ impl Replay {
     }
 
     pub(super) fn spec(&self) -> &wire::ReplaySpec {
-        crate::metadata::replay_spec(&self.state)
+        crate::replay_state::replay_spec(&self.state)
     }
 
     pub(super) fn is_paused(&self) -> bool {

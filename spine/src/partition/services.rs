@@ -18,7 +18,7 @@ pub use self::{
     steps::{JobsPartition, StepSource},
 };
 use super::{NodeCompaction, ReadAhead};
-use crate::{archive::NodeArchive, quotas::Tenant, traces::Tracer};
+use crate::{archive::NodeArchive, tenants::Tenant, traces::Tracer};
 
 /// All services of a node. Its own methods cover the resources that the node's partitions share.
 pub trait Services:

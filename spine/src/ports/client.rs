@@ -54,8 +54,9 @@ use crate::{
     config::certificates::Certificates,
     error::invalid,
     identity::Identity,
-    quotas::{ClientQuota, Quotas},
+    quotas::Quotas,
     routing::Router,
+    tenants::ClientQuota,
 };
 
 /// Maximum size of the first frame, in bytes. It holds little more than a token.

@@ -7,10 +7,7 @@ use std::{
 
 use arqon_proto::{TopicClass, wire};
 
-use crate::{
-    metadata::{MetadataState, replay_spec},
-    partition::Replays,
-};
+use crate::{metadata::MetadataState, partition::Replays, replay_state::replay_spec};
 
 /// The running replays, promotions and stops of each jobs topic, keyed by topic number.
 pub(super) fn replays_by_topic(state: &MetadataState) -> HashMap<u64, Arc<Replays>> {

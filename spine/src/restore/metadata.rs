@@ -7,7 +7,10 @@ use arqon_proto::{
     wire::{self, ClusterBackup, PartitionPlacement, ReplayPhase, ReplicaNode},
 };
 
-use crate::metadata::{REPLICATION_DEFAULT, has_ended, replay_spec, requires_approval};
+use crate::{
+    metadata::{REPLICATION_DEFAULT, requires_approval},
+    replay_state::{has_ended, replay_spec},
+};
 
 /// Ids are skipped by this many, because kept events may name topics, edges or replays created after the metadata's copy.
 const SKIPPED_ID_COUNT: u64 = 1_000;

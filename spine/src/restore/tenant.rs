@@ -3,7 +3,7 @@
 use arqon_proto::{SYSTEM_TENANT, wire};
 
 use super::{RestoreError, failed};
-use crate::metadata::replay_spec;
+use crate::replay_state::replay_spec;
 
 /// Keeps the partitions of `tenant` and of the system topics.
 pub(super) fn filter_partitions(backup: &mut wire::ClusterBackup, tenant: &str) {

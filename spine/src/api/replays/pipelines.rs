@@ -10,7 +10,8 @@ use super::ReplayApi;
 use crate::{
     api::authorize,
     error::{Error, ErrorKind, error, invalid},
-    metadata::{may_drive, replay_spec},
+    metadata::may_drive,
+    replay_state::replay_spec,
     routing::{leader_requests::FeedReplay, placement},
     state::truncated,
 };

@@ -15,7 +15,8 @@ use arqon_proto::{
 };
 use bytes::Bytes;
 
-use super::{end, has_ended, key, spec};
+use super::{end, key};
+use crate::replay_state::{has_ended, replay_spec as spec};
 use crate::{
     error::{Error, invalid},
     metadata::{MetadataState, Topic},

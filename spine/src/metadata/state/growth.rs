@@ -15,7 +15,8 @@ use arqon_proto::{
 use super::{MetadataState, Topic};
 use crate::{
     error::{Error, invalid},
-    metadata::{has_ended, listed_name, replay_spec},
+    metadata::listed_name,
+    replay_state::{has_ended, replay_spec},
 };
 
 impl Topic {

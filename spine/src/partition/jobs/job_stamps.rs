@@ -1,26 +1,24 @@
 //! Stamps for job options and artifact references, parsed and validated from record headers.
 
-use crate::partition::log::Author;
-use arqon_proto::{
-    AFTER_HEADER, Feature, JOB_ID_HEADER, JoinedJobs, LARGE_PAYLOAD_HEADER, LARGE_PAYLOAD_LABEL, NEEDS_HEADER, Need,
-    RETRY_OF_HEADER, Session, labels_in, parse_retry_id, retried_run, share_of, wire::ScheduleFiring,
-};
-use arqon_proto::{
-    ARTIFACTS_HEADER, ArtifactName, BadJobHeader, Batch, BatchTimestamps, DecodeError, RecordLimit, RecordRef,
-    TopicClass, check_each_record_within, job_stamp, job_stamp_of, limits, named_artifacts, records,
-    wire::{ArtifactHold, JobStamp, Stamps},
-};
-use arqon_proto::{
-    Verb,
-    provenance::{HANDOVER_HEADER, HANDOVER_SCHEMA, JobLink},
-};
-use prost::Message;
 use std::collections::BTreeSet;
 
-use crate::partition::log::stamps::put_stamps;
+use arqon_proto::{
+    AFTER_HEADER, ARTIFACTS_HEADER, ArtifactName, BadJobHeader, Batch, BatchTimestamps, DecodeError, Feature,
+    JOB_ID_HEADER, JoinedJobs, LARGE_PAYLOAD_HEADER, LARGE_PAYLOAD_LABEL, NEEDS_HEADER, Need, Offset, RETRY_OF_HEADER,
+    RecordLimit, RecordRef, Session, TopicClass, Verb, check_each_record_within, decode_stamps, job_stamp,
+    job_stamp_of, labels_in, limits, named_artifacts, parse_retry_id,
+    provenance::{HANDOVER_HEADER, HANDOVER_SCHEMA, JobLink},
+    records, retried_run, share_of,
+    wire::{ArtifactHold, JobStamp, ScheduleFiring, Stamps},
+};
+use prost::Message;
+
 use crate::{
     error::{Error, ErrorKind, bad_batch, error, invalid},
-    partition::Replica,
+    partition::{
+        Replica,
+        log::{Author, records::read_batch_containing, stamps::put_stamps},
+    },
 };
 
 /// Retry delay sent to clients while too many jobs are scheduled, in milliseconds.
@@ -393,4 +391,15 @@ fn check_artifact(replica: &Replica, name: &ArtifactName, session: Option<&Sessi
         ));
     }
     Ok(())
+}
+
+/// Reads the options of the job at `offset`. A job that has none, or is no longer retained, gets the defaults.
+pub(crate) async fn read_job_stamp(replica: &Replica, offset: u64) -> Result<JobStamp, Error> {
+    let batch = match read_batch_containing(replica, offset).await {
+        Ok(batch) => batch,
+        Err(cause) if replica.is_remote(Offset(offset)) => return Err(cause),
+        Err(_) => return Ok(JobStamp::default()),
+    };
+    let stamps = decode_stamps(&batch.stamps, batch.header.record_count).ok().flatten().unwrap_or_default();
+    Ok(stamps.at(offset - batch.header.base_offset.0).and_then(|stamp| stamp.job.cloned()).unwrap_or_default())
 }

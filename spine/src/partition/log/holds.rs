@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 use crate::partition::jobs::{artifacts::ArtifactRetention, join_holds::JoinHolds, pipeline_holds::PipelineHolds};
 use crate::{
-    metadata::{has_ended, replay_spec},
     partition::{Replica, replay::Replay},
+    replay_state::{has_ended, replay_spec},
 };
 
 /// How long after its end a replay holds the results and inputs that its comparison reads.

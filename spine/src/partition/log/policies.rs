@@ -14,8 +14,8 @@ use tokio::task::JoinHandle;
 
 use super::{quarantine::Quarantine, schemas::SchemaCheck};
 use crate::{
+    bound_policies::BoundPolicies,
     error::{Error, invalid},
-    metadata::BoundPolicies,
     partition::{Replica, error::overloaded},
 };
 

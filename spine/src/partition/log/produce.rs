@@ -1,24 +1,22 @@
 //! The produce path: validates a batch, adds broker metadata (stamps) and submits it.
 
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::sync::Arc;
 
 use arqon_proto::{
-    Batch, JOB_ID_HEADER, TopicClass, encode_job_stamps,
+    Batch, TopicClass,
     wire::{self, Durability},
 };
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
-    Author, Chain, PolicyGate, Submission, SubmitQueue, Submitted, duplicates::DuplicateCheck, stamps::add_stamps,
-    submitted::OutcomeContext,
-};
-use crate::partition::jobs::{
-    job_stamps::{self, Submitter},
-    lease_stamps,
+    Chain, PolicyGate, Submission, SubmitQueue, Submitted, duplicates::DuplicateCheck, submitted::OutcomeContext,
 };
 use crate::{
     error::{Error, invalid},
-    partition::Replica,
+    partition::{
+        Replica,
+        jobs::{admission::check_and_stamp, job_stamps::Submitter},
+    },
 };
 
 /// Accepts the batches of producers, workers and the broker itself.
@@ -56,22 +54,8 @@ impl Writer {
         if !batch.stamps.is_empty() {
             return Err(invalid("stamps", "stamps are set by the broker; send the batch without them"));
         }
-        let has_leases = !request.lease_tokens.is_empty();
         let author = submitter.author();
-        let mut handovers = Vec::new();
-        let jobs = job_stamps::check_batch(replica, &mut batch, has_leases, submitter, &mut handovers)?;
-        if replica.topic.exclusive && author == Author::Client && !has_leases {
-            check_idempotence(replica, &batch, jobs.as_deref().unwrap_or_default())?;
-        }
-        let outcomes = lease_stamps::outcomes_to_stamp(replica, author, &request)?;
-        let stamps = match jobs {
-            Some(jobs) if !has_leases && !matches!(replica.class, TopicClass::Results | TopicClass::Dead) => {
-                // These stamps have no sources, and nothing else in a client's stamps affects admission.
-                add_stamps(&mut batch, encode_job_stamps(jobs))?;
-                None
-            }
-            jobs => lease_stamps::stamp(replica, &mut batch, &request, outcomes, jobs.unwrap_or_default(), handovers)?,
-        };
+        let stamps = check_and_stamp(replica, &mut batch, &request, submitter)?;
         let size = batch.header.batch_size();
         let (reply, proposed) = oneshot::channel();
         let submitted = Submitted {
@@ -115,23 +99,4 @@ impl Writer {
         };
         Ok(wire::Produced { producer_epoch, ..Default::default() })
     }
-}
-
-/// Refuses or counts the jobs for a rig that would be stored, and fired, again if their client retried.
-fn check_idempotence(replica: &Replica, batch: &Batch, jobs: &[Option<wire::JobStamp>]) -> Result<(), Error> {
-    let identified_count = jobs.iter().flatten().filter(|job| !job.id.is_empty()).count() as u64;
-    let count = u64::from(batch.header.record_count) - identified_count;
-    if batch.header.producer_id != [0; 16] || count == 0 {
-        return Ok(());
-    }
-    if !replica.settings().queue.require_idempotence {
-        replica.non_idempotent_count.fetch_add(count, Relaxed);
-        return Ok(());
-    }
-    let problem = format!(
-        "{} drives hardware, and a retry of this job would fire it twice; use an idempotent producer (Kafka: \
-         enable.idempotence=true), or give each job an id in the header {JOB_ID_HEADER}",
-        replica.topic.name
-    );
-    Err(invalid("producer_id", problem))
 }

@@ -1,6 +1,6 @@
 //! Reads of single applied records.
 
-use arqon_proto::{Batch, DecodeError, Offset, RaftIndex, Record, decode_stamps, records, wire::JobStamp};
+use arqon_proto::{Batch, DecodeError, Offset, RaftIndex, Record, records};
 use arqon_storage::ReadError;
 use futures_util::FutureExt;
 
@@ -42,17 +42,6 @@ pub(crate) async fn read_record(replica: &Replica, offset: u64) -> Result<Record
     })
     .map_err(|cause| error(ErrorKind::Internal, cause))?;
     found.ok_or_else(|| error(ErrorKind::Internal, format_args!("job {offset} is not in the log")))
-}
-
-/// Reads the options of the job at `offset`. A job that has none, or is no longer retained, gets the defaults.
-pub(crate) async fn read_job_stamp(replica: &Replica, offset: u64) -> Result<JobStamp, Error> {
-    let batch = match read_batch_containing(replica, offset).await {
-        Ok(batch) => batch,
-        Err(cause) if replica.is_remote(Offset(offset)) => return Err(cause),
-        Err(_) => return Ok(JobStamp::default()),
-    };
-    let stamps = decode_stamps(&batch.stamps, batch.header.record_count).ok().flatten().unwrap_or_default();
-    Ok(stamps.at(offset - batch.header.base_offset.0).and_then(|stamp| stamp.job.cloned()).unwrap_or_default())
 }
 
 /// Runs one of these reads without waiting for the archive. A download that it has started continues.

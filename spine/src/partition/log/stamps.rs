@@ -11,7 +11,7 @@ use crate::error::{Error, bad_batch, invalid};
 ///
 /// # Errors
 /// VALIDATION_ERROR: the stamps make the batch too large.
-pub(super) fn add_stamps(batch: &mut Batch, encoded: Bytes) -> Result<(), Error> {
+pub(crate) fn add_stamps(batch: &mut Batch, encoded: Bytes) -> Result<(), Error> {
     let (size, limit) = (batch.header.batch_size() + encoded.len(), limits::BATCH_SIZE_MAX);
     if size > limit {
         let message =

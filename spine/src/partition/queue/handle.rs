@@ -35,8 +35,9 @@ use crate::{
     partition::{
         Replica,
         error::{overloaded, unknown_outcome},
+        jobs::job_stamps::read_job_stamp,
         live_jobs::WorkerVersion,
-        log::records::{read_job_stamp, read_record},
+        log::records::read_record,
         metrics::add,
     },
     state::{LeaseOwner, REASON_SIZE_MAX, REPLAY_GROUP, iter_from, truncated},

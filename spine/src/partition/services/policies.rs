@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arqon_proto::{Batch, BatchVerdict, PartitionId, wire};
 use futures_util::future::BoxFuture;
 
-use crate::metadata::BoundPolicies;
+use crate::bound_policies::BoundPolicies;
 
 /// Finds a topic's schemas and policies, and evaluates the policies.
 pub trait PolicyServices {

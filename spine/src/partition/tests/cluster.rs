@@ -20,8 +20,8 @@ use futures_util::future::{BoxFuture, select_all};
 use tokio::net::TcpListener;
 
 use crate::{
+    bound_policies::BoundPolicies,
     error::{Error, ErrorKind, error},
-    metadata::BoundPolicies,
     partition::{
         Alarms, ClockServices, Derived, JobsPartition, MetadataServices, Partition, PartitionMetrics, PartitionSpec,
         PolicyServices, ReadAhead, RoutingServices, Services, StepSource,
@@ -313,7 +313,7 @@ impl MetadataServices for Shared {
 }
 
 impl Services for Shared {
-    fn quotas(&self, _tenant: &str) -> Arc<crate::quotas::Tenant> {
+    fn quotas(&self, _tenant: &str) -> Arc<crate::tenants::Tenant> {
         Arc::default()
     }
 

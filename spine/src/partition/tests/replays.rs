@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeSet,
     sync::{Arc, atomic::Ordering},
+    time::Duration,
 };
 
 use arqon_proto::{
@@ -11,7 +12,7 @@ use arqon_proto::{
     limits,
     wire::{self, ErrorCode, Lease, ReplayPhase, ReplayState, WorkReplays},
 };
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{
     cluster::*,
@@ -393,8 +394,12 @@ async fn a_window_of_fed_jobs_has_no_gaps_is_bounded_and_is_freed() {
     node_size.fetch_add(limits::FED_SIZE_TOTAL, Ordering::Relaxed);
     assert_eq!(feed(&jobs, 8, vec![fed_job("small")]), (1, 8));
     jobs.configure(&with(Replays { next_number: 100, ..Default::default() }));
-    let is_freed = async || node_size.load(Ordering::Relaxed) == limits::FED_SIZE_TOTAL;
-    arqon_test_cluster::until("the window is freed", is_freed).await;
+    let freed = async {
+        while node_size.load(Ordering::Relaxed) != limits::FED_SIZE_TOTAL {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(TIMEOUT, freed).await.expect("the window is freed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

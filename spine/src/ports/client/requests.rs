@@ -28,8 +28,8 @@ use crate::{
     error::{Error, ErrorKind, error, invalid},
     panics::{catch_panic, catch_panic_sync},
     partition::{Partition, PollKind, Receipt},
-    quotas::ClientQuota,
     routing::older_clients::ClientCache,
+    tenants::ClientQuota,
 };
 
 /// Maximum flow-control credit that a client may accumulate, in bytes.

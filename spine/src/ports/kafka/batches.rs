@@ -23,8 +23,8 @@ use crate::{
     panics::catch_panic,
     partition::{Chain, Partition, Submitted},
     ports::client::{budget::Reservation, requests::REQUEST_OVERHEAD_SIZE},
-    quotas::Charge,
     routing::placement,
+    tenants::Charge,
 };
 
 /// Bounds of the pause between two attempts to write a held batch, in milliseconds.

@@ -20,9 +20,9 @@ use crate::{
     error::Error,
     metadata::Topic,
     ports::client::{budget::Share, requests::SMALL_SIZE_MAX},
-    quotas::ClientQuota,
     routing::Router,
     state::truncated,
+    tenants::ClientQuota,
 };
 
 pub(super) struct Client {

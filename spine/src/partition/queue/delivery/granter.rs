@@ -37,8 +37,8 @@ use crate::{
             rig::RigKeeper,
         },
     },
-    quotas::QueueSlots,
     state::REPLAY_GROUP,
+    tenants::QueueSlots,
 };
 
 /// Workers that may wait for jobs at once.

@@ -29,7 +29,8 @@ use crate::{
     partition::{
         Replica,
         error::overloaded,
-        log::records::{read_job_stamp, without_waiting},
+        jobs::job_stamps::read_job_stamp,
+        log::records::without_waiting,
         queue::{
             dispatch::limits::Limits,
             entry::{Entry, Waiter},

@@ -7,10 +7,7 @@ use arqon_proto::{
 
 use crate::{
     error::{Error, ErrorKind, error},
-    partition::{
-        Replica,
-        log::records::{read_job_stamp, read_record},
-    },
+    partition::{Replica, jobs::job_stamps::read_job_stamp, log::records::read_record},
     state::{Jobs, PartitionState, Queue},
 };
 

@@ -26,7 +26,7 @@ use crate::{
         jobs::job_stamps::needs_of,
         replay::{Replay, replay_number},
     },
-    quotas::Tenant,
+    tenants::Tenant,
 };
 
 /// A window is dropped when its driver has been silent for this long.

@@ -24,7 +24,7 @@ use crate::{clock, peer::usage::NodeUsage};
 
 /// A tenant's job slots on this node.
 #[derive(Default)]
-pub(super) struct JobSlots {
+pub(crate) struct JobSlots {
     /// Without a limit, queues only keep `running` up to date.
     is_limited: AtomicBool,
     /// Leases, including those that are being committed.
@@ -126,7 +126,7 @@ impl JobSlots {
     }
 
     /// Forgets old demand.
-    pub(super) fn advance_window(&self) {
+    pub(crate) fn advance_window(&self) {
         let mut pool = lock(&self.pool);
         pool.wanted = [pool.wanted[1], 0];
         pool.distribute(self.running());

@@ -75,7 +75,7 @@ impl Bucket {
 
 /// A tenant's writes.
 #[derive(Default)]
-pub(super) struct Writes {
+pub(crate) struct Writes {
     /// Without a limit, a write only adds to the counters.
     is_limited: AtomicBool,
     published: [AtomicU64; 2],
@@ -153,7 +153,7 @@ impl Writes {
 
     /// Corrects the running count of stored bytes by the size of the logs. That size may or may not include the batches
     /// in flight, so it only bounds the count.
-    pub(super) fn measure_stored(&self, log_size: impl FnOnce() -> u64) {
+    pub(crate) fn measure_stored(&self, log_size: impl FnOnce() -> u64) {
         let (before, in_flight) = (self.published()[1], self.in_flight.load(SeqCst));
         let size = log_size();
         let mut state = lock(&self.state);
@@ -170,7 +170,7 @@ impl Writes {
         state.own_stored_at(self.published()[1])
     }
 
-    pub(super) fn advance_window(&self) {
+    pub(crate) fn advance_window(&self) {
         let current = (self.published(), Instant::now());
         let mut state = lock(&self.state);
         let window = state.window.get_or_insert([([0; 2], current.1); 2]);
@@ -180,7 +180,7 @@ impl Writes {
     }
 
     /// The recent rates on this node.
-    pub(super) fn rates(&self) -> [u64; 2] {
+    pub(crate) fn rates(&self) -> [u64; 2] {
         self.rates_in(&lock(&self.state))
     }
 
@@ -373,7 +373,7 @@ impl Tenant {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::quotas::REPORT_LIFETIME;
+    use crate::tenants::REPORT_LIFETIME;
 
     /// A tenant that may publish 100 events per second and store 900 bytes.
     fn limited() -> Tenant {

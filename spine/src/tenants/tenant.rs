@@ -17,10 +17,10 @@ use crate::peer::usage::NodeUsage;
 /// Clients and queues keep a reference to it, so that they look nothing up per request.
 #[derive(Default)]
 pub struct Tenant {
-    pub(super) name: String,
-    pub(super) writes: Writes,
-    pub(super) connections: Mutex<Connections>,
-    pub(super) jobs: JobSlots,
+    pub(crate) name: String,
+    pub(crate) writes: Writes,
+    pub(crate) connections: Mutex<Connections>,
+    pub(crate) jobs: JobSlots,
     /// The memory that the jobs of its pipeline replays use on this node.
     pub(crate) fed_size: Arc<AtomicUsize>,
     /// Starts a round early.
@@ -33,16 +33,16 @@ pub struct Tenant {
 }
 
 impl Tenant {
-    pub(super) fn new(name: &str, round_request: Arc<Notify>) -> Self {
+    pub(crate) fn new(name: &str, round_request: Arc<Notify>) -> Self {
         Self { name: name.to_owned(), round_request, ..Self::default() }
     }
 
-    pub(super) fn has_quota(&self) -> bool {
+    pub(crate) fn has_quota(&self) -> bool {
         lock(&self.quota).is_some()
     }
 
     /// Returns whether the quota has changed.
-    pub(super) fn set_quota(&self, quota: Option<&wire::Quota>) -> bool {
+    pub(crate) fn set_quota(&self, quota: Option<&wire::Quota>) -> bool {
         let mut known = lock(&self.quota);
         if known.as_ref() == quota {
             return false;
@@ -62,11 +62,11 @@ impl Tenant {
         self.exceeded[kind as usize].fetch_add(1, Relaxed);
     }
 
-    pub(super) fn exceeded_count(&self, kind: QuotaKind) -> u64 {
+    pub(crate) fn exceeded_count(&self, kind: QuotaKind) -> u64 {
         self.exceeded[kind as usize].load(Relaxed)
     }
 
-    pub(super) fn own_usage(&self) -> NodeUsage {
+    pub(crate) fn own_usage(&self) -> NodeUsage {
         let [published_events, published_bytes] = self.writes.published();
         let [events_per_second, bytes_per_second] = self.writes.rates();
         let clients = lock(&self.connections).own_ids();
@@ -84,7 +84,7 @@ impl Tenant {
     }
 
     /// This node's use, and the last reports of the others.
-    pub(super) fn usage_by_node(&self) -> Vec<NodeUsage> {
+    pub(crate) fn usage_by_node(&self) -> Vec<NodeUsage> {
         let own = self.own_usage();
         lock(&self.reports).values().map(|(usage, _)| usage.clone()).chain([own]).collect()
     }
@@ -95,12 +95,12 @@ impl Tenant {
     }
 
     /// Starts a round.
-    pub(super) fn propose_job_slots(&self, own: NodeId) {
+    pub(crate) fn propose_job_slots(&self, own: NodeId) {
         self.jobs.propose(own, &by_node(&lock(&self.reports)));
     }
 
     /// Ends the round that started at `now` with the reports that arrived. Returns whether queues wait for job slots.
-    pub(super) fn learn(&self, own: NodeId, arrived: Vec<(NodeId, NodeUsage)>, now: Instant) -> bool {
+    pub(crate) fn learn(&self, own: NodeId, arrived: Vec<(NodeId, NodeUsage)>, now: Instant) -> bool {
         let mut reports = lock(&self.reports);
         reports.retain(|_, (_, at)| now < *at + REPORT_LIFETIME);
         let (mut published, mut levels) = ([0; 2], Vec::new());

@@ -25,7 +25,7 @@ const TOMBSTONE_PERCENT_MAX: u64 = 200;
 
 /// The clients of one tenant, by id. A client that is connected to several nodes counts once.
 #[derive(Default)]
-pub(super) struct Connections {
+pub(crate) struct Connections {
     pub(super) limit: Option<u64>,
     own: BTreeSet<u64>,
     elsewhere: BTreeSet<u64>,
@@ -35,7 +35,7 @@ pub(super) struct Connections {
 }
 
 impl Connections {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.own.is_empty()
     }
 
@@ -57,7 +57,7 @@ impl Connections {
         self.elsewhere.contains(&id) && !self.own.contains(&id)
     }
 
-    pub(super) fn is_near_limit(&self, id: u64) -> bool {
+    pub(crate) fn is_near_limit(&self, id: u64) -> bool {
         self.limit.is_some_and(|limit| self.count() + FREE_COUNT_LOW > limit) && !self.has_slot(id)
     }
 
@@ -94,7 +94,7 @@ impl ClientQuota {
         Self { tenant, slot: Mutex::default(), refused: Mutex::default(), waits_for_rates: false }
     }
 
-    pub(super) fn connect(tenant: Arc<Tenant>, node: NodeId, id: u64) -> Result<Self, Error> {
+    pub(crate) fn connect(tenant: Arc<Tenant>, node: NodeId, id: u64) -> Result<Self, Error> {
         let mut connections = lock(&tenant.connections);
         let used = connections.count();
         if let Some(limit) = connections.limit.filter(|limit| used >= *limit && !connections.has_slot(id)) {
