@@ -1,7 +1,7 @@
 //! Every operation that a client can request, implemented and authorized once for all ports.
 //!
 //! An operation takes the caller's session and a request message, checks the permission first, and returns a response
-//! message or an [`Error`](crate::error::Error). It knows nothing about frames or gRPC. The permission that each request
+//! message or an [`Error`](arqon_spine_core::error::Error). It knows nothing about frames or gRPC. The permission that each request
 //! needs is in `arqon_proto::Needs`.
 
 mod access;
@@ -47,19 +47,19 @@ pub(crate) use tokens::Revoked;
 
 use std::sync::Arc;
 
-use crate::{
+use arqon_spine_cluster::{
     apps::DrainMonitor,
     audit::AuditLog,
     backup::Backups,
     canaries::CanaryMonitor,
     cluster::{Health, Reports},
     identity::Identity,
-    operators::Operators,
     policies::Policies,
     quotas::Quotas,
     routing::{Router, statuses::PartitionStatuses},
     stops::Stops,
 };
+use arqon_spine_core::operators::Operators;
 
 /// The components that the operations are built from.
 pub(crate) struct Dependencies {

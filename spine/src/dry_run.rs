@@ -4,14 +4,12 @@
 use std::sync::Arc;
 
 use arqon_proto::{DecodeError, wire};
+use arqon_spine_core::error::Error;
+use arqon_spine_metadata::MetadataState;
 use prost::Message;
 use wire::{metadata_command::Command, schedule_command::Change};
 
-use crate::{
-    api::{check_schedule, job_options, restore_warnings, schemas},
-    error::Error,
-    metadata::MetadataState,
-};
+use crate::api::{check_schedule, job_options, restore_warnings, schemas};
 
 /// A copy of the metadata that no node uses.
 #[derive(Clone, Debug)]

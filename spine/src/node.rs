@@ -12,6 +12,20 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use arqon_proto::GroupId;
 use arqon_raft::{Host, HostOptions};
+use arqon_spine_cluster::{
+    cluster::{hand_over, keep_handing_over, open_metadata},
+    routing::Router,
+    stops::Stops,
+};
+use arqon_spine_core::{
+    archive::NodeArchive,
+    capacity::{Capacity, gate::GatedListener},
+    clock::Clock,
+    config::{Config, ListenAddresses, keys::Keys},
+    error::StartError,
+    extensions::{Extensions, SpanExporter},
+};
+use arqon_spine_partition::ReadAhead;
 use arqon_storage::{Identity, Store};
 use futures_util::future::BoxFuture;
 use tokio::{
@@ -21,21 +35,9 @@ use tokio::{
 };
 
 use self::components::{Components, Resources};
-use crate::{
-    archive::NodeArchive,
-    capacity::{Capacity, gate::GatedListener},
-    clock::Clock,
-    cluster::{hand_over, keep_handing_over, open_metadata},
-    config::{Config, ListenAddresses, keys::Keys},
-    error::StartError,
-    extensions::{Extensions, SpanExporter},
-    partition::ReadAhead,
-    ports::{
-        admin::{self, AdminState},
-        client, control, kafka,
-    },
-    routing::Router,
-    stops::Stops,
+use crate::ports::{
+    admin::{self, AdminState},
+    client, control, kafka,
 };
 
 /// How long each step of a shutdown may take.

@@ -12,12 +12,8 @@ use std::{
 };
 
 use arqon_proto::{Need, Needs, Session, TopicClass, Verb, wire};
-
-use crate::{
-    error::{Error, ErrorKind, error},
-    identity::Identity,
-    routing::Router,
-};
+use arqon_spine_cluster::{identity::Identity, routing::Router};
+use arqon_spine_core::error::{Error, ErrorKind, error};
 
 /// Maximum number of subjects logged for relying on the non-strict rule.
 const LOGGED_COUNT_MAX: usize = 1_000;

@@ -8,14 +8,12 @@
 use std::time::Duration;
 
 use arqon_proto::{Session, wire};
+use arqon_spine_core::error::{Error, ErrorKind, error, starting};
+use arqon_spine_metadata::{MetadataGroup, MetadataState};
+use arqon_spine_partition::{Operator, Partition, PollKind, WorkReply};
 use tokio::time::{Instant, timeout};
 
 use super::access::LoggedSubjects;
-use crate::{
-    error::{Error, ErrorKind, error, starting},
-    metadata::{MetadataGroup, MetadataState},
-    partition::{Operator, Partition, PollKind, WorkReply},
-};
 
 /// The longest poll of an unapproved worker, so that it soon learns why it waits.
 const UNAPPROVED_WAIT_MS: u32 = 1_000;

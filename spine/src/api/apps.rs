@@ -11,17 +11,17 @@ use arqon_proto::{
     Feature, Need, Session, Verb, check_tenant, limits,
     wire::{self, App, AppChange, AppPhase, AppVersion, Promotion, metadata_command::Command},
 };
+use arqon_spine_cluster::apps::AppWorkers;
+use arqon_spine_core::{
+    error::{Error, ErrorKind, error, invalid, not_found},
+    state::truncated,
+};
+use arqon_spine_metadata::MetadataState;
 use futures_util::future::join_all;
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{authorize, canaries::REVIEW_TIMEOUT, operators::OperatorApi};
-use crate::{
-    apps::AppWorkers,
-    error::{Error, ErrorKind, error, invalid, not_found},
-    metadata::MetadataState,
-    state::truncated,
-};
 
 const DRAIN_MS_DEFAULT: u64 = 24 * 3_600_000;
 const DRAIN_GRACE_MS_DEFAULT: u64 = 30_000;

@@ -7,20 +7,22 @@ use arqon_proto::{
     Feature, OPERATOR_TOPIC, Session,
     wire::{self, metadata_command::Command, read_backup_request::Step},
 };
-use tokio::time::timeout;
-
-use super::authorize;
-use crate::{
-    archive::not_configured,
+use arqon_spine_cluster::{
     backup::{Backups, snapshot},
     cluster::Health,
+    routing::{Router, leader_requests::ReadBackup, statuses::PartitionStatuses},
+};
+use arqon_spine_core::{
+    archive::not_configured,
     error::{Error, ErrorKind, error, invalid, not_found},
     peer::{
         call_all,
         requests::{ArchiveReport, GetArchiveReport, LostExtent, StartArchiveCheck},
     },
-    routing::{Router, leader_requests::ReadBackup, statuses::PartitionStatuses},
 };
+use tokio::time::timeout;
+
+use super::authorize;
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 const START_TIMEOUT: Duration = Duration::from_secs(15);

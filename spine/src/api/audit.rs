@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use arqon_proto::{AUDIT_TOPIC, Feature, SYSTEM_TENANT, Session, wire};
-
-use super::authorize;
-use crate::{
+use arqon_spine_cluster::{
     audit::{AuditLog, read::FetchAudit},
-    error::Error,
     routing::{Router, placement},
 };
+use arqon_spine_core::error::Error;
+
+use super::authorize;
 
 /// Serves client requests for audit records.
 pub(crate) struct AuditApi {

@@ -4,18 +4,18 @@ use std::{collections::BTreeSet, time::Duration};
 
 use arqon_proto::limits::PROMOTION_SIZE_MAX;
 use arqon_proto::{Feature, Need, Session, Verb, limits, wire};
+use arqon_spine_cluster::canaries::{add_pools, check_score_applies, checked_score, healthiest_version, observe};
+use arqon_spine_core::{
+    error::{Error, ErrorKind, error, invalid, not_found},
+    state::truncated,
+};
+use arqon_spine_metadata::complete_limits;
 use prost::Message;
 use wire::metadata_command::Command;
 
 use super::{
     authorize,
     operators::{OperatorApi, live_operators},
-};
-use crate::{
-    canaries::{add_pools, check_score_applies, checked_score, healthiest_version, observe},
-    error::{Error, ErrorKind, error, invalid, not_found},
-    metadata::complete_limits,
-    state::truncated,
 };
 
 /// How long an undo waits for the current figures.

@@ -10,19 +10,21 @@ use std::{
 
 use arqon_expressions::{Expression, ResultType};
 use arqon_proto::{Need, Session, Verb, wire};
+use arqon_spine_cluster::{
+    cluster::Health,
+    routing::{Router, statuses::PartitionStatuses},
+};
+use arqon_spine_core::{
+    error::{Error, invalid},
+    operators::Operators,
+};
+use arqon_spine_metadata::{current, is_broker_edge, pending_risk};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 use wire::{CircuitState, EdgeSpec, metadata_command::Command};
 
 use super::{Listing, authorize, listing::has_current_metadata};
-use crate::{
-    cluster::Health,
-    error::{Error, invalid},
-    metadata::{current, is_broker_edge, pending_risk},
-    operators::Operators,
-    routing::{Router, statuses::PartitionStatuses},
-};
 
 /// How long a circuit change waits for the leaders of its source topics to pick it up.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -344,7 +346,7 @@ fn to_circuit(state: &CircuitState) -> wire::Circuit {
 
 /// One warning for each new edge that is created paused.
 pub(crate) fn restore_warnings(
-    state: &crate::metadata::MetadataState,
+    state: &arqon_spine_metadata::MetadataState,
     before: Option<&CircuitState>,
     command: &wire::ApplyCircuitCommand,
 ) -> Vec<String> {

@@ -3,22 +3,24 @@
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use arqon_proto::{FORMAT_NEWEST, Feature, NodeId, Session, wire};
-use futures_util::future::join_all;
-use tokio::time::{sleep, timeout};
-use wire::metadata_command::Command;
-
-use super::authorize;
-use crate::{
+use arqon_spine_cluster::{
     cluster::{Reports, rebalance_status},
+    routing::{Router, has_quorum, is_majority, placement, statuses::PartitionStatuses},
+};
+use arqon_spine_core::{
     error::{Error, ErrorKind, error, invalid},
-    metadata::{MetadataState, Topic},
     peer::{
         Numbers, call,
         requests::{TransferLeader, format_max},
         status::Report,
     },
-    routing::{Router, has_quorum, is_majority, placement, statuses::PartitionStatuses},
 };
+use arqon_spine_metadata::{MetadataState, Topic};
+use futures_util::future::join_all;
+use tokio::time::{sleep, timeout};
+use wire::metadata_command::Command;
+
+use super::authorize;
 
 /// How long a node removal waits for the node to stop being a voter.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(20);

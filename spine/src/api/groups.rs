@@ -4,21 +4,21 @@
 use std::sync::Arc;
 
 use arqon_proto::{CONSUMER_TOPIC, Feature, SYSTEM_TENANT, Session, TopicClass, check_tenant, limits, wire};
+use arqon_spine_cluster::routing::{
+    PARTITION_COUNT_MAX, Router, coordinator,
+    leader_requests::{ChangeConsumers, DeleteGroup, FindOffset, ListConsumers, SyncConsumer},
+    placement,
+    statuses::PartitionStatuses,
+};
+use arqon_spine_core::{
+    error::{Error, ErrorKind, error, invalid, not_found},
+    state::layouts::{mark_above, partition_count_at, readable_partition_count},
+};
+use arqon_spine_metadata::{ExpectedTopic, Topic};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use wire::{list_offsets::At, reset_consumer_group_request::To};
 
 use super::authorize;
-use crate::{
-    error::{Error, ErrorKind, error, invalid, not_found},
-    metadata::{ExpectedTopic, Topic},
-    routing::{
-        PARTITION_COUNT_MAX, Router, coordinator,
-        leader_requests::{ChangeConsumers, DeleteGroup, FindOffset, ListConsumers, SyncConsumer},
-        placement,
-        statuses::PartitionStatuses,
-    },
-    state::layouts::{mark_above, partition_count_at, readable_partition_count},
-};
 
 /// Checks the name of a consumer group. Kafka clients may use names that native members cannot.
 pub(crate) fn check_group_name(name: &str) -> Result<(), Error> {
@@ -148,7 +148,7 @@ impl GroupApi {
     }
 
     /// Deletes a worker group from all partitions of a jobs topic, or a consumer group. Returns the number of
-    /// partitions that had it. See [`crate::partition::Partition::delete_group`].
+    /// partitions that had it. See [`arqon_spine_partition::Partition::delete_group`].
     ///
     /// # Errors
     /// As that method; TARGET_NOT_FOUND naming the topic or group; VALIDATION_ERROR. If a partition rejects it, nothing is

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use arqon_proto::{Need, Session, wire};
+use arqon_spine_cluster::routing::Router;
+use arqon_spine_core::error::Error;
+use arqon_spine_partition::Partition;
 
 use super::{authorize, pipelines::PipelineReader};
-use crate::{error::Error, partition::Partition, routing::Router};
 
 /// Serves client requests for lists and logs of jobs.
 pub(crate) struct JobListingApi {

@@ -1,7 +1,13 @@
 //! Operations on single jobs: lease, settle, renew, describe and cancel.
 
-use crate::error::invalid;
 use arqon_proto::{LARGE_PAYLOAD_LABEL, Need, SCHEMA_LABEL_PREFIX, artifacts_topic_of, check_label, limits};
+use arqon_spine_cluster::routing::Router;
+use arqon_spine_core::{
+    error::{Error, invalid, not_leader},
+    operators::Operators,
+};
+use arqon_spine_metadata::ExpectedTopic;
+use arqon_spine_partition::{Operator, Partition, PollKind, WorkReply};
 use std::{
     collections::BTreeMap,
     sync::{
@@ -13,13 +19,6 @@ use std::{
 use arqon_proto::{GroupId, Session, wire};
 
 use super::{Credentials, access::WorkerAccess, approvals::Approvals, authorize, pipelines::PipelineReader};
-use crate::{
-    error::{Error, not_leader},
-    metadata::ExpectedTopic,
-    operators::Operators,
-    partition::{Operator, Partition, PollKind, WorkReply},
-    routing::Router,
-};
 
 /// How often a watching worker is admitted again, since its operator may have expired or changed its labels.
 const WATCH_RENEWAL_MS: u32 = 10_000;

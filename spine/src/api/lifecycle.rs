@@ -3,17 +3,16 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use arqon_proto::{Feature, Need, Session, TopicClass, limits, wire};
+use arqon_spine_cluster::{
+    cluster::Health,
+    routing::{Router, statuses::PartitionStatuses},
+};
+use arqon_spine_core::{error::Error, state::truncated};
+use arqon_spine_metadata::Topic;
 use futures_util::{StreamExt, stream};
 use wire::metadata_command::Command;
 
 use super::{Listing, approvals::Approvals, authorize, listing::has_current_metadata};
-use crate::{
-    cluster::Health,
-    error::Error,
-    metadata::Topic,
-    routing::{Router, statuses::PartitionStatuses},
-    state::truncated,
-};
 
 /// Queues whose leaders are asked for a version's workers: in total, and concurrently.
 const SEARCHED_QUEUE_COUNT_MAX: usize = 256;

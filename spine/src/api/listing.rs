@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use arqon_spine_cluster::routing::Router;
 use tokio::time::timeout;
-
-use crate::routing::Router;
 
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -13,15 +13,15 @@ use arqon_proto::{
     Need, Session, parse_retry_id,
     wire::{self, frame::Body, list_offsets::At},
 };
+use arqon_spine_core::{
+    error::{Error, ErrorKind, error},
+    replay_state::{has_ended, replay_spec},
+};
+use arqon_spine_metadata::Topic;
+use arqon_spine_partition::SweepName;
 use tokio::time::Instant;
 
 use super::topics::TopicApi;
-use crate::{
-    error::{Error, ErrorKind, error},
-    metadata::Topic,
-    partition::SweepName,
-    replay_state::{has_ended, replay_spec},
-};
 
 /// A look-up follows the response that prompts it within this time.
 const LOOK_UP_DELAY_MAX: Duration = Duration::from_secs(10);

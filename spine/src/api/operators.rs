@@ -3,19 +3,21 @@
 use std::sync::Arc;
 
 use arqon_proto::{Feature, Need, OPERATOR_TOPIC, SYSTEM_TENANT, Session, Verb, wire};
-use wire::metadata_command::Command;
-
-use super::{Listing, approvals::Approvals, authorize};
-use crate::{
+use arqon_spine_cluster::{
     apps::DrainMonitor,
     canaries::CanaryMonitor,
     cluster::Health,
-    error::{Error, ErrorKind, error, invalid},
-    metadata::has_same_topic_and_operator,
-    operators::Operators,
     routing::{Router, statuses::PartitionStatuses},
     stops::Stops,
 };
+use arqon_spine_core::{
+    error::{Error, ErrorKind, error, invalid},
+    operators::Operators,
+};
+use arqon_spine_metadata::has_same_topic_and_operator;
+use wire::metadata_command::Command;
+
+use super::{Listing, approvals::Approvals, authorize};
 
 /// Serves client requests for operators and their promotions.
 pub(crate) struct OperatorApi {

@@ -7,13 +7,11 @@ use arqon_proto::{
     limits::PIPELINE_COUNT_MAX,
     wire::{self, JobState, JobSummary, Outcome, Pipeline, PipelineState},
 };
+use arqon_spine_cluster::routing::Router;
+use arqon_spine_core::error::{Error, invalid};
+use arqon_spine_partition::{Follower, JobsPartition, Partition, Trail};
 
 use super::authorize;
-use crate::{
-    error::{Error, invalid},
-    partition::{Follower, JobsPartition, Partition, Trail},
-    routing::Router,
-};
 
 /// After this time, a pipeline is reported as incomplete.
 const FOLLOW_TIME: Duration = Duration::from_secs(3);

@@ -7,17 +7,13 @@ use arqon_proto::{
     Feature, Session, limits, pack_module, unpack_module,
     wire::{self, ListPoliciesResponse, PolicyBinding, PolicyState, metadata_command::Command},
 };
+use arqon_spine_cluster::{cluster::Health, policies::Policies, routing::Router};
+use arqon_spine_core::error::{Error, invalid};
 use prost::Message;
 use ring::digest::{SHA256, digest};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Listing, authorize, listing::has_current_metadata};
-use crate::{
-    cluster::Health,
-    error::{Error, invalid},
-    policies::Policies,
-    routing::Router,
-};
 
 /// Serves client requests for policies.
 pub(crate) struct PolicyApi {

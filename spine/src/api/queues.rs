@@ -6,18 +6,16 @@
 use std::sync::Arc;
 
 use arqon_proto::{Session, TopicClass, check_tenant, wire};
+use arqon_spine_cluster::routing::{
+    PARTITION_COUNT_MAX, Router,
+    leader_requests::{DeadLetters, DeadLettersOutcome, PauseQueue},
+    placement,
+};
+use arqon_spine_core::error::{Error, invalid};
+use arqon_spine_metadata::{Topic, dead_topic};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::authorize;
-use crate::{
-    error::{Error, invalid},
-    metadata::{Topic, dead_topic},
-    routing::{
-        PARTITION_COUNT_MAX, Router,
-        leader_requests::{DeadLetters, DeadLettersOutcome, PauseQueue},
-        placement,
-    },
-};
 
 /// Serves client requests for queues and dead letters.
 pub(crate) struct QueueApi {

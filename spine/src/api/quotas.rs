@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use arqon_proto::{Feature, Need, Session, check_tenant, wire};
+use arqon_spine_cluster::{quotas::Quotas, routing::Router};
+use arqon_spine_core::{error::Error, peer::usage::UsageRequest};
 use wire::metadata_command::Command;
 
 use super::{Listing, authorize, listing::has_current_metadata};
-use crate::{error::Error, peer::usage::UsageRequest, quotas::Quotas, routing::Router};
 
 /// Serves client requests for quotas.
 pub(crate) struct QuotaApi {

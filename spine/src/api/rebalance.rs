@@ -3,14 +3,12 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use arqon_proto::{Feature, Session, wire};
+use arqon_spine_core::error::{Error, ErrorKind, error, invalid};
+use arqon_spine_metadata::{MetadataState, Published};
 use tokio::time::{Instant, sleep};
 use wire::{metadata_command::Command, rebalance_command::Change};
 
 use super::{authorize, cluster::ClusterApi};
-use crate::{
-    error::{Error, ErrorKind, error, invalid},
-    metadata::{MetadataState, Published},
-};
 
 /// How long planning waits for an election, or for a node that has just joined.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);

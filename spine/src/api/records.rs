@@ -6,17 +6,17 @@ use arqon_proto::{
     Batch, DecodeError, Feature, JOB_ID_HEADER, Need, OPERATOR_TOPIC, QuotaKind, RecordLimit, Session, TopicClass,
     Verb, check_each_record_within, records, wire,
 };
+use arqon_spine_cluster::routing::Router;
+use arqon_spine_core::{
+    error::{Error, ErrorKind, bad_batch, invalid},
+    operators::Operators,
+    tenants::{Charge, ClientQuota},
+};
+use arqon_spine_metadata::ExpectedTopic;
+use arqon_spine_partition::{Chain, Partition, Submitted, has_only_tombstones};
 use bytes::Bytes;
 
 use super::authorize;
-use crate::{
-    error::{Error, ErrorKind, bad_batch, invalid},
-    metadata::ExpectedTopic,
-    operators::Operators,
-    partition::{Chain, Partition, Submitted, has_only_tombstones},
-    routing::Router,
-    tenants::{Charge, ClientQuota},
-};
 
 /// Whether a write could be a worker's artifact or stream, which carry no lease token.
 fn may_be_job_output(session: &Session, topic: &wire::TopicConfig) -> bool {

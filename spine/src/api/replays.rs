@@ -6,6 +6,17 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use arqon_expressions::{Expression, ResultType};
 use arqon_proto::{Feature, Need, Session, TopicClass, Verb, lifecycle::SAMPLE_OFFSET_FIRST, limits, wire};
+use arqon_spine_cluster::{
+    cluster::Health,
+    routing::{PARTITION_COUNT_MAX, Router, leader_requests::FindOffset, statuses::PartitionStatuses},
+};
+use arqon_spine_core::{
+    error::{Error, ErrorKind, error, invalid},
+    operators::Operators,
+    replay_state::{has_ended, replay_id, replay_spec},
+    state::REPLAY_GROUP,
+};
+use arqon_spine_metadata::{Topic, replay_results};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use wire::{list_offsets::At, metadata_command::Command, replay_point};
@@ -14,15 +25,6 @@ use super::{
     Listing, authorize,
     listing::has_current_metadata,
     operators::{live_operators, matches_id},
-};
-use crate::{
-    cluster::Health,
-    error::{Error, ErrorKind, error, invalid},
-    metadata::{Topic, replay_results},
-    operators::Operators,
-    replay_state::{has_ended, replay_id, replay_spec},
-    routing::{PARTITION_COUNT_MAX, Router, leader_requests::FindOffset, statuses::PartitionStatuses},
-    state::REPLAY_GROUP,
 };
 
 /// Default size of a replay's retention hold: bytes kept per partition beyond the topic's own retention.

@@ -3,16 +3,18 @@
 use std::sync::Arc;
 
 use arqon_proto::{Feature, Session, wire};
-
-use super::{Credentials, access::WorkerAccess, approvals::Approvals, authorize};
-use crate::{
-    error::{Error, ErrorKind, error, invalid},
-    metadata::Topic,
-    operators::Operators,
-    partition::Clearance,
+use arqon_spine_cluster::{
     routing::{Router, leader_requests::ReadRig, placement},
     stops::Stops,
 };
+use arqon_spine_core::{
+    error::{Error, ErrorKind, error, invalid},
+    operators::Operators,
+};
+use arqon_spine_metadata::Topic;
+use arqon_spine_partition::Clearance;
+
+use super::{Credentials, access::WorkerAccess, approvals::Approvals, authorize};
 
 /// Reads the rig of an exclusive queue from its leader. The read is linearizable.
 pub(super) async fn read(router: &Router, topic: &Topic) -> Result<wire::RigState, Error> {

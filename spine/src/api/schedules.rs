@@ -7,18 +7,20 @@ use arqon_proto::{
     Session, Verb, check_tenant, job_stamp_of,
     wire::{self, change_schedule::Change, metadata_command::Command, schedule_command},
 };
+use arqon_spine_cluster::{
+    cluster::Health,
+    routing::{PARTITION_COUNT_MAX, Router, leader_requests::ScheduleStates},
+};
+use arqon_spine_core::{
+    cron::Cron,
+    error::{Error, invalid, not_found},
+};
+use arqon_spine_metadata::Topic;
+use arqon_spine_partition::job_of;
 use futures_util::{StreamExt, stream};
 use tokio::time::timeout;
 
 use super::authorize;
-use crate::{
-    cluster::Health,
-    cron::Cron,
-    error::{Error, invalid, not_found},
-    metadata::Topic,
-    partition::job_of,
-    routing::{PARTITION_COUNT_MAX, Router, leader_requests::ScheduleStates},
-};
 
 /// Headers that the Spine sets, or whose artifacts nothing would retain between firings.
 const RESERVED_HEADERS: [&str; 4] = [SCHEDULE_HEADER, SCHEDULE_TIME_HEADER, ARTIFACTS_HEADER, LARGE_PAYLOAD_HEADER];

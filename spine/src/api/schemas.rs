@@ -2,12 +2,11 @@
 //! different versions might disagree.
 
 use arqon_proto::{limits, wire};
-
-use crate::{
+use arqon_spine_core::{
     error::{Error, invalid},
-    metadata::Topic,
     schemas::{CheckedEvent, TopicSchemas, prepare_schema},
 };
+use arqon_spine_metadata::Topic;
 
 /// Compiles the added schemas, gives them their stored form, and checks the jobs of the topic's schedules.
 pub(crate) fn prepare(topic: &Topic, change: &mut wire::SchemasChange) -> Result<(), Error> {

@@ -5,6 +5,13 @@ mod evidence;
 use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
 
 use arqon_proto::{ALL_RIGS, Feature, Session, check_stop_name, limits, wire};
+use arqon_spine_cluster::{cluster::Health, routing::Router, stops::Stops};
+use arqon_spine_core::{
+    error::{Error, invalid},
+    operators::Operators,
+    peer::{call_all, call_with_timeout, requests::AnnounceStop},
+    state::{REASON_SIZE_MAX, truncated},
+};
 use futures_util::future::join_all;
 use tokio::{
     sync::watch,
@@ -14,15 +21,6 @@ use wire::metadata_command::Command;
 
 use self::evidence::Evidence;
 use super::{authorize, rigs};
-use crate::{
-    cluster::Health,
-    error::{Error, invalid},
-    operators::Operators,
-    peer::{call_all, call_with_timeout, requests::AnnounceStop},
-    routing::Router,
-    state::{REASON_SIZE_MAX, truncated},
-    stops::Stops,
-};
 
 /// How long an emergency stop waits for pulses to end.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);

@@ -3,16 +3,14 @@
 use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{Session, limits::REVOCATION_SECONDS_MAX, wire};
+use arqon_spine_cluster::{cluster::Health, identity::Identity, routing::Router};
+use arqon_spine_core::{
+    error::{Error, ErrorKind, error},
+    peer::{call_all, requests::HasSeenToken},
+};
 use wire::metadata_command::Command;
 
 use super::{Listing, authorize, listing::has_current_metadata};
-use crate::{
-    cluster::Health,
-    error::{Error, ErrorKind, error},
-    identity::Identity,
-    peer::{call_all, requests::HasSeenToken},
-    routing::Router,
-};
 
 /// Timeout for asking other nodes whether they have seen a token.
 const SEEN_TIMEOUT: Duration = Duration::from_secs(2);

@@ -7,17 +7,17 @@ use arqon_proto::{
     Feature, Need, Session, Verb, check_topic,
     wire::{self, TopicRestore, TopicRestorePhase, metadata_command::Command, topic_restore_command::Change},
 };
+use arqon_spine_cluster::{
+    backup::Backups,
+    restore::{RestoreError, TopicBackup, TopicSearch},
+};
+use arqon_spine_core::error::{Error, ErrorKind, error, invalid, not_found};
+use arqon_spine_metadata::{MetadataState, Published, Topic, current};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use tokio::time::timeout;
 
 use super::{ArchiveApi, authorize};
-use crate::{
-    backup::Backups,
-    error::{Error, ErrorKind, error, invalid, not_found},
-    metadata::{MetadataState, Published, Topic, current},
-    restore::{RestoreError, TopicBackup, TopicSearch},
-};
 
 const REQUEST_ID_SIZE: usize = 16;
 /// A deletion waits for the answer, so a store that is down must not delay it for long.
@@ -124,7 +124,7 @@ impl ArchiveApi {
                 "the cluster has no archive in use; restoring a topic needs an [archive] section on all nodes";
             return Err(invalid("archive", problem));
         }
-        self.backups.as_deref().ok_or_else(|| crate::archive::not_configured().into())
+        self.backups.as_deref().ok_or_else(|| arqon_spine_core::archive::not_configured().into())
     }
 
     async fn newest_backup_of(&self, live: &MetadataState, topic: &Topic) -> Result<wire::TopicBackupStatus, Error> {

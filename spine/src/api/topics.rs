@@ -3,17 +3,8 @@
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use arqon_proto::{Feature, Need, NodeId, Session, TopicClass, wire};
-use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt, stream};
-use tokio::time::{sleep, timeout};
-use wire::{metadata_command::Command, trim_request, trim_topic_request};
-
-use super::{Listing, access::WorkerAccess, authorize, listing::has_current_metadata};
-use crate::{
+use arqon_spine_cluster::{
     cluster::Reports,
-    error::{Error, ErrorKind, error, invalid},
-    metadata::{Topic, listed_name},
-    replay_state::{has_ended, replay_spec},
     routing::{
         PARTITION_COUNT_MAX, Router, growth,
         leader_requests::{Compact, Trim},
@@ -21,6 +12,17 @@ use crate::{
         statuses::PartitionStatuses,
     },
 };
+use arqon_spine_core::{
+    error::{Error, ErrorKind, error, invalid},
+    replay_state::{has_ended, replay_spec},
+};
+use arqon_spine_metadata::{Topic, listed_name};
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::time::{sleep, timeout};
+use wire::{metadata_command::Command, trim_request, trim_topic_request};
+
+use super::{Listing, access::WorkerAccess, authorize, listing::has_current_metadata};
 
 /// How long a change of a topic waits for leaders.
 const LEADERS_TIMEOUT: Duration = Duration::from_secs(10);

@@ -3,15 +3,13 @@
 use std::{collections::HashSet, mem::discriminant};
 
 use arqon_proto::{FORMAT_NEWEST, LEASE_KEY_SIZE, QuotaKind, wire};
+use arqon_spine_core::error::{Error, ErrorKind};
+use arqon_spine_metadata::{MetadataState, wanted_replicas};
 use wire::metadata_command::Command;
 
 use super::{
     for_each_seed,
     random::{Random, Value},
-};
-use crate::{
-    error::{Error, ErrorKind},
-    metadata::{MetadataState, wanted_replicas},
 };
 
 const COMMAND_COUNT: usize = 400;
@@ -112,10 +110,10 @@ fn next_command(state: &MetadataState, random: &mut Random, step: usize) -> wire
         let node = state.nodes().first().map_or(0, |survivor| survivor.node);
         recovery.lost.retain(|lost| *lost != node);
         let is_affected = |at: &&wire::PartitionPlacement| {
-            recovery.lost.iter().any(|lost| crate::metadata::replica_on(at, *lost).is_some())
+            recovery.lost.iter().any(|lost| arqon_spine_metadata::replica_on(at, *lost).is_some())
         };
         let kept = |at: &wire::PartitionPlacement| {
-            let empty = crate::metadata::replica_on(at, node).is_none();
+            let empty = arqon_spine_metadata::replica_on(at, node).is_none();
             wire::UnsafeGroup { group: at.group, node, empty, ..Default::default() }
         };
         recovery.groups = state.topics().flat_map(|topic| &topic.partitions).filter(is_affected).map(kept).collect();

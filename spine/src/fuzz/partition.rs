@@ -9,6 +9,7 @@ use std::collections::{BTreeSet, HashSet, VecDeque};
 use arqon_archive::extents;
 use arqon_proto::{Batch, BatchKind, FORMAT_NEWEST, Feature, Header, Offset, RaftIndex, Term, limits, wire};
 use arqon_raft::StateMachine;
+use arqon_spine_core::state::{PartitionMachine, PartitionState, Predecessor, Queue, ranges_of};
 use bytes::Bytes;
 use prost::Message;
 use wire::{archive_command::Command as ArchiveCommand, queue_command::Command};
@@ -17,7 +18,6 @@ use super::{
     for_each_seed,
     random::{Random, Value},
 };
-use crate::state::{PartitionMachine, PartitionState, Predecessor, Queue, ranges_of};
 
 const STEP_COUNT: usize = 400;
 /// Random offsets lie within this distance of the end of the log, so that commands meet the same jobs.

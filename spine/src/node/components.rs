@@ -1,40 +1,45 @@
 //! Builds the components of a node, and starts their background tasks.
 
-use crate::{archive::NodeArchive, backup::Backups};
 use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{Verifier, wire};
 use arqon_raft::Host;
+use arqon_spine_cluster::{
+    backup::Backups,
+    cluster::{
+        Balancer, Health, HealthMonitor, JoinHandler, Membership, Readiness, Reports, TokenKeys,
+        restore_preferred_leaders, run_key_spreads, run_queue_growth, run_upkeep, track_lost_quorums,
+        track_remote_leaders, watch_disk,
+    },
+    identity::{Identity, KeyFetcher},
+    policies::Policies,
+    quotas::{QuotaMetrics, Quotas},
+    replicas::Replicas,
+    routing::{Router, statuses::PartitionStatuses},
+    stops::Stops,
+};
+use arqon_spine_core::{
+    archive::NodeArchive,
+    capacity::Capacity,
+    clock::Clock,
+    config::{Config, certificates::Certificates, keys::Origin},
+    extensions::{Extensions, Providers},
+    operators::Operators,
+    traces::Tracer,
+};
+use arqon_spine_metadata::MetadataGroup;
+use arqon_spine_partition::{Alarms, PartitionMetrics, ReadAhead};
 use arqon_storage::Store;
 use tokio::{sync::watch, task::JoinHandle, time::sleep};
 
 use super::{operator_tracker::OperatorTracker, services::NodeServices};
 use crate::{
     api::{Api, Dependencies},
-    capacity::Capacity,
-    clock::Clock,
-    cluster::{
-        Balancer, Health, HealthMonitor, JoinHandler, Membership, Readiness, Reports, TokenKeys,
-        restore_preferred_leaders, run_key_spreads, run_queue_growth, run_upkeep, track_lost_quorums,
-        track_remote_leaders, watch_disk,
-    },
-    config::{Config, certificates::Certificates, keys::Origin},
-    extensions::{Extensions, Providers},
-    identity::{Identity, KeyFetcher},
-    metadata::MetadataGroup,
-    operators::Operators,
-    partition::{Alarms, PartitionMetrics, ReadAhead},
-    policies::Policies,
     ports::{
         admin::MetricSources,
         client::{ClientPort, metrics::Metrics},
         peer::PeerPort,
     },
-    quotas::{QuotaMetrics, Quotas},
-    replicas::Replicas,
-    routing::{Router, statuses::PartitionStatuses},
-    stops::Stops,
-    traces::Tracer,
 };
 
 /// How often the certificate files are checked.

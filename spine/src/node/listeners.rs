@@ -5,7 +5,7 @@ use std::{
     net::{SocketAddr, TcpListener},
 };
 
-use crate::{config::ListenAddresses, error::StartError};
+use arqon_spine_core::{config::ListenAddresses, error::StartError};
 
 /// Pre-bound listeners, so that a cluster can be configured with ports assigned by the OS.
 #[derive(Debug)]

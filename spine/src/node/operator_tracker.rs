@@ -7,16 +7,14 @@ use arqon_proto::{
     planted::{self, Bug},
     wire,
 };
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
-
-use crate::{
-    cluster::Health,
+use arqon_spine_cluster::{cluster::Health, routing::Router};
+use arqon_spine_core::{
     error::{Error, ErrorKind},
     operators::{DeadInstance, EXPIRY, Observation, Operators},
     panics::{catch_panic, catch_panic_sync},
-    partition::Partition,
-    routing::Router,
 };
+use arqon_spine_partition::Partition;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A tick this late means that the process itself was paused.

@@ -1,13 +1,5 @@
 //! What partitions need from the rest of the node, including writes to other partitions that may be led by any node.
 
-use crate::{
-    archive::NodeArchive,
-    routing::{
-        leader_requests::{FindResults, OpenJobs},
-        placement,
-    },
-    state::{to_bytes, to_offsets},
-};
 use bytes::Bytes;
 use roaring::RoaringTreemap;
 use std::{
@@ -16,33 +8,37 @@ use std::{
 };
 
 use arqon_proto::{Batch, BatchVerdict, Compression, LeaseKey, NodeId, PartitionId, wire};
-use futures_util::future::BoxFuture;
-use wire::metadata_command::Command;
-
-use crate::{
-    bound_policies::BoundPolicies,
+use arqon_spine_cluster::{
     cluster::Health,
-    error::{Error, ErrorKind, error},
-    metadata::{ExpectedTopic, Topic},
-    operators::Operators,
-    panics::catch_panic,
-    partition::{
-        Alarms, ClockServices, Derived, JobsPartition, MetadataServices, NodeCompaction, PolicyServices, ReadAhead,
-        RoutingServices, Services, StepSource,
-    },
     policies::Policies,
     quotas::Quotas,
-    replay_state::replay_spec,
     routing::{
         Router,
         forward::{derive, produce_anywhere},
         growth::next_partition_count,
+        leader_requests::{FindResults, OpenJobs},
+        placement,
         statuses::PartitionStatuses,
     },
-    state::Predecessor,
+};
+use arqon_spine_core::{
+    archive::NodeArchive,
+    bound_policies::BoundPolicies,
+    error::{Error, ErrorKind, error},
+    operators::Operators,
+    panics::catch_panic,
+    replay_state::replay_spec,
+    state::{Predecessor, to_bytes, to_offsets},
     tenants::Tenant,
     traces::Tracer,
 };
+use arqon_spine_metadata::{ExpectedTopic, Topic};
+use arqon_spine_partition::{
+    Alarms, ClockServices, Derived, JobsPartition, MetadataServices, NodeCompaction, PolicyServices, ReadAhead,
+    RoutingServices, Services, StepSource,
+};
+use futures_util::future::BoxFuture;
+use wire::metadata_command::Command;
 
 /// The node's implementation of the services that partitions call.
 pub(super) struct NodeServices {
@@ -267,7 +263,7 @@ impl PolicyServices for NodeServices {
         self.policies.verdicts.record_all(tenant, verdicts);
     }
 
-    fn schemas(&self, topic: &wire::TopicConfig) -> Option<Arc<crate::schemas::TopicSchemas>> {
+    fn schemas(&self, topic: &wire::TopicConfig) -> Option<Arc<arqon_spine_core::schemas::TopicSchemas>> {
         self.router.upgrade()?.metadata.published().state.topic(&topic.tenant, &topic.name)?.schemas.clone()
     }
 }
@@ -388,7 +384,7 @@ impl Services for NodeServices {
         self.health.storage_rejection(nodes)
     }
 
-    fn busy_operators(&self, queue: &wire::TopicConfig) -> Vec<crate::operators::BusyOperator> {
+    fn busy_operators(&self, queue: &wire::TopicConfig) -> Vec<arqon_spine_core::operators::BusyOperator> {
         self.operators.busy(queue)
     }
 

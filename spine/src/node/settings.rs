@@ -6,10 +6,10 @@ use std::{
 };
 
 use arqon_proto::{Verifier, wire};
+use arqon_spine_core::config::Config;
+use arqon_spine_metadata::REQUIRE_APPROVAL;
 use bytes::Bytes;
 use ring::digest::{SHA256, digest};
-
-use crate::{config::Config, metadata::REQUIRE_APPROVAL};
 
 /// Enough to notice a mistake, and too short to identify a secret.
 const FINGERPRINT_SIZE: usize = 4;

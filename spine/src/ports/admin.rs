@@ -8,6 +8,10 @@ pub(crate) use metrics::MetricSources;
 use std::sync::{Arc, OnceLock};
 
 use arqon_admin_port::Access;
+use arqon_spine_cluster::{
+    cluster::{Reports, stop_blocker},
+    routing::{Router, halted::halted_partitions},
+};
 use axum::{
     extract::State,
     http::{StatusCode, Uri, header::CONTENT_TYPE},
@@ -15,11 +19,6 @@ use axum::{
     routing::get,
 };
 use tokio::{net::TcpListener, sync::watch};
-
-use crate::{
-    cluster::{Reports, stop_blocker},
-    routing::{Router, halted::halted_partitions},
-};
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 

@@ -8,18 +8,18 @@ use arqon_proto::{
     limits,
     wire::{self, control_server},
 };
+use arqon_spine_cluster::identity::Identity;
+use arqon_spine_core::{
+    capacity::gate::{GatedListener, GatedStream},
+    config::certificates::Certificates,
+};
 use futures_util::{Stream, StreamExt};
 use tokio::{sync::watch, time::timeout};
 use tokio_rustls::server::TlsStream;
 use tonic::transport::Server;
 
 use self::service::Control;
-use crate::{
-    api::Api,
-    capacity::gate::{GatedListener, GatedStream},
-    config::certificates::Certificates,
-    identity::Identity,
-};
+use crate::api::Api;
 
 /// The slowest request compiles a policy, which takes many times as long in a development build.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(if cfg!(debug_assertions) { 120 } else { 30 });

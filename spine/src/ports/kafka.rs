@@ -41,14 +41,12 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use arqon_spine_cluster::cluster::Reports;
+use arqon_spine_core::config::{ConfigError, Kafka, certificates::Certificates};
+use arqon_spine_partition::SearchPermits;
 use tokio::{net::TcpListener, time::Instant};
 
 use super::client::{ClientPort, admission::accept};
-use crate::{
-    cluster::Reports,
-    config::{ConfigError, Kafka, certificates::Certificates},
-    partition::SearchPermits,
-};
 
 /// What all Kafka connections share.
 struct KafkaPort {

@@ -1,42 +1,39 @@
 //! The peer port's requests other than Raft's own: dispatches each kind to the component that serves it.
 
-use crate::routing::leader_requests::{AddGroup, FindResults, FindSteps, OpenJobs, RenewWorker, ScheduleStates};
-use crate::{
-    api::ArchiveApi,
-    peer::requests::{GetArchiveReport, StartArchiveCheck, UploadAgain},
-    routing::leader_requests::ReadBackup,
-};
+use crate::api::ArchiveApi;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
-use crate::{
+use arqon_spine_cluster::{
     audit::read::FetchAudit,
     canaries::CanaryMonitor,
     cluster::{Balancer, HealthMonitor, JoinHandler, Reports, transfer_leadership},
     identity::Identity,
-    operators::Operators,
-    peer::{
-        Body, Rpc,
-        requests::{
-            AnnounceShutdown, AnnounceStop, AnnounceTransfers, Derive, GetClientCaches, GetCommitted, GetHealth,
-            GetIdentity, GetReplicaStatus, GetReport, GetStatus, GetUsage, HasSeenToken, LookUpNode,
-            LookUpNodeOnLeader, RefetchKeys, RefreshMetadata, Rejoin, RelayReport, ReviewCanary, RoutedProduce,
-            SubmitCommand, TransferLeader,
-        },
-    },
     quotas::Quotas,
     routing::{
         Router,
         forward::{derive_here, produce_here},
         leader_requests::{
-            ChangeConsumers, Compact, DeadLetters, DeleteGroup, FeedReplay, FindOffset, LeaderRequest, ListConsumers,
-            ObserveApp, ObserveCanary, PauseQueue, ReadCanaryResults, ReadRig, RelayFailedResults, SyncConsumer, Trim,
+            AddGroup, ChangeConsumers, Compact, DeadLetters, DeleteGroup, FeedReplay, FindOffset, FindResults,
+            FindSteps, LeaderRequest, ListConsumers, ObserveApp, ObserveCanary, OpenJobs, PauseQueue, ReadBackup,
+            ReadCanaryResults, ReadRig, RelayFailedResults, RenewWorker, ScheduleStates, SyncConsumer, Trim,
         },
         statuses::PartitionStatuses,
     },
     stops::Stops,
 };
+use arqon_spine_core::{
+    operators::Operators,
+    peer::{
+        Body, Rpc,
+        requests::{
+            AnnounceShutdown, AnnounceStop, AnnounceTransfers, Derive, GetArchiveReport, GetClientCaches, GetCommitted,
+            GetHealth, GetIdentity, GetReplicaStatus, GetReport, GetStatus, GetUsage, HasSeenToken, LookUpNode,
+            LookUpNodeOnLeader, RefetchKeys, RefreshMetadata, Rejoin, RelayReport, ReviewCanary, RoutedProduce,
+            StartArchiveCheck, SubmitCommand, TransferLeader, UploadAgain,
+        },
+    },
+};
+use bytes::Bytes;
 
 /// Serves requests from other nodes.
 pub(crate) struct PeerPort {

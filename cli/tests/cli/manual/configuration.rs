@@ -85,7 +85,7 @@ fn the_configuration_reference_is_current() {
     let node: arqon_spine::Config = toml::from_str(NODE).unwrap();
     let shield: arqon_shield::Config = toml::from_str(SHIELD).unwrap();
     let shim: ShimConfig = toml::from_str(SHIM).unwrap();
-    let (node_file, shield_file) = ("spine/src/config.rs", "shield/src/config.rs");
+    let (node_file, shield_file) = ("spine/core/src/config.rs", "shield/src/config.rs");
     let tables: [(&str, &str, &dyn Debug); 23] = [
         ("## Node\n\n`arqon node --config FILE`", node_file, &node),
         ("### `[listen]`", node_file, &node.listen),
@@ -93,11 +93,11 @@ fn the_configuration_reference_is_current() {
         ("### `[auth]`", node_file, &node.auth),
         ("### `[[auth.keys]]`", node_file, &node.auth.keys[0]),
         ("### `[[auth.issuers]]`", "proto/src/access/token/issuer.rs", &node.auth.issuers[0]),
-        ("### `[tls]`", "spine/src/config/tls.rs", node.tls.as_ref().unwrap()),
-        ("### `[admin]`", "spine/src/config/admin.rs", &node.admin),
-        ("### `[kafka]`", "spine/src/config/kafka.rs", node.kafka.as_ref().unwrap()),
-        ("### `[tracing]`", "spine/src/config/traces.rs", node.tracing.as_ref().unwrap()),
-        ("### `[archive]`", "spine/src/config/archive.rs", node.archive.as_ref().unwrap()),
+        ("### `[tls]`", "spine/core/src/config/tls.rs", node.tls.as_ref().unwrap()),
+        ("### `[admin]`", "spine/core/src/config/admin.rs", &node.admin),
+        ("### `[kafka]`", "spine/core/src/config/kafka.rs", node.kafka.as_ref().unwrap()),
+        ("### `[tracing]`", "spine/core/src/config/traces.rs", node.tracing.as_ref().unwrap()),
+        ("### `[archive]`", "spine/core/src/config/archive.rs", node.archive.as_ref().unwrap()),
         ("### `[storage]`", node_file, &node.storage),
         ("### `[log]`", node_file, &node.log),
         ("## Shield\n\nThe WebSocket gateway: `arqon shield --config FILE`", shield_file, &shield),

@@ -1,10 +1,10 @@
 //! Refuses a promotion that would retire the only workers with the labels that some jobs need.
 
 use arqon_proto::wire::{Promotion, ReplaySpec, WorkReplays, WorkerLabels};
+use arqon_spine_core::error::{Error, ErrorKind, error, invalid};
 use tokio::time::{Instant, sleep};
 
 use super::{Change, FAILOVER_TIMEOUT, RETRY_DELAY};
-use crate::error::{Error, ErrorKind, error, invalid};
 
 impl Change<'_> {
     pub(super) async fn check_labels(&self, queue: &Promotion) -> Result<(), Error> {

@@ -4,16 +4,16 @@ use arqon_proto::{
     lifecycle::check_version,
     wire::{AppChange, AppPhase, AppVersion, Canary, ChangeAppCommand, Promotion, WorkerPool},
 };
+use arqon_spine_cluster::{
+    apps::observe_jobs,
+    canaries::{check_score_applies, checked_score},
+};
+use arqon_spine_core::error::{Error, ErrorKind, invalid};
+use arqon_spine_metadata::complete_limits;
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
 use super::{Change, FAILOVER_TIMEOUT, RETRY_DELAY, authorize_queues, listed};
-use crate::{
-    apps::observe_jobs,
-    canaries::{check_score_applies, checked_score},
-    error::{Error, ErrorKind, invalid},
-    metadata::complete_limits,
-};
 
 /// The topics of the queues that `is_selected` selects, if there are any.
 fn topics_where(queues: &[Promotion], is_selected: impl Fn(&Promotion) -> bool) -> Option<String> {

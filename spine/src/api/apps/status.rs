@@ -6,14 +6,12 @@ use arqon_proto::{
     Feature, Need, Session,
     wire::{self, App, AppPhase, AppQueueStatus, AppStatus, AppVersion, AppVersionStatus, Promotion},
 };
+use arqon_spine_cluster::apps::{AppWorkers, observe_jobs};
+use arqon_spine_core::error::Error;
+use arqon_spine_metadata::MetadataState;
 use futures_util::future::join_all;
 
-use crate::{
-    api::{Listing, authorize, listing::has_current_metadata, operators::OperatorApi},
-    apps::{AppWorkers, observe_jobs},
-    error::Error,
-    metadata::MetadataState,
-};
+use crate::api::{Listing, authorize, listing::has_current_metadata, operators::OperatorApi};
 
 /// The versions that get unpinned jobs.
 pub(super) fn serving(app: &App) -> impl Iterator<Item = &AppVersion> {

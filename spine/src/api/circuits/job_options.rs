@@ -2,11 +2,8 @@
 
 use arqon_edges::JobOptions;
 use arqon_proto::{Feature, TopicClass, wire::EdgeSpec};
-
-use crate::{
-    error::{Error, invalid},
-    metadata::{MetadataState, is_broker_edge},
-};
+use arqon_spine_core::error::{Error, invalid};
+use arqon_spine_metadata::{MetadataState, is_broker_edge};
 
 /// # Errors
 /// VALIDATION_ERROR naming edge and field; UPGRADE_UNFINISHED, since older nodes would ignore the options.

@@ -5,16 +5,16 @@ use arqon_proto::{
     provenance::REPLAY_MEMBERS_HEADER,
     wire::{self, metadata_command::Command},
 };
-
-use super::ReplayApi;
-use crate::{
-    api::authorize,
+use arqon_spine_cluster::routing::{leader_requests::FeedReplay, placement};
+use arqon_spine_core::{
     error::{Error, ErrorKind, error, invalid},
-    metadata::may_drive,
     replay_state::replay_spec,
-    routing::{leader_requests::FeedReplay, placement},
     state::truncated,
 };
+use arqon_spine_metadata::may_drive;
+
+use super::ReplayApi;
+use crate::api::authorize;
 
 const WAITS_FOR_SIZE_MAX: usize = 1 << 10;
 

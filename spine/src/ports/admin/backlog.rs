@@ -5,6 +5,11 @@
 use std::collections::BTreeSet;
 
 use arqon_proto::{TopicClass, check_tenant, wire};
+use arqon_spine_cluster::routing::statuses::PartitionStatuses;
+use arqon_spine_core::{
+    error::{Error, ErrorKind, error, invalid},
+    panics::catch_panic,
+};
 use axum::{
     Json,
     extract::Query,
@@ -12,12 +17,6 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use serde::{Deserialize, Serialize};
-
-use crate::{
-    error::{Error, ErrorKind, error, invalid},
-    panics::catch_panic,
-    routing::statuses::PartitionStatuses,
-};
 
 const USAGE: &str = "use /backlog?tenant=TENANT&topic=TOPIC, optionally with &group=GROUP";
 

@@ -18,6 +18,19 @@ use std::{
 };
 
 use arqon_proto::{CLIENT_VERSIONS, PEER_VERSIONS, wire};
+use arqon_spine_cluster::{
+    audit::AuditLog,
+    backup::Backups,
+    cluster::Health,
+    quotas::QuotaMetrics,
+    routing::{Router, halted::halted_partitions, statuses::PartitionStatuses},
+    stops::Stops,
+};
+use arqon_spine_core::{
+    capacity::Capacity, config::certificates::Certificates, operators::Operators, panics::catch_panic_sync,
+    traces::Tracer,
+};
+use arqon_spine_partition::PartitionMetrics;
 use arqon_storage::{LogPosition, Store};
 use prometheus_client::{
     collector::Collector,
@@ -27,21 +40,7 @@ use prometheus_client::{
 };
 
 use self::{backlogs::Backlogs, process::Process, writer::MetricWriter};
-use crate::{
-    audit::AuditLog,
-    backup::Backups,
-    capacity::Capacity,
-    cluster::Health,
-    config::certificates::Certificates,
-    operators::Operators,
-    panics::catch_panic_sync,
-    partition::PartitionMetrics,
-    ports::client::metrics::Metrics,
-    quotas::QuotaMetrics,
-    routing::{Router, halted::halted_partitions, statuses::PartitionStatuses},
-    stops::Stops,
-    traces::Tracer,
-};
+use crate::ports::client::metrics::Metrics;
 
 /// The components whose state is read at scrape time.
 pub(crate) struct MetricSources {

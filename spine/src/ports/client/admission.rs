@@ -3,6 +3,7 @@
 use std::{io, net::IpAddr, sync::Arc};
 
 use arqon_proto::Session;
+use arqon_spine_core::{capacity::gate::Permit, config::certificates::Certificates, error::Error};
 use tokio::{
     net::{TcpListener, TcpStream},
     task::JoinSet,
@@ -11,7 +12,6 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 
 use super::{ClientPort, HANDSHAKE_TIMEOUT, reader::Reader, requests::overloaded, slots::Slot, writer::Writer};
-use crate::{capacity::gate::Permit, config::certificates::Certificates, error::Error};
 
 /// A connection that has not authenticated yet.
 pub(crate) struct Accepted {

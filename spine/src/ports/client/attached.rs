@@ -9,6 +9,8 @@
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use arqon_proto::{limits, wire};
+use arqon_spine_cluster::audit::Origin;
+use arqon_spine_core::error::invalid;
 use futures_util::future::BoxFuture;
 use tokio::sync::{
     Semaphore,
@@ -25,7 +27,6 @@ use super::{
     send, welcome,
     writer::Outgoing,
 };
-use crate::{audit::Origin, error::invalid};
 
 /// Maximum total size of large requests queued on one connection, in bytes.
 const QUEUED_SIZE_MAX: usize = 32 << 20;

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{DecodeError, FrameBuffer, frame_client, frame_size, wire};
+use arqon_spine_core::error::invalid;
 use bytes::Bytes;
 use tokio::{
     io::{AsyncRead, AsyncReadExt},
@@ -11,7 +12,6 @@ use tokio::{
 };
 
 use super::budget::Budget;
-use crate::error::invalid;
 
 /// Minimum transfer rate for a frame, in bytes per second.
 const RATE_MIN: u64 = 256 << 10;

@@ -6,6 +6,13 @@ mod workers;
 use std::sync::{Arc, OnceLock};
 
 use arqon_proto::{Batch, NodeId, Session, Watches, limits, wire};
+use arqon_spine_cluster::{audit::Origin, routing::older_clients::ClientCache};
+use arqon_spine_core::{
+    error::{Error, ErrorKind, error, invalid},
+    panics::{catch_panic, catch_panic_sync},
+    tenants::ClientQuota,
+};
+use arqon_spine_partition::{Partition, PollKind, Receipt};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::{
@@ -22,15 +29,7 @@ use super::{
     reader::Received,
     writer::{Held, Outgoing},
 };
-use crate::{
-    api::{Credentials, OlderReader, WorkerConnection},
-    audit::Origin,
-    error::{Error, ErrorKind, error, invalid},
-    panics::{catch_panic, catch_panic_sync},
-    partition::{Partition, PollKind, Receipt},
-    routing::older_clients::ClientCache,
-    tenants::ClientQuota,
-};
+use crate::api::{Credentials, OlderReader, WorkerConnection};
 
 /// Maximum flow-control credit that a client may accumulate, in bytes.
 const CREDIT_SIZE_MAX: usize = 1 << 30;

@@ -4,6 +4,7 @@ use std::{io, io::IoSlice, sync::Arc, time::Duration};
 
 use arqon_proto::{Batch, Gather, wire};
 use arqon_raft::Coalescer;
+use arqon_spine_partition::Receipt;
 use bytes::Bytes;
 use tokio::{
     io::{AsyncWrite, AsyncWriteExt},
@@ -17,7 +18,6 @@ use super::{
     metrics::Metrics,
     requests::Outstanding,
 };
-use crate::partition::Receipt;
 
 /// How often a blocked write is checked for a stall.
 const WRITE_TICK: Duration = Duration::from_secs(1);

@@ -6,18 +6,18 @@ use arqon_proto::{
     Session, code_name,
     wire::{self, control_server},
 };
+use arqon_spine_cluster::{
+    audit::{Change, Origin},
+    identity::Identity,
+};
+use arqon_spine_core::error::Error;
 use futures_util::future::BoxFuture;
 use tonic::{
     Code, Request, Response, Status,
     metadata::{Ascii, MetadataValue},
 };
 
-use crate::{
-    api::{Api, ChangedVersion, Listing, Revoked},
-    audit::{Change, Origin},
-    error::Error,
-    identity::Identity,
-};
+use crate::api::{Api, ChangedVersion, Listing, Revoked};
 
 /// Which field of the request is wrong.
 const FIELD_HEADER: &str = "arqonbus-field";

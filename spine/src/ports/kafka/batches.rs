@@ -7,6 +7,15 @@ use arqon_proto::{
     Batch, Compression, EventType, IN_ORDER_HEADER, JOB_ID_HEADER, Need, ProducerStamp, RecordCursor, TopicClass, Verb,
     wire,
 };
+use arqon_spine_cluster::routing::placement;
+use arqon_spine_core::{
+    clock,
+    error::{Error, ErrorKind, bad_batch, error, invalid},
+    panics::catch_panic,
+    tenants::Charge,
+};
+use arqon_spine_metadata::Topic;
+use arqon_spine_partition::{Chain, Partition, Submitted};
 use bytes::Bytes;
 use tokio::{
     sync::oneshot,
@@ -17,14 +26,7 @@ use tokio::{
 use super::{client::Client, errors::of_produce, gaps::partition_key, lock, order::Link, random_id};
 use crate::{
     api::authorize,
-    clock,
-    error::{Error, ErrorKind, bad_batch, error, invalid},
-    metadata::Topic,
-    panics::catch_panic,
-    partition::{Chain, Partition, Submitted},
     ports::client::{budget::Reservation, requests::REQUEST_OVERHEAD_SIZE},
-    routing::placement,
-    tenants::Charge,
 };
 
 /// Bounds of the pause between two attempts to write a held batch, in milliseconds.

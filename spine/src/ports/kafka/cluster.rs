@@ -4,6 +4,9 @@ use std::{collections::BTreeSet, convert::identity, sync::Arc};
 
 use arqon_kafka::{Code, Refusal, RequestHeader, messages::*};
 use arqon_proto::{AUDIT_TOPIC, CONSUMER_TOPIC, Need, OPERATOR_TOPIC, TopicClass, Verb, wire};
+use arqon_spine_core::error::ErrorKind;
+use arqon_spine_metadata::Topic;
+use arqon_spine_partition::Partition;
 
 use super::{
     client::{Client, uuid_of},
@@ -13,7 +16,7 @@ use super::{
     topics::check_name,
     topology::Topology,
 };
-use crate::{api::check_group_name, error::ErrorKind, metadata::Topic, partition::Partition};
+use crate::api::check_group_name;
 
 const GROUP_KEY: i8 = 0;
 const TRANSACTION_KEY: i8 = 1;
@@ -148,7 +151,7 @@ impl Client {
 
     pub(super) fn coordinator_placement(&self, group: &str) -> Result<wire::PartitionPlacement, Code> {
         let groups = self.api.groups.consumer_topic().or(Err(Code::CoordinatorNotAvailable))?;
-        Ok(crate::routing::coordinator(&groups, &self.session().tenant, group).clone())
+        Ok(arqon_spine_cluster::routing::coordinator(&groups, &self.session().tenant, group).clone())
     }
 
     /// The partition that coordinates a group, if this node leads it.

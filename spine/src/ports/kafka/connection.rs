@@ -7,6 +7,7 @@ use std::{io::IoSlice, net::IpAddr, panic::AssertUnwindSafe, sync::Arc, time::Du
 
 use arqon_kafka::{Encode, Request, RequestHeader};
 use arqon_proto::{Session, limits};
+use arqon_spine_partition::Receipt;
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{
@@ -22,15 +23,12 @@ use super::{
     lock,
     sasl::{self, Authentication, REJECTED},
 };
-use crate::{
-    partition::Receipt,
-    ports::client::{
-        ClientPort,
-        admission::{Accepted, admit, handshake_step},
-        budget::Reservation,
-        requests::SMALL_SIZE_MAX,
-        writer::{Writer, write},
-    },
+use crate::ports::client::{
+    ClientPort,
+    admission::{Accepted, admit, handshake_step},
+    budget::Reservation,
+    requests::SMALL_SIZE_MAX,
+    writer::{Writer, write},
 };
 
 /// Maximum number of unanswered requests.

@@ -1,8 +1,7 @@
 //! The Kafka codes that depend on the request. The others follow from the error alone.
 
 use arqon_kafka::{Code, Refusal};
-
-use crate::error::{Error, ErrorKind};
+use arqon_spine_core::error::{Error, ErrorKind};
 
 /// For a write.
 pub(super) fn of_produce(error: Error) -> Refusal {

@@ -7,16 +7,14 @@ use arqon_proto::{
     Batch, DecodeError, NO_TIMESTAMP, OUTCOME_HEADER, Outcome, RecordCursor, TopicClass, decode_stamps, limits,
     wire::{self, list_offsets::At},
 };
+use arqon_spine_cluster::routing::{PARTITION_COUNT_MAX, placement};
+use arqon_spine_core::error::ErrorKind;
+use arqon_spine_partition::{Partition, SearchPermits, TimeTarget};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{client::Client, connection::Reply};
-use crate::{
-    error::ErrorKind,
-    partition::{Partition, SearchPermits, TimeTarget},
-    routing::{PARTITION_COUNT_MAX, placement},
-};
 
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;

@@ -4,14 +4,12 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use arqon_kafka::{Code, messages::*};
 use arqon_proto::{Need, Verb, limits, wire};
+use arqon_spine_cluster::routing::{leader_requests::ListConsumers, placement};
+use arqon_spine_core::error::ErrorKind;
+use arqon_spine_metadata::{ExpectedTopic, Topic};
+use arqon_spine_partition::{GroupCaller, GroupView};
 
 use super::{client::Client, deduplicate, lock};
-use crate::{
-    error::ErrorKind,
-    metadata::{ExpectedTopic, Topic},
-    partition::{GroupCaller, GroupView},
-    routing::{leader_requests::ListConsumers, placement},
-};
 
 /// A negative offset deletes the committed one.
 fn commit_of(topic: &Topic, new: &NewOffset) -> Result<wire::ConsumerCommit, Code> {

@@ -9,15 +9,12 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use arqon_proto::{Batch, QuotaKind, RecordCursor};
+use arqon_spine_core::error::{Error, ErrorKind};
+use arqon_spine_partition::Chain;
 use ring::digest::{Context, SHA256};
 use tokio::{
     sync::oneshot::{self, error::TryRecvError},
     time::Instant,
-};
-
-use crate::{
-    error::{Error, ErrorKind},
-    partition::Chain,
 };
 
 /// How long a batch is held. Its response delays all later ones, and must come before the client's timeout.
@@ -144,10 +141,10 @@ impl Refused {
 #[cfg(test)]
 mod tests {
     use arqon_proto::{BatchBuilder, Compression, Record};
+    use arqon_spine_core::error::error;
     use tokio::time::advance;
 
     use super::*;
-    use crate::error::error;
 
     fn batch(payloads: &[&'static str]) -> Batch {
         let mut builder = BatchBuilder::new();

@@ -3,16 +3,13 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use arqon_proto::NodeId;
-use tokio::{sync::Mutex, time::Instant};
-
-use crate::{
-    cluster::Reports,
-    peer::{
-        call_all,
-        requests::GetReport,
-        status::{Lagging, Report},
-    },
+use arqon_spine_cluster::cluster::Reports;
+use arqon_spine_core::peer::{
+    call_all,
+    requests::GetReport,
+    status::{Lagging, Report},
 };
+use tokio::{sync::Mutex, time::Instant};
 
 /// How long the reports on lagging replicas are cached.
 const LIFETIME: Duration = Duration::from_secs(2);

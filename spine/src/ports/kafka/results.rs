@@ -2,10 +2,10 @@
 
 use arqon_kafka::headers::{LEASE, decode_lease};
 use arqon_proto::{Batch, BatchBuilder, Compression, OUTCOME_HEADER, Outcome, Record, RecordCursor, wire};
+use arqon_spine_core::error::{Error, ErrorKind, bad_batch, invalid};
 use futures_util::{StreamExt, stream};
 
 use super::client::Client;
-use crate::error::{Error, ErrorKind, bad_batch, invalid};
 
 /// Results of one batch that are submitted at a time.
 const CONCURRENT_COUNT: usize = 64;

@@ -7,8 +7,8 @@ use arqon_proto::{
     limits::{self, RETENTION_MS_DEFAULT},
     wire::TopicConfig,
 };
-
-use crate::{config::Kafka, metadata::Topic};
+use arqon_spine_core::config::Kafka;
+use arqon_spine_metadata::Topic;
 
 /// Where a value comes from.
 const SET_ON_TOPIC: i8 = 1;

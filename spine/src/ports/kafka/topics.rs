@@ -9,6 +9,8 @@ use arqon_proto::{
     limits,
     wire::{self, metadata_command::Command, trim_topic_request::Before},
 };
+use arqon_spine_core::error::{Error, invalid, not_found};
+use arqon_spine_metadata::{KAFKA_SETTINGS_CONFLICT, REPLICATION_DEFAULT, Topic};
 
 use super::{
     client::{Client, uuid_of},
@@ -17,11 +19,7 @@ use super::{
     mirroring,
     settings::{self, NamedChange},
 };
-use crate::{
-    api::authorize,
-    error::{Error, invalid, not_found},
-    metadata::{KAFKA_SETTINGS_CONFLICT, REPLICATION_DEFAULT, Topic},
-};
+use crate::api::authorize;
 
 /// Kinds of resource.
 const TOPIC: i8 = 2;

@@ -7,14 +7,12 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use arqon_kafka::messages::Broker;
 use arqon_proto::{NodeId, wire};
+use arqon_spine_cluster::routing::{Router, has_quorum};
+use arqon_spine_core::peer::{Numbers, call_all, requests::RelayReport, status::Report};
+use arqon_spine_metadata::Topic;
 use futures_util::future::join_all;
 
 use super::reports::{self, LaggingReplica, ReportCache};
-use crate::{
-    metadata::Topic,
-    peer::{Numbers, call_all, requests::RelayReport, status::Report},
-    routing::{Router, has_quorum},
-};
 
 /// How long a client's request waits for relayed reports.
 const RELAY_TIMEOUT: Duration = Duration::from_millis(500);

@@ -2,8 +2,9 @@
 
 use std::fmt;
 
+use arqon_spine_core::panics::catch_panic_sync;
+
 use super::{MetricSources, writer::MetricWriter};
-use crate::panics::catch_panic_sync;
 
 impl MetricWriter<'_> {
     pub(super) fn archive(&mut self, node: &MetricSources) -> fmt::Result {

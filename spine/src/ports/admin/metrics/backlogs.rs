@@ -3,16 +3,14 @@
 use std::{fmt, sync::Arc};
 
 use arqon_proto::GroupId;
+use arqon_spine_cluster::routing::{PARTITION_COUNT_MAX, Router, has_quorum, statuses::PartitionStatuses};
+use arqon_spine_core::panics::catch_panic;
+use arqon_spine_metadata::Topic;
+use arqon_spine_partition::{Backlog, ConsumerOffsets, EdgeCondition, QueueDepth};
 use futures_util::{StreamExt, stream};
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
 
 use super::writer::MetricWriter;
-use crate::{
-    metadata::Topic,
-    panics::catch_panic,
-    partition::{Backlog, ConsumerOffsets, EdgeCondition, QueueDepth},
-    routing::{PARTITION_COUNT_MAX, Router, has_quorum, statuses::PartitionStatuses},
-};
 
 const EDGE_CONDITIONS: [(EdgeCondition, &str); 4] = [
     (EdgeCondition::Running, "running"),

@@ -3,9 +3,9 @@
 use std::fmt;
 
 use arqon_proto::{SYSTEM_TENANT, wire};
+use arqon_spine_cluster::routing::{Router, has_quorum, is_majority};
 
 use super::writer::MetricWriter;
-use crate::routing::{Router, has_quorum, is_majority};
 
 pub(super) fn encode(out: &mut MetricWriter<'_>, router: &Router) -> fmt::Result {
     let is_up = |node| router.host.peer_reachable(node);

@@ -7,6 +7,7 @@ use std::{
 };
 
 use arqon_proto::TopicClass;
+use arqon_spine_partition::{RUN_TIME_BOUNDS_MS, VersionCounters, VersionLabels};
 use prometheus_client::{
     encoding::{EncodeMetric, NoLabelSet},
     metrics::{MetricType, counter::ConstCounter},
@@ -15,7 +16,6 @@ use prometheus_client::{
 use tokio::time::Instant;
 
 use super::{MetricSources, writer::MetricWriter};
-use crate::partition::{RUN_TIME_BOUNDS_MS, VersionCounters, VersionLabels};
 
 type Labels<'a> = [(&'static str, &'a str); 4];
 type Counter = fn(&VersionCounters) -> &AtomicU64;

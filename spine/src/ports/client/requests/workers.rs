@@ -3,14 +3,14 @@
 use std::{sync::Arc, time::Duration};
 
 use arqon_proto::{Watch, limits, planted, wire, wire::frame::Body};
+use arqon_spine_core::{error::invalid, panics::catch_panic};
+use arqon_spine_partition::PollKind;
 use bytes::Bytes;
 use futures_util::{FutureExt, future::join};
 use tokio::time::sleep;
 
 use super::{Reply, Response, Shared, Ticket};
-use crate::{
-    api::authorize, error::invalid, panics::catch_panic, partition::PollKind, ports::client::budget::Reservation,
-};
+use crate::{api::authorize, ports::client::budget::Reservation};
 
 impl Shared {
     pub(super) async fn work(&self, mut request: wire::Work, kind: PollKind) -> Response {

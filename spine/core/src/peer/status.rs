@@ -1,0 +1,160 @@
+//! What nodes report to each other about their health and their replicas.
+
+use arqon_proto::{GroupId, RaftIndex, wire};
+use prost::Message;
+
+/// A node's response to a health check.
+#[derive(Clone, PartialEq, Message)]
+pub struct HealthReport {
+    /// Its wall clock, in ms since 1970.
+    #[prost(uint64, tag = "1")]
+    pub wall_ms: u64,
+    /// Its disk is nearly full.
+    #[prost(bool, tag = "2")]
+    pub is_disk_low: bool,
+    /// It knows that its clock is wrong.
+    #[prost(bool, tag = "3")]
+    pub is_skewed: bool,
+    /// Its disk is slow, its metadata is outdated or stopped, or it rejects tokens that other nodes accept.
+    #[prost(bool, tag = "4")]
+    pub is_slow: bool,
+    /// Fingerprints of its token keys.
+    #[prost(fixed64, repeated, tag = "5")]
+    pub token_keys: Vec<u64>,
+    /// Groups whose replica a panic has stopped there.
+    #[prost(uint64, repeated, tag = "6")]
+    pub halted: Vec<u64>,
+    /// The number of partition replicas that it can hold; absent from versions that do not report it.
+    #[prost(uint64, optional, tag = "7")]
+    pub replica_count_max: Option<u64>,
+    /// The process resource limit that determines that number.
+    #[prost(string, tag = "8")]
+    pub replica_limit: String,
+    /// The highest index of the metadata that it knows to be committed; absent up to 0.4.0.
+    #[prost(uint64, optional, tag = "9")]
+    pub metadata_committed: Option<u64>,
+    /// See `Store::headroom`; absent up to 0.4.0.
+    #[prost(sint64, optional, tag = "10")]
+    pub disk_headroom: Option<i64>,
+    /// Whether one of its replicas is quarantined; absent up to 0.4.0.
+    #[prost(bool, optional, tag = "11")]
+    pub has_quarantined: Option<bool>,
+}
+
+/// A node's status report.
+#[derive(Clone, PartialEq, Message)]
+pub struct Report {
+    /// Groups that it leads and accepts writes for.
+    #[prost(uint64, repeated, tag = "1")]
+    pub led: Vec<u64>,
+    /// The applied index of each group in `led`; empty from versions that do not report it.
+    #[prost(uint64, repeated, tag = "20")]
+    pub applied: Vec<u64>,
+    /// Lagging or unresponsive replicas of the groups that it leads, including the metadata group.
+    #[prost(message, repeated, tag = "21")]
+    pub lagging: Vec<Lagging>,
+    /// The next group id in its metadata, which shows how current that is.
+    #[prost(uint64, tag = "2")]
+    pub next_group: u64,
+    /// Whether all its replicas are open.
+    #[prost(bool, tag = "3")]
+    pub complete: bool,
+    /// Number of open replicas.
+    #[prost(uint32, tag = "4")]
+    pub replica_count: u32,
+    /// One line for each replica that does not work.
+    #[prost(string, repeated, tag = "5")]
+    pub problems: Vec<String>,
+    /// Its quarantined replicas.
+    #[prost(message, repeated, tag = "6")]
+    pub quarantined: Vec<LostReplica>,
+    /// The progress of the replica changes that it leads.
+    #[prost(message, repeated, tag = "7")]
+    pub moves: Vec<Progress>,
+    /// Its disk is slow, and other nodes should lead. Only for versions before 08e395c950e7; later ones use `HealthReport`.
+    #[prost(bool, tag = "8")]
+    pub slow: bool,
+    /// The version of its binary.
+    #[prost(string, tag = "9")]
+    pub program: String,
+    /// The highest peer protocol version that it supports; 0 if not reported.
+    #[prost(uint32, tag = "10")]
+    pub peer_version_max: u32,
+    /// The newest format that it supports; 0 means the first.
+    #[prost(uint32, tag = "11")]
+    pub format_max: u32,
+    /// A one-line reason why it is not ready; empty if it is ready or does not report this.
+    #[prost(string, tag = "12")]
+    pub not_ready: String,
+    /// The applied index of its metadata replica; 0 if not reported.
+    #[prost(uint64, tag = "13")]
+    pub metadata_applied: u64,
+    /// The number of partition replicas that it can hold; 0 if not reported.
+    #[prost(uint64, tag = "14")]
+    pub replica_count_max: u64,
+    /// Absent from versions that do not report them.
+    #[prost(message, optional, tag = "30")]
+    pub settings: Option<wire::NodeSettings>,
+}
+
+impl Report {
+    /// The applied index of a group that the reporting node leads; 0 (always reached) if its version does not report
+    /// it.
+    pub fn applied_in(&self, group: GroupId) -> Option<RaftIndex> {
+        let at = self.led.iter().position(|led| *led == group.0)?;
+        Some(RaftIndex(self.applied.get(at).copied().unwrap_or_default()))
+    }
+}
+
+/// The replicas of a group that currently do not count towards a quorum.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Lagging {
+    /// The group.
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    /// Their nodes.
+    #[prost(uint64, repeated, tag = "2")]
+    pub nodes: Vec<u64>,
+}
+
+/// A quarantined replica.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct LostReplica {
+    /// Its group.
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    /// Its replica id.
+    #[prost(uint64, tag = "2")]
+    pub replica: u64,
+}
+
+/// The progress of a replica change.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Progress {
+    /// The group.
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    /// A one-line description of the current step.
+    #[prost(string, tag = "2")]
+    pub phase: String,
+    /// The lag, in entries, of the new replica that is farthest behind.
+    #[prost(uint64, tag = "3")]
+    pub behind: u64,
+}
+
+/// The status of a node's replicas.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct ReplicaStatus {
+    /// Its clock is right, its disk neither slow nor nearly full, and all its replicas are open.
+    #[prost(bool, tag = "1")]
+    pub may_lead: bool,
+    /// Groups whose replica here works and has no damage.
+    #[prost(uint64, repeated, tag = "2")]
+    pub healthy: Vec<u64>,
+    /// Of these, the ones that it leads and whose other replicas have caught up.
+    #[prost(uint64, repeated, tag = "3")]
+    pub in_sync: Vec<u64>,
+    /// The bytes on disk of each group in `healthy`; empty up to 0.4.0.
+    #[prost(uint64, repeated, tag = "4")]
+    pub sizes: Vec<u64>,
+}

@@ -1,0 +1,403 @@
+//! Stamps for job options and artifact references, parsed and validated from record headers.
+
+use std::collections::BTreeSet;
+
+use arqon_proto::{
+    AFTER_HEADER, ARTIFACTS_HEADER, ArtifactName, BadJobHeader, Batch, BatchTimestamps, DecodeError, Feature,
+    JOB_ID_HEADER, JoinedJobs, LARGE_PAYLOAD_HEADER, LARGE_PAYLOAD_LABEL, NEEDS_HEADER, Need, Offset, RETRY_OF_HEADER,
+    RecordLimit, RecordRef, Session, TopicClass, Verb, check_each_record_within, decode_stamps, job_stamp,
+    job_stamp_of, labels_in, limits, named_artifacts, parse_retry_id,
+    provenance::{HANDOVER_HEADER, HANDOVER_SCHEMA, JobLink},
+    records, retried_run, share_of,
+    wire::{ArtifactHold, JobStamp, ScheduleFiring, Stamps},
+};
+use arqon_spine_core::error::{Error, ErrorKind, bad_batch, error, invalid};
+use prost::Message;
+
+use crate::{
+    Replica,
+    log::{Author, records::read_batch_containing, stamps::put_stamps},
+};
+
+/// Retry delay sent to clients while too many jobs are scheduled, in milliseconds.
+const FULL_RETRY_MS: u32 = 1_000;
+
+/// Who submits a batch.
+pub(crate) enum Submitter<'a> {
+    /// Without a session, nothing is authorized here and the jobs take no turns.
+    Client(Option<&'a Session>),
+    Broker,
+    /// The broker, with the one job of this firing.
+    Schedule(ScheduleFiring),
+}
+
+impl Submitter<'_> {
+    pub(crate) fn author(&self) -> Author {
+        if matches!(self, Self::Client(_)) { Author::Client } else { Author::Broker }
+    }
+}
+
+/// Why a client's batch is invalid.
+enum Invalid {
+    Batch(DecodeError),
+    Job(BadJobHeader),
+    NoKey,
+    Wide,
+}
+
+impl From<DecodeError> for Invalid {
+    fn from(cause: DecodeError) -> Self {
+        Self::Batch(cause)
+    }
+}
+
+impl From<Invalid> for Error {
+    fn from(bad: Invalid) -> Self {
+        match bad {
+            Invalid::Batch(cause) => bad_batch(&cause),
+            Invalid::Job(cause) => invalid(cause.header, &cause),
+            Invalid::Wide => invalid(
+                "headers",
+                "a key or headers above the native limits need the upgrade to be finished on all nodes; run `arqon \
+                 cluster finish-upgrade`",
+            ),
+            Invalid::NoKey => invalid("key", "the topic is compacted, so every event needs a key"),
+        }
+    }
+}
+
+/// Validates the records of a client's batch. If any job has options, returns them as one stamp per record.
+/// `has_leases` means that the batch came with lease tokens. `handovers` gets the index and the queue of each handover.
+/// Replaces whatever the header says about timestamps.
+pub(crate) fn check_batch(
+    replica: &Replica,
+    batch: &mut Batch,
+    has_leases: bool,
+    submitter: Submitter<'_>,
+    handovers: &mut Vec<(usize, String)>,
+) -> Result<Option<Vec<Option<JobStamp>>>, Error> {
+    let is_jobs_topic = replica.class == TopicClass::Jobs;
+    // The broker creates such jobs, and dead letters, from existing records.
+    let is_rewritten = has_leases && replica.class != TopicClass::Results;
+    let times_ms = if is_jobs_topic { replica.services.times_ms() } else { (0, 0) };
+    let session = if let Submitter::Client(session) = submitter { session } else { None };
+    let mut jobs = Vec::new();
+    let mut timestamps = BatchTimestamps::EMPTY;
+    // An older node could not copy such a record.
+    let refuses_wide = session.is_some() && replica.settings().format < Feature::WideRecords.format();
+    let check_record = |index: u32, record: &RecordRef<'_>| {
+        timestamps.add(record);
+        if refuses_wide && record.is_wide() {
+            return Err(Invalid::Wide);
+        }
+        if replica.is_compacted() && !record.has_key() {
+            return Err(Invalid::NoKey);
+        }
+        if replica.class == TopicClass::Results && record.schema == HANDOVER_SCHEMA {
+            let topic = record.header(HANDOVER_HEADER).and_then(JobLink::parse).map(|link| link.topic);
+            handovers
+                .push((index as usize, topic.filter(|topic| may_publish(session, topic)).unwrap_or("").to_owned()));
+        }
+        if record.headers().next().is_none() {
+            return Ok(());
+        }
+        let options = if is_jobs_topic { parse_options(record, times_ms).map_err(Invalid::Job)? } else { None };
+        let options = options.and_then(|options| without_unsupported_pin(replica, options));
+        let options = if is_jobs_topic && !is_rewritten { with_step_mark(replica, record, options) } else { options };
+        if !is_rewritten && is_of_queue(replica) {
+            check_artifacts(replica, record, session).map_err(Invalid::Job)?;
+        }
+        let Some(mut stamp) = with_holds(replica, record, options) else { return Ok(()) };
+        if stamp.join && !is_rewritten {
+            check_join(replica, record, session).map_err(Invalid::Job)?;
+            stamp.foreign_members =
+                record.headers().any(|(name, topic)| name == AFTER_HEADER && !may_publish(session, topic))
+                    && replica.require_feature(Feature::Pipelines).is_ok();
+        }
+        if record.header(LARGE_PAYLOAD_HEADER).is_some() {
+            check_large_payload(replica, record, is_rewritten).map_err(Invalid::Job)?;
+        }
+        if !stamp.id.is_empty() {
+            stamp.retry_of = retry_link(replica, record).map_err(Invalid::Job)?;
+        }
+        jobs.resize_with(batch.header.record_count as usize, || None);
+        jobs[index as usize] = Some(stamp);
+        Ok(())
+    };
+    check_each_record_within::<Invalid>(batch, record_limit(replica, batch, submitter.author()), check_record)?;
+    batch.header.timestamps = timestamps;
+    if let Submitter::Schedule(firing) = submitter {
+        jobs = vec![Some(JobStamp { firing: Some(firing.into()), ..jobs.pop().flatten().unwrap_or_default() })];
+    }
+    if let Some(session) = session.filter(|_| is_jobs_topic && replica.settings().queue.fair) {
+        jobs.resize_with(batch.header.record_count as usize, || None);
+        let share = share_of(&session.subject);
+        let all = jobs.iter_mut().map(Option::get_or_insert_default);
+        // Taking turns would reorder the jobs of an ordered key.
+        all.filter(|job| job.share == 0 && job.order == 0).for_each(|job| job.share = share);
+    }
+    if jobs.is_empty() {
+        return Ok(None);
+    }
+    check_stamps(replica, jobs.iter().flatten())?;
+    Ok(Some(jobs))
+}
+
+/// How large the records of `batch` may be, whichever protocol they came by.
+fn record_limit(replica: &Replica, batch: &Batch, author: Author) -> RecordLimit {
+    if batch.header.records_size_plain as usize <= limits::PAYLOAD_SIZE_MAX || replica.class != TopicClass::Events {
+        return RecordLimit::DEFAULT;
+    }
+    let settings = replica.settings();
+    // The broker quarantines the records of other topics. A batch that was stored before the limit was lowered must not
+    // be reported as refused.
+    let is_exempt = settings.format >= Feature::MessageSize.format()
+        && (author == Author::Broker || replica.machine.lock().state.is_repeated(&batch.header));
+    if is_exempt { RecordLimit::LARGEST } else { RecordLimit::stored(settings.message_size_max) }
+}
+
+/// A client that may publish to a queue may also inspect and cancel its jobs, so naming them gains it nothing.
+fn may_publish(session: Option<&Session>, topic: &str) -> bool {
+    session.is_none_or(|session| session.allows(Verb::Publish, topic))
+}
+
+/// Checks the formats and limits that a batch with these stamps needs.
+fn check_stamps<'a>(replica: &Replica, jobs: impl Iterator<Item = &'a JobStamp> + Clone) -> Result<(), Error> {
+    let feature = |job: &JobStamp| match job {
+        _ if job.pin != 0 => Feature::Apps,
+        _ if job.step => Feature::Pipelines,
+        _ if job.retry_of.is_some() => Feature::RetryLinks,
+        _ if !job.holds.is_empty() => Feature::ArtifactHolds,
+        _ if job.artifacts_ms > 0 => Feature::Artifacts,
+        _ => Feature::JobOptions,
+    };
+    let newest = jobs.clone().map(feature).max_by_key(|feature| feature.format());
+    replica.require_feature(newest.unwrap_or(Feature::JobOptions))?;
+    check_scheduled_count(replica, jobs.clone())?;
+    check_routes_and_joins(replica, jobs)
+}
+
+/// Stamps the job options and artifact references of an edge's outputs.
+pub(crate) fn stamp_outputs(replica: &Replica, batch: &mut Batch, stamps: &mut Stamps) -> Result<(), Error> {
+    let times_ms = (replica.class == TopicClass::Jobs).then(|| replica.services.times_ms());
+    let has_artifacts = replica.settings().format >= Feature::Artifacts.format();
+    let mut timestamps = BatchTimestamps::EMPTY;
+    records(batch, |index, record| {
+        timestamps.add(&record);
+        let options = times_ms.map_or(Ok(None), |times_ms| parse_options(&record, times_ms)).map_err(Invalid::Job)?;
+        let options = options.and_then(|options| without_unsupported_pin(replica, options));
+        stamps.stamps[index as usize].job = if has_artifacts { with_holds(replica, &record, options) } else { options };
+        Ok::<_, Invalid>(())
+    })?;
+    batch.header.timestamps = timestamps;
+    let jobs = stamps.stamps.iter().filter_map(|stamp| stamp.job.as_ref());
+    if jobs.clone().next().is_some() {
+        check_stamps(replica, jobs)?;
+        put_stamps(batch, stamps.encode_to_vec().into())?;
+    }
+    Ok(())
+}
+
+/// The labels that a worker needs for the only job of `batch`, as in its stamp.
+pub(crate) fn needs_of(replica: &Replica, batch: &Batch) -> Result<String, Error> {
+    let mut needs = String::new();
+    records(batch, |_, record| {
+        let headers = record.headers().filter(|(name, _)| [NEEDS_HEADER, LARGE_PAYLOAD_HEADER].contains(name));
+        let options = job_stamp_of(record.key, headers, 0).map_err(Invalid::Job)?;
+        needs = with_holds(replica, &record, options).unwrap_or_default().needs;
+        Ok::<_, Invalid>(())
+    })?;
+    Ok(needs)
+}
+
+/// The run that a job retries, if it is in this partition and the cluster can record that.
+fn retry_link(replica: &Replica, record: &RecordRef<'_>) -> Result<Option<u64>, BadJobHeader> {
+    // An older client sends only the id. That links nothing, but is a duplicate if the run has a retry.
+    let is_retried = |(_, run): &(u32, u64)| replica.machine.lock().state.jobs().retry_of(*run).is_some();
+    let by_id = record.header(JOB_ID_HEADER).and_then(parse_retry_id).filter(is_retried);
+    let run = retried_run(&replica.topic.name, record.headers()).or(by_id);
+    let run = run.filter(|(partition, _)| {
+        *partition == replica.partition.0 && replica.settings().format >= Feature::RetryLinks.format()
+    });
+    if run.is_some() && replica.machine.lock().state.jobs().retry_count() >= limits::RETRY_COUNT_MAX {
+        let (name, max) = (replica.name(), limits::RETRY_COUNT_MAX);
+        let problem = format!("is refused, because {name} retains {max} retries; trim it, or shorten its retention");
+        return Err(BadJobHeader { header: RETRY_OF_HEADER, problem });
+    }
+    Ok(run.map(|(_, offset)| offset))
+}
+
+/// Parses a job's options, given bounds on the current time, so that it neither becomes due nor expires early.
+fn parse_options(record: &RecordRef<'_>, (first_ms, last_ms): (u64, u64)) -> Result<Option<JobStamp>, BadJobHeader> {
+    let last = job_stamp(record, last_ms)?;
+    if first_ms == last_ms || record.headers().next().is_none() {
+        return Ok(last);
+    }
+    let (first, last) = (job_stamp(record, first_ms)?.unwrap_or_default(), last.unwrap_or_default());
+    let due_ms = first.due_ms.max(last.due_ms);
+    let stamp = JobStamp { due_ms, expires_ms: first.expires_ms.max(last.expires_ms), ..last };
+    Ok((stamp != JobStamp::default()).then_some(stamp))
+}
+
+/// Before [`Feature::Apps`], no version is recorded that a job could be pinned to.
+fn without_unsupported_pin(replica: &Replica, stamp: JobStamp) -> Option<JobStamp> {
+    if stamp.pin == 0 || replica.settings().format >= Feature::Apps.format() {
+        return Some(stamp);
+    }
+    Some(JobStamp { pin: 0, ..stamp }).filter(|stamp| *stamp != JobStamp::default())
+}
+
+fn with_step_mark(replica: &Replica, record: &RecordRef<'_>, stamp: Option<JobStamp>) -> Option<JobStamp> {
+    if JobLink::awaited_by(record).is_none() || replica.settings().format < Feature::Pipelines.format() {
+        return stamp;
+    }
+    Some(JobStamp { step: true, ..stamp.unwrap_or_default() })
+}
+
+fn check_scheduled_count<'a>(replica: &Replica, mut jobs: impl Iterator<Item = &'a JobStamp>) -> Result<(), Error> {
+    let is_scheduled = jobs.any(|job| job.due_ms > 0);
+    if is_scheduled && replica.machine.lock().state.jobs().scheduled_count() >= limits::SCHEDULED_COUNT_MAX {
+        let message = format_args!(
+            "{} has reached the limit of {} scheduled jobs; retry when some have become due",
+            replica.name(),
+            limits::SCHEDULED_COUNT_MAX
+        );
+        return Err(error(ErrorKind::TopicFull, message).about(replica.topic.name.clone()).retry_after(FULL_RETRY_MS));
+    }
+    Ok(())
+}
+
+/// Checks the format and the limits of the options that came with [`Feature::Routing`].
+fn check_routes_and_joins<'a>(replica: &Replica, jobs: impl Iterator<Item = &'a JobStamp>) -> Result<(), Error> {
+    let (mut needs, mut has_join, mut has_others) = (BTreeSet::new(), false, false);
+    for job in jobs {
+        needs.extend((!job.needs.is_empty()).then_some(&*job.needs));
+        has_join |= job.join;
+        has_others |= job.share != 0 || job.firing.is_some();
+    }
+    if needs.is_empty() && !has_join && !has_others {
+        return Ok(());
+    }
+    replica.require_feature(Feature::Routing)?;
+    let shared = replica.machine.lock();
+    let (routes, join_count) = (shared.state.jobs().lanes().routes(), shared.state.jobs().joins().len() as usize);
+    needs.retain(|needs| !routes.contains_key(*needs));
+    if !needs.is_empty() && routes.len() + needs.len() > limits::ROUTE_COUNT_MAX {
+        let (name, max) = (replica.name(), limits::ROUTE_COUNT_MAX);
+        let message =
+            format_args!("the jobs in {name} would have more than {max} different sets of needs; use fewer labels");
+        return Err(invalid(NEEDS_HEADER, message));
+    }
+    if has_join && join_count >= limits::JOIN_COUNT_MAX {
+        let message =
+            format_args!("{} has reached the limit of {join_count} waiting joins; retry later", replica.name());
+        return Err(error(ErrorKind::TopicFull, message).about(replica.topic.name.clone()).retry_after(FULL_RETRY_MS));
+    }
+    Ok(())
+}
+
+/// Checks that a join lists jobs that can be asked about, so that it does not wait in vain.
+fn check_join(replica: &Replica, record: &RecordRef<'_>, session: Option<&Session>) -> Result<(), BadJobHeader> {
+    let bad = |problem: String| Err(BadJobHeader { header: AFTER_HEADER, problem });
+    let JoinedJobs { topic, topic_id, jobs } = JoinedJobs::from_headers(record.headers())?.unwrap_or_default();
+    if session.is_some_and(|session| !Need::AnyOfTopic(&topic).is_met_by(session)) {
+        return bad(format!("names the topic \"{topic:.200}\", on which the token has no permission"));
+    }
+    let Some(partition_count) = replica.services.partition_count(&replica.topic.tenant, &topic) else {
+        return bad(format!("names the topic \"{topic:.200}\", which does not exist"));
+    };
+    if topic_id.len() != 16 || jobs.iter().any(|(partition, _)| *partition >= partition_count) {
+        return bad(format!("lists jobs without the id of {topic}, or in a partition that it does not have"));
+    }
+    Ok(())
+}
+
+/// A policy would see only the reference to a large payload, so it could be bypassed.
+fn check_large_payload(replica: &Replica, record: &RecordRef<'_>, is_rewritten: bool) -> Result<(), BadJobHeader> {
+    let name = &replica.topic.name;
+    let bad = |problem: String| Err(BadJobHeader { header: LARGE_PAYLOAD_HEADER, problem });
+    let policies = replica.services.policies(&replica.topic.tenant, name);
+    if replica.class != TopicClass::Dead && policies.is_some_and(|policies| policies.enforcing.is_some()) {
+        return bad(format!("is refused, because a policy is bound to {name} and cannot read an artifact"));
+    }
+    // An edge may have brought the first run here, or the setting may have changed since.
+    let is_retry = is_rewritten || retried_run(name, record.headers()).is_some();
+    if replica.class == TopicClass::Jobs && !is_retry && !replica.settings().queue.large_payloads {
+        return bad(format!("is refused; allow it with `arqon queue set {name} --large-payloads`"));
+    }
+    Ok(())
+}
+
+/// Whether the partition has jobs, results or dead letters, whose references are always valid and retained.
+fn is_of_queue(replica: &Replica) -> bool {
+    matches!(replica.class, TopicClass::Jobs | TopicClass::Results | TopicClass::Dead)
+}
+
+/// Adds the artifacts that a record references to its stamp. An invalid reference holds nothing.
+fn with_holds(replica: &Replica, record: &RecordRef<'_>, stamp: Option<JobStamp>) -> Option<JobStamp> {
+    let names = named_artifacts(record.headers()).unwrap_or_default();
+    let Some(artifacts_ms) = names.iter().map(|name| name.time_ms.max(1)).min() else { return stamp };
+    let mut stamp = JobStamp { artifacts_ms, ..stamp.unwrap_or_default() };
+    if replica.settings().format < Feature::ArtifactHolds.format() {
+        return is_of_queue(replica).then_some(stamp);
+    }
+    let payload = record.header(LARGE_PAYLOAD_HEADER).and_then(|name| name.parse::<ArtifactName>().ok());
+    for name in names {
+        let Some(is_own) = replica.services.owns_artifacts(&replica.topic, &name.topic) else { continue };
+        let is_payload = payload.as_ref() == Some(&name);
+        if is_payload && !is_own {
+            let label = format!("{LARGE_PAYLOAD_LABEL}:{}", name.topic);
+            let needs = labels_in(&stamp.needs).map(|need| if need == LARGE_PAYLOAD_LABEL { &label } else { need });
+            stamp.needs = needs.collect::<Vec<_>>().join(",");
+        }
+        let until_derived = !is_payload && !is_of_queue(replica);
+        match stamp.holds.iter_mut().find(|hold| hold.topic == name.topic && hold.until_derived == until_derived) {
+            Some(hold) => hold.time_ms = hold.time_ms.min(name.time_ms),
+            None => stamp.holds.push(ArtifactHold { topic: name.topic, time_ms: name.time_ms, until_derived }),
+        }
+    }
+    (is_of_queue(replica) || !stamp.holds.is_empty()).then_some(stamp)
+}
+
+fn check_artifacts(replica: &Replica, record: &RecordRef<'_>, session: Option<&Session>) -> Result<(), BadJobHeader> {
+    named_artifacts(record.headers())?.iter().try_for_each(|name| check_artifact(replica, name, session))
+}
+
+fn check_artifact(replica: &Replica, name: &ArtifactName, session: Option<&Session>) -> Result<(), BadJobHeader> {
+    let bad = |problem: String| Err(BadJobHeader { header: ARTIFACTS_HEADER, problem });
+    let ArtifactName { topic, .. } = name;
+    match replica.services.owns_artifacts(&replica.topic, topic) {
+        Some(true) => {}
+        // A worker would read it on behalf of the submitter.
+        Some(false) if session.is_some_and(|session| !Need::Read(topic).is_met_by(session)) => {
+            return bad(format!("references {name} of another queue, which needs the permission read:{topic}"));
+        }
+        Some(false) if replica.settings().format >= Feature::ArtifactHolds.format() => {}
+        _ => {
+            return bad(format!(
+                "references {name}, but {topic:?} is not the artifact topic of {:?}",
+                replica.topic.name
+            ));
+        }
+    }
+    let age_ms = replica.services.now_ms().saturating_sub(name.time_ms);
+    if age_ms > limits::ARTIFACT_REFERENCE_MS_MAX {
+        let (hours, hours_max) = (age_ms / 3_600_000, limits::ARTIFACT_REFERENCE_MS_MAX / 3_600_000);
+        return bad(format!(
+            "references {name}, which was uploaded {hours} hours ago and may have been deleted; upload it again \
+             and reference it within {hours_max} hours"
+        ));
+    }
+    Ok(())
+}
+
+/// Reads the options of the job at `offset`. A job that has none, or is no longer retained, gets the defaults.
+pub(crate) async fn read_job_stamp(replica: &Replica, offset: u64) -> Result<JobStamp, Error> {
+    let batch = match read_batch_containing(replica, offset).await {
+        Ok(batch) => batch,
+        Err(cause) if replica.is_remote(Offset(offset)) => return Err(cause),
+        Err(_) => return Ok(JobStamp::default()),
+    };
+    let stamps = decode_stamps(&batch.stamps, batch.header.record_count).ok().flatten().unwrap_or_default();
+    Ok(stamps.at(offset - batch.header.base_offset.0).and_then(|stamp| stamp.job.cloned()).unwrap_or_default())
+}

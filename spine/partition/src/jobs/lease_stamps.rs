@@ -1,0 +1,204 @@
+//! Stamps for records that are written under a lease: results, dead letters and retried dead letters.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
+
+use arqon_proto::{
+    Batch, Feature, LeaseKey, TopicClass,
+    wire::{self, JobStamp, LeaseClaims, Outcome, StampSource, Stamps},
+};
+use arqon_spine_core::error::{Error, invalid};
+use bytes::Bytes;
+use prost::Message;
+
+use crate::log::{Author, stamps::put_stamps};
+use crate::{Replica, error::overloaded};
+
+/// Validates the outcomes that a request states. Returns one per lease token, or none if there is nothing to store.
+pub(crate) fn outcomes_to_stamp<'a>(
+    replica: &Replica,
+    author: Author,
+    request: &'a wire::Produce,
+) -> Result<&'a [i32], Error> {
+    let (outcomes, token_count) = (&request.outcomes, request.lease_tokens.len());
+    if outcomes.iter().all(|outcome| *outcome == i32::from(Outcome::Unspecified)) {
+        return Ok(&[]);
+    }
+    if replica.class != TopicClass::Results {
+        return Err(invalid("outcomes", format_args!("{} is not a results topic", replica.topic.name)));
+    }
+    if outcomes.len() != token_count {
+        let count = outcomes.len();
+        return Err(invalid(
+            "outcomes",
+            format_args!("got {count} for {token_count} lease tokens; send one per token"),
+        ));
+    }
+    let is_allowed = |outcome: i32| match Outcome::try_from(outcome) {
+        Ok(Outcome::Unspecified | Outcome::Succeeded | Outcome::Failed) => true,
+        known => known.is_ok() && author == Author::Broker,
+    };
+    if let Some(outcome) = outcomes.iter().find(|outcome| !is_allowed(**outcome)) {
+        let message = format_args!("got {outcome}; a client can state only 1 (succeeded) or 2 (failed)");
+        return Err(invalid("outcomes", message));
+    }
+    // During a rolling upgrade old nodes would not see the outcome, so the payload decides for every reader.
+    if replica.settings().format < Feature::Outcomes.format() {
+        return Ok(&[]);
+    }
+    replica.require_feature(Feature::Outcomes)?;
+    Ok(outcomes)
+}
+
+/// Verifies the lease tokens and writes their claims into the batch's stamps.
+pub(crate) fn stamp(
+    replica: &Replica,
+    batch: &mut Batch,
+    request: &wire::Produce,
+    outcomes: &[i32],
+    jobs: Vec<Option<JobStamp>>,
+    handovers: Vec<(usize, String)>,
+) -> Result<Option<Arc<Stamps>>, Error> {
+    let (tokens, count) = (&request.lease_tokens, batch.header.record_count as usize);
+    // Only the broker has tokens for a jobs topic. It uses them to retry dead letters.
+    let is_retry = replica.class == TopicClass::Jobs && !tokens.is_empty();
+    if !is_retry && !matches!(replica.class, TopicClass::Results | TopicClass::Dead) {
+        let is_plain = tokens.is_empty();
+        let unexpected = || {
+            invalid(
+                "lease_tokens",
+                format_args!("{} is not a results topic, so it takes no lease tokens", replica.topic.name),
+            )
+        };
+        return if is_plain { Ok(None) } else { Err(unexpected()) };
+    }
+    if tokens.len() != count {
+        let message = format_args!(
+            "{} accepts only results of leased jobs: got {count} records with {} lease tokens; send one token per \
+             record",
+            replica.topic.name,
+            tokens.len()
+        );
+        return Err(invalid("lease_tokens", message));
+    }
+    if batch.header.has_producer() {
+        return Err(invalid("producer_id", "results are deduplicated by job, so they must not have a producer id"));
+    }
+    let grants = verify(replica, tokens)?;
+    let (has_format, now_ms) =
+        (replica.machine.lock().state.format() >= Feature::OperatorLifecycle.format(), replica.services.now_ms());
+    let (mut jobs, mut outcomes, mut reported) = (jobs.into_iter(), outcomes.iter().copied(), request.run_us.iter());
+    let mut floors = BTreeMap::new();
+    for Grant { claims, .. } in &grants {
+        let floor = floors.entry(scope(claims)).or_insert(0);
+        *floor = claims.acked_floor.max(*floor);
+        replica.cause_time_ms.fetch_max(claims.log_time_ms, Relaxed);
+    }
+    let mut stamps = Stamps::default();
+    for Grant { claims, leases } in &grants {
+        // Claims of one queue share the highest floor that any of them proves, so that they share one source.
+        let acked_floor = floors[&scope(claims)];
+        let operator = if has_format { claims.operator.clone() } else { String::new() };
+        let source = stamps.add_source(StampSource { acked_floor, operator, ..source_of(claims) });
+        let since_grant_us = now_ms.saturating_sub(claims.granted_ms) * 1_000;
+        for &(offset, attempt, first) in leases {
+            // Only the worker knows how long a prefetched job waited. Older SDKs report nothing.
+            let run_us = reported.next().copied().unwrap_or(since_grant_us);
+            let run_us = (has_format && claims.granted_ms > 0).then_some(run_us);
+            let (job, outcome) = (jobs.next().flatten(), outcomes.next().unwrap_or_default());
+            stamps.stamps.push(wire::Stamp { source, offset, attempt, job, first, outcome, run_us });
+        }
+    }
+    mark_handovers(replica, &mut stamps, handovers);
+    put_stamps(batch, stamps.encode_to_vec().into())
+}
+
+/// Lets the partition's state know the handovers without reading records.
+fn mark_handovers(replica: &Replica, stamps: &mut Stamps, handovers: Vec<(usize, String)>) {
+    if handovers.is_empty() || replica.require_feature(Feature::Pipelines).is_err() {
+        return;
+    }
+    for (index, topic) in handovers {
+        let plain = stamps.sources[stamps.stamps[index].source as usize].clone();
+        stamps.stamps[index].source = stamps.add_source(StampSource { handover_to: Some(topic), ..plain });
+    }
+}
+
+/// Consecutive tokens that differ only in their job.
+struct Grant {
+    claims: LeaseClaims,
+    /// The offset, attempt and original offset of each job.
+    leases: Vec<(u64, u32, Option<u64>)>,
+}
+
+/// Checks the signature of each token, and once for each grant what it claims.
+fn verify(replica: &Replica, tokens: &[Bytes]) -> Result<Vec<Grant>, Error> {
+    let keys = replica.services.lease_keys();
+    let (mut grants, mut claims, mut offsets) = (Vec::<Grant>::new(), LeaseClaims::default(), BTreeSet::new());
+    for token in tokens {
+        LeaseKey::verify_into(&keys, token, &mut claims).map_err(|cause| invalid("lease_tokens", cause))?;
+        let lease = (claims.offset, claims.attempt, claims.first);
+        if let Some(Grant { claims: last, .. }) = grants.last_mut() {
+            (last.offset, last.attempt, last.first) = lease;
+        }
+        if let Some(grant) = grants.last_mut().filter(|grant| grant.claims == claims) {
+            grant.leases.push(lease);
+        } else {
+            check_claims(replica, &claims)?;
+            grants.push(Grant { claims: claims.clone(), leases: vec![lease] });
+        }
+        // A DUPLICATE response lists job offsets, so each must identify one record.
+        if !offsets.insert(claims.offset) {
+            return Err(invalid("lease_tokens", format_args!("the batch has two results for job {}", claims.offset)));
+        }
+    }
+    Ok(grants)
+}
+
+fn check_claims(replica: &Replica, claims: &LeaseClaims) -> Result<(), Error> {
+    // A dead-letter topic may have fewer partitions than its jobs; results never.
+    let is_partition = claims.partition == replica.partition.0 || replica.class != TopicClass::Results;
+    if claims.tenant != replica.topic.tenant || claims.results_topic != replica.topic.name || !is_partition {
+        let message = format_args!(
+            "the lease on job {} of {}/{} does not allow writing to {}",
+            claims.offset,
+            claims.topic,
+            claims.partition,
+            replica.name()
+        );
+        return Err(invalid("lease_tokens", message));
+    }
+    replica.services.check_claims(claims)?;
+    if !claims.topic_id.is_empty() && replica.machine.lock().state.format() < Feature::TopicIds.format() {
+        return Err(overloaded(format_args!(
+            "{} has not applied the cluster upgrade yet; retry shortly",
+            replica.name()
+        )));
+    }
+    Ok(())
+}
+
+/// Identifies the queue of a lease.
+fn scope(claims: &LeaseClaims) -> impl Ord {
+    (&claims.topic, claims.partition, &claims.group, &claims.replay_id, &claims.topic_id, claims.recoveries)
+}
+
+fn source_of(claims: &LeaseClaims) -> StampSource {
+    StampSource {
+        topic: claims.topic.clone(),
+        partition: claims.partition,
+        group: claims.group.clone(),
+        operator_id: claims.operator_id.clone(),
+        operator_version: claims.operator_version.clone(),
+        circuit_revision: claims.circuit_revision,
+        replay_id: claims.replay_id.clone(),
+        topic_id: claims.topic_id.clone(),
+        recoveries: claims.recoveries,
+        // A result is one more hop away from the originally published event.
+        hops: claims.hops + 1,
+        cancelled: claims.cancelled,
+        ..Default::default()
+    }
+}

@@ -1,0 +1,115 @@
+//! What "the job has ended" means, for waiters, joins, schedules and listings (ADR 42).
+//!
+//! A job has ended at its first result, or once all groups, of which there is at least one, have settled it without one.
+//! The second is in this partition's state. For the first, the results partition is asked.
+//! If that result is a handover, its pipeline goes on: see `partition/pipelines.rs`.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use arqon_proto::{
+    limits,
+    wire::{FindResultsRequest, FoundResults, ResultSummary},
+};
+use arqon_spine_core::error::{Error, ErrorKind};
+use roaring::RoaringTreemap;
+use tokio::time::timeout;
+
+use crate::{log::records::read_batch_containing, replica::Replica};
+
+/// How long one request searches, and how long a caller that can do without its answer waits.
+const SEARCH_MS_MAX: u32 = 200;
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(700);
+
+/// Those of these jobs, by original offset, whose latest run is not known to have ended.
+pub(crate) async fn open_jobs(replica: &Replica, jobs: RoaringTreemap) -> RoaringTreemap {
+    let unsettled: Vec<(u64, u64)> = {
+        let state = &replica.machine.lock().state;
+        let runs = jobs.iter().map(|job| (job, state.jobs().latest_run(job)));
+        runs.filter(|(_, run)| !state.is_settled(*run))
+            .map(|(job, run)| (job, state.jobs().current_offset(run)))
+            .collect()
+    };
+    let results = known_results(replica, unsettled.iter().map(|(_, offset)| *offset).collect()).await;
+    unsettled.into_iter().filter(|(_, offset)| !results.contains_key(offset)).map(|(job, _)| job).collect()
+}
+
+/// The first results of the jobs at these current offsets, as far as they are found quickly.
+pub(crate) async fn known_results(replica: &Replica, jobs: Vec<u64>) -> BTreeMap<u64, ResultSummary> {
+    let found =
+        timeout(ANSWER_TIMEOUT, search(replica, jobs, None, 0)).await.ok().and_then(Result::ok).unwrap_or_default();
+    found.results.into_iter().map(|result| (result.job, result)).collect()
+}
+
+/// An offset from which on no job is known to have a result.
+pub(crate) async fn answered_end(replica: &Replica) -> u64 {
+    let found = timeout(ANSWER_TIMEOUT, ask(replica, FindResultsRequest::default())).await;
+    found.ok().and_then(Result::ok).map_or(0, |found| found.job_end)
+}
+
+/// The newest results that `request` selects, without those whose job had ended with another group's result.
+pub(crate) async fn newest_results(replica: &Replica, request: FindResultsRequest) -> Result<FoundResults, Error> {
+    let mut found = ask(replica, request).await?;
+    let (log_start, mut next) = (replica.log_start().0, Some(0));
+    found.contested.retain(|job| *job >= log_start);
+    while let Some(from) = next {
+        let earliest = search(replica, found.contested.clone(), None, from).await?;
+        for first in earliest.results {
+            found.contested.retain(|job| *job != first.job);
+            found.results.retain(|result| result.job != first.job || result.offset == first.offset);
+        }
+        next = earliest.next;
+    }
+    Ok(found)
+}
+
+/// The result that one group has stored for the job at this current offset.
+pub(crate) async fn result_of_group(replica: &Replica, group: &str, job: u64) -> Result<Option<ResultSummary>, Error> {
+    let mut from = 0;
+    loop {
+        let mut found = search(replica, vec![job], Some(group.to_owned()), from).await?;
+        match (found.results.pop(), found.next) {
+            (None, Some(next)) => from = next,
+            (result, _) => return Ok(result.filter(|_| found.of_worker_group)),
+        }
+    }
+}
+
+/// Whether any group has stored a result for the job at this current offset.
+pub(crate) async fn has_result(replica: &Replica, job: u64) -> Result<bool, Error> {
+    let mut next = (!replica.topic.results_topic.is_empty()).then_some(0);
+    while let Some(from) = next {
+        let found = search(replica, vec![job], None, from).await?;
+        if !found.results.is_empty() {
+            return Ok(true);
+        }
+        next = found.next;
+    }
+    Ok(false)
+}
+
+/// Searches for the results of steps. A queue without a results topic has none.
+pub(super) async fn results_of_steps(replica: &Replica, request: FindResultsRequest) -> Result<FoundResults, Error> {
+    match ask(replica, FindResultsRequest { for_steps: true, timeout_ms: SEARCH_MS_MAX, ..request }).await {
+        Err(cause) if cause.kind == ErrorKind::NotFound => Ok(FoundResults::default()),
+        found => found,
+    }
+}
+
+async fn search(
+    replica: &Replica,
+    jobs: Vec<u64>,
+    worker_group: Option<String>,
+    from: u64,
+) -> Result<FoundResults, Error> {
+    let Some(oldest) = jobs.iter().min() else { return Ok(FoundResults::default()) };
+    let written_ms = read_batch_containing(replica, *oldest).await?.header.time_ms;
+    let since_ms = written_ms.saturating_sub(limits::CLOCK_SKEW_MS_MAX);
+    let timeout_ms = SEARCH_MS_MAX;
+    ask(replica, FindResultsRequest { jobs, worker_group, from, since_ms, timeout_ms, ..Default::default() }).await
+}
+
+async fn ask(replica: &Replica, request: FindResultsRequest) -> Result<FoundResults, Error> {
+    let (jobs_topic, topic_id) = (replica.topic.name.clone(), replica.topic_id.clone());
+    let request = FindResultsRequest { jobs_topic, topic_id, recoveries: replica.settings().recoveries, ..request };
+    replica.services.find_results(replica.topic.clone(), replica.partition.0, request).await
+}

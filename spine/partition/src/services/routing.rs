@@ -1,0 +1,75 @@
+//! Requests to other partitions.
+
+use std::sync::Arc;
+
+use arqon_proto::{Batch, NodeId, PartitionId, wire};
+use arqon_spine_core::{error::Error, state::Predecessor};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use roaring::RoaringTreemap;
+
+use crate::Derived;
+
+/// Reaches partitions that any node may lead.
+pub trait RoutingServices {
+    /// `host:port` at which clients reach `node`, when it is known.
+    fn node_client_address(&self, node: NodeId) -> Option<String>;
+
+    /// The statuses of a topic's partitions, without those whose leader does not respond.
+    fn leader_statuses(&self, tenant: &str, topic: &str) -> BoxFuture<'static, Vec<wire::PartitionStatus>>;
+
+    /// The partition count that a partition may log now without breaking key order: above `logged`, at most `wanted`.
+    fn next_partition_count(
+        &self,
+        topic: &wire::TopicConfig,
+        partition: PartitionId,
+        logged: u32,
+        wanted: u32,
+    ) -> BoxFuture<'static, Option<u32>>;
+
+    /// Produces to a partition that may be led by any node. `request` names topic and
+    /// partition and carries the lease tokens.
+    fn produce_routed(
+        &self,
+        tenant: String,
+        request: wire::Produce,
+        batch: Batch,
+    ) -> BoxFuture<'static, Result<wire::Produced, Error>>;
+
+    /// Writes outputs of an edge to a partition that any node may lead.
+    fn derive(
+        &self,
+        tenant: String,
+        target: wire::EdgeTarget,
+        partition: u32,
+        before: Predecessor,
+        batch: Batch,
+    ) -> BoxFuture<'static, Result<Derived, Error>>;
+
+    /// Those of `offsets` whose jobs have not ended, in a partition that any node may lead. A deleted topic has none.
+    fn open_jobs(
+        &self,
+        tenant: String,
+        topic: String,
+        topic_id: Bytes,
+        partition: u32,
+        offsets: &RoaringTreemap,
+    ) -> BoxFuture<'static, Result<RoaringTreemap, Error>>;
+
+    /// Searches the results of a jobs partition, which any node may lead.
+    fn find_results(
+        &self,
+        jobs: Arc<wire::TopicConfig>,
+        partition: u32,
+        request: wire::FindResultsRequest,
+    ) -> BoxFuture<'static, Result<wire::FoundResults, Error>>;
+
+    /// Gives all partitions of a jobs topic the same worker groups where that matters, in the background.
+    fn spread_groups(&self, _jobs: &wire::TopicConfig) {}
+
+    /// Upload time of the oldest artifact in a topic that is still referenced, if there is one.
+    fn artifacts_needed_ms(&self, artifacts: Arc<wire::TopicConfig>) -> BoxFuture<'static, Result<Option<u64>, Error>>;
+
+    /// The submission time and the topic of the oldest follow-up that needs the jobs or results in `topic`.
+    fn oldest_join(&self, topic: Arc<wire::TopicConfig>) -> BoxFuture<'static, Result<Option<(u64, String)>, Error>>;
+}
